@@ -1,1 +1,1 @@
-"""`intertie demo`: the main job end to end, on real tasks, with the verified bill at the end."""
+"""The end-to-end demo that `intertie demo` runs: real tasks, failures and a verified bill."""

@@ -1,6 +1,4 @@
-"""The demo's tasks: the directories of `examples/`, found beside the package or named by the
-caller.
-"""
+"""The example tasks that the demo submits, and their expected results."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,7 +12,7 @@ from intertie.sdk.specfile import load_spec
 
 @dataclass(frozen=True, slots=True)
 class Example:
-    """One example and what is expected of it."""
+    """An example task and its expected result."""
 
     name: str
     spec: TaskSpec
@@ -25,7 +23,7 @@ class Example:
 
 
 def load_examples(directory: Path) -> Sequence[Example]:
-    """All of them."""
+    """Load the examples from the `examples` directory."""
     return [
         _load(directory, "digits-inference"),
         _load(directory, "numerical"),
@@ -46,7 +44,7 @@ def _load(
     if not path.exists():
         raise error(
             Reason.NOT_FOUND,
-            f"There is no {path}.",
-            remedy="Run it in a checkout of Intertie, or name the directory: --examples DIR.",
+            f"{path} does not exist.",
+            remedy="Run this command in a checkout of Intertie, or pass --examples DIR.",
         )
     return Example(name, load_spec(path), path.parent, state, failure, exit_code)

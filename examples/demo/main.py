@@ -1,4 +1,4 @@
-"""The command `intertie demo`."""
+"""Entry point of the demo: start the cluster, run the steps and clean up."""
 
 import asyncio
 import shutil
@@ -7,56 +7,56 @@ from pathlib import Path
 
 import typer
 
-from examples.demo.scene import WEST
-from examples.demo.story import tell_the_story
-from examples.demo.telling import Telling
-from intertie.cli.calling import INTERRUPTED
+from examples.demo.context import WEST
+from examples.demo.reporter import Reporter
+from examples.demo.sequence import run_steps
+from intertie.cli.clients import INTERRUPTED
 from intertie.devcluster.cluster import Cluster
-from intertie.devcluster.configs import isolation
+from intertie.devcluster.configs import isolation_warning
 from intertie.devcluster.plan import read_plan
 from intertie.errors import IntertieError, Reason, error
 
 
 def run_demo(state: Path, examples: Path, *, keep: bool) -> None:
     """Run the demo in the state directory `state`. With `keep`, leave the cluster running."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # what it started must not stay
-    telling = Telling()
-    cluster = Cluster(state, telling.fact)
-    _make_room(cluster)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up on SIGTERM too.
+    reporter = Reporter()
+    cluster = Cluster(state, reporter.info)
+    _remove_previous_cluster(cluster)
     try:
-        _play(cluster, examples, telling)
+        _start_and_run(cluster, examples, reporter)
     except KeyboardInterrupt:
-        telling.heading("Interrupted")
+        reporter.heading("Interrupted")
         raise typer.Exit(INTERRUPTED) from None
     except IntertieError as problem:
-        raise _where_to_look(problem, cluster, keep=keep) from None
+        raise _with_debug_hint(problem, cluster, keep=keep) from None
     finally:
         if not keep and cluster.layout.description_file.exists():
-            telling.fact("stopping everything")
+            reporter.info("stopping the cluster")
             Cluster(state).down()
-    telling.heading(f"All {telling.checks} claims hold, {telling.seconds():.0f} s in all.")
+    reporter.heading(f"All {reporter.checks} checks passed in {reporter.seconds():.0f} s.")
     if keep:
-        telling.fact(f"use it: export INTERTIE_CONFIG={cluster.layout.context_file}")
-        telling.fact(f"stop it: intertie dev down --state {state}")
+        reporter.info(f"use it: export INTERTIE_CONFIG={cluster.layout.context_file}")
+        reporter.info(f"stop it: intertie dev down --state {state}")
 
 
-def _make_room(cluster: Cluster) -> None:
-    """Stop and delete what an earlier demo left."""
+def _remove_previous_cluster(cluster: Cluster) -> None:
+    """Stop and delete the cluster of an earlier demo."""
     root = cluster.layout.root
     if cluster.layout.description_file.exists():
         Cluster(root).down()
         shutil.rmtree(root)
 
 
-def _play(cluster: Cluster, examples: Path, telling: Telling) -> None:
-    telling.heading(
-        "Start: etcd, a federation replica, three regions of two agents; links of real length,"
-        " mTLS everywhere"
+def _start_and_run(cluster: Cluster, examples: Path, reporter: Reporter) -> None:
+    reporter.heading(
+        "Start: etcd, a federation replica and three regions with two agents each, using mTLS "
+        "and realistic latencies"
     )
-    cluster.up(plan=read_plan(_plan_file(examples)).keeping(WEST))
-    if note := isolation():
-        telling.fact(f"[yellow]note[/yellow]  {note}")
-    asyncio.run(tell_the_story(cluster, examples, telling))
+    cluster.up(plan=read_plan(_plan_file(examples)).with_deferred(WEST))
+    if note := isolation_warning():
+        reporter.info(f"[yellow]note[/yellow]  {note}")
+    asyncio.run(run_steps(cluster, examples, reporter))
 
 
 def _plan_file(examples: Path) -> Path:
@@ -64,16 +64,16 @@ def _plan_file(examples: Path) -> Path:
     if not path.exists():
         raise error(
             Reason.NOT_FOUND,
-            f"There is no {path}.",
-            remedy="Run it in a checkout of Intertie, or name the directory: --examples DIR.",
+            f"{path} does not exist.",
+            remedy="Run this command in a checkout of Intertie, or pass --examples DIR.",
         )
     return path
 
 
-def _where_to_look(problem: IntertieError, cluster: Cluster, *, keep: bool) -> IntertieError:
-    """The same problem, with what to look at."""
+def _with_debug_hint(problem: IntertieError, cluster: Cluster, *, keep: bool) -> IntertieError:
+    """Return the error with debugging hints added to its remedy."""
     root = cluster.layout.root
-    left = f"intertie dev status --state {root}" if keep else "run it again with --keep"
-    look = f"Look at the logs of the processes, {root}/*/log.jsonl; to look around, {left}."
+    left = f"run intertie dev status --state {root}" if keep else "run the demo again with --keep"
+    look = f"The process logs are in {root}/*/log.jsonl. To inspect the cluster, {left}."
     remedy = f"{problem.remedy} {look}".strip()
     return error(problem.reason, problem.message, remedy=remedy, metadata=dict(problem.metadata))

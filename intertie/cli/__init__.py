@@ -1,7 +1,7 @@
-"""The `intertie` command: arguments in, calls of the SDK, text or JSON out.
+"""The `intertie` command line, a thin layer over `intertie.sdk`.
 
-Loads nothing heavy before it knows which command is meant. Must not decide anything that a library
-user could not: what a command does is in `intertie.sdk`.
+Commands parse arguments, call the SDK and print the result. Heavy modules are imported only by the
+command that needs them, so that startup is fast.
 """
 
 

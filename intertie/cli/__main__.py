@@ -1,4 +1,4 @@
-"""`python -m intertie.cli`, the same as `intertie`."""
+"""Entry point for `python -m intertie.cli`, equivalent to `intertie`."""
 
 from intertie.cli import main
 

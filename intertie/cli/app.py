@@ -1,6 +1,6 @@
-"""The root of the command line: the table of commands, global options, and how errors end.
+"""The root command: the command table, global options and error handling.
 
-Each command is in a module of its own, named here and imported when it is called.
+Each command lives in its own module, which is imported only when the command runs.
 """
 
 import os
@@ -11,71 +11,100 @@ from typing import Annotated, Any
 import typer
 from typer.main import get_command
 
-from intertie.cli.failures import print_traceback, tell, tell_fault
+from intertie.cli.errors import print_error, print_internal_error, print_traceback
 from intertie.cli.lazy import Entry, LazyGroup
-from intertie.cli.options import Globals
+from intertie.cli.options import GlobalOptions
 from intertie.errors import IntertieError
 
-_TASKS, _POOLS, _MONEY, _SETUP = "Tasks", "Regions and pools", "Metering", "Setup"
+_TASKS, _POOLS, _BILLING, _SETUP = "Tasks", "Regions and pools", "Metering", "Setup"
 
 COMMANDS: Mapping[str, Entry] = {
     "plan": Entry(
-        "intertie.cli.tasks.plan", "plan", "Say where a task could run, and why.", _TASKS
+        "intertie.cli.tasks.plan",
+        "plan",
+        "Preview where a task could run, without submitting it.",
+        _TASKS,
     ),
     "submit": Entry("intertie.cli.tasks.submit", "submit", "Submit a task.", _TASKS),
-    "task": Entry("intertie.cli.tasks.task", "app", "See, watch, explain and end tasks.", _TASKS),
-    "region": Entry("intertie.cli.pools.region", "app", "See the federation's regions.", _POOLS),
-    "node": Entry("intertie.cli.pools.pool", "nodes", "See the nodes of your region.", _POOLS),
-    "run": Entry("intertie.cli.pools.pool", "runs", "See and evict runs in your region.", _POOLS),
-    "pool": Entry("intertie.cli.pools.pool", "pool", "Run tasks of your region's own.", _POOLS),
-    "status": Entry("intertie.cli.pools.status", "status", "Say what is well or not.", _POOLS),
+    "task": Entry(
+        "intertie.cli.tasks.task", "app", "List, inspect, watch and cancel tasks.", _TASKS
+    ),
+    "region": Entry(
+        "intertie.cli.pools.region", "app", "List and manage the regions of the federation.", _POOLS
+    ),
+    "node": Entry(
+        "intertie.cli.pools.pool", "nodes", "List and manage the nodes of your region.", _POOLS
+    ),
+    "run": Entry("intertie.cli.pools.pool", "runs", "List and evict runs in your region.", _POOLS),
+    "pool": Entry(
+        "intertie.cli.pools.pool", "pool", "Lend and reclaim capacity; submit native tasks.", _POOLS
+    ),
+    "status": Entry(
+        "intertie.cli.pools.status",
+        "status",
+        "Show the health of the federation or a region.",
+        _POOLS,
+    ),
     "audit": Entry(
-        "intertie.cli.audit.commands", "app", "See who did what; verify the logs.", _POOLS
+        "intertie.cli.audit.commands", "app", "List, export and verify audit logs.", _POOLS
     ),
     "metering": Entry(
-        "intertie.cli.money.metering", "app", "Pull metering logs, verify them offline.", _MONEY
+        "intertie.cli.billing.metering",
+        "app",
+        "Pull metering logs and verify them offline.",
+        _BILLING,
     ),
-    "bill": Entry("intertie.cli.money.bill", "app", "Say what is owed.", _MONEY),
+    "bill": Entry("intertie.cli.billing.bill", "app", "Show statements and prices.", _BILLING),
     "demo": Entry(
-        "intertie.cli.setup.demo", "demo", "Run real tasks here and verify the bill.", _SETUP
+        "intertie.cli.setup.demo", "demo", "Run the end-to-end demo from a checkout.", _SETUP
     ),
     "dev": Entry(
-        "intertie.cli.setup.dev", "app", "Run a whole federation on this machine.", _SETUP
+        "intertie.cli.setup.dev", "app", "Run a development federation on this machine.", _SETUP
     ),
     "context": Entry(
-        "intertie.cli.setup.context", "app", "Choose federation and identity.", _SETUP
+        "intertie.cli.setup.context", "app", "Select the federation and identity to use.", _SETUP
     ),
     "join": Entry(
-        "intertie.cli.joining.join", "join", "Join as a region, a node or a member.", _SETUP
+        "intertie.cli.joining.join", "join", "Join as a region, node or user with a token.", _SETUP
     ),
     "rejoin": Entry(
-        "intertie.cli.joining.rejoin", "rejoin", "Have a region certified again.", _SETUP
+        "intertie.cli.joining.rejoin",
+        "rejoin",
+        "Replace a region's lost or expired certificates.",
+        _SETUP,
     ),
-    "token": Entry("intertie.cli.joining.token", "app", "Make join tokens.", _SETUP),
+    "token": Entry("intertie.cli.joining.token", "app", "Create and manage join tokens.", _SETUP),
     "identity": Entry(
-        "intertie.cli.joining.identity", "app", "See what was issued; ban identities.", _SETUP
+        "intertie.cli.joining.identity", "app", "List and revoke identities.", _SETUP
     ),
-    "whoami": Entry("intertie.cli.joining.whoami", "whoami", "Say who we are.", _SETUP),
-    "ca": Entry("intertie.cli.setup.ca", "app", "Make CAs and identities.", _SETUP),
+    "whoami": Entry("intertie.cli.joining.whoami", "whoami", "Show your identity.", _SETUP),
+    "ca": Entry(
+        "intertie.cli.setup.ca",
+        "app",
+        "Create certificate authorities and issue identities.",
+        _SETUP,
+    ),
     "federation": Entry(
-        "intertie.cli.setup.serve", "federation", "Run a replica of the federation.", _SETUP
+        "intertie.cli.setup.serve", "federation", "Run a federation replica.", _SETUP
     ),
     "regional": Entry("intertie.cli.setup.serve", "regional", "Run a regional scheduler.", _SETUP),
     "agent": Entry(
-        "intertie.cli.setup.serve", "agent", "Run an agent, or look at this machine.", _SETUP
+        "intertie.cli.setup.serve", "agent", "Run a node agent, or inspect this machine.", _SETUP
     ),
-    "backup": Entry("intertie.cli.setup.backup", "app", "Save and restore state and keys.", _SETUP),
+    "backup": Entry(
+        "intertie.cli.setup.backup", "app", "Back up and restore state and keys.", _SETUP
+    ),
     "policy": Entry(
-        "intertie.cli.policy.commands", "app", "See, set and test the residency policy.", _SETUP
+        "intertie.cli.policy.commands", "app", "Show, set and test the residency policy.", _SETUP
     ),
     "schema": Entry("intertie.cli.setup.schema", "app", "Print JSON Schemas.", _SETUP),
     "version": Entry("intertie.cli.setup.version", "version", "Print the version.", _SETUP),
 }
-"""Every command: its module, its function or group, and its line in the help."""
+"""The module, attribute and help line of each top-level command."""
 
 
 class Root(LazyGroup):
-    """All commands; an error of the catalogue becomes text and an exit code."""
+    """The top-level group. Converts an `IntertieError` to a message and an exit code."""
 
     entries = COMMANDS
 
@@ -84,20 +113,20 @@ class Root(LazyGroup):
         try:
             return super().invoke(ctx)
         except IntertieError as problem:
-            if isinstance(ctx.obj, Globals) and ctx.obj.traceback:
+            if isinstance(ctx.obj, GlobalOptions) and ctx.obj.traceback:
                 raise
-            raise typer.Exit(tell(problem, _context_in_use(ctx))) from None
+            raise typer.Exit(print_error(problem, _context_in_use(ctx))) from None
         except BrokenPipeError:
-            # Whoever read our output has gone; Python's own flush at exit must not complain.
+            # The reader closed the pipe. Redirect stdout so that the flush at exit succeeds.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             raise typer.Exit(1) from None
 
 
 def _context_in_use(ctx: Any) -> str:  # noqa: ANN401 - as in typer
-    """The name of the context that the command used; empty if there is none."""
-    chosen = ctx.obj.context if isinstance(ctx.obj, Globals) else ""
-    if chosen:
-        return str(chosen)
+    """Return the name of the context that the command used, or an empty string."""
+    selected = ctx.obj.context if isinstance(ctx.obj, GlobalOptions) else ""
+    if selected:
+        return str(selected)
     from intertie.sdk.contexts import load_contexts
 
     try:
@@ -121,26 +150,26 @@ def root(
     ctx: typer.Context,
     context: Annotated[
         str,
-        typer.Option(envvar="INTERTIE_CONTEXT", help="Which federation and identity to use."),
+        typer.Option(envvar="INTERTIE_CONTEXT", help="Context (federation and identity) to use."),
     ] = "",
     patience: Annotated[
         str,
         typer.Option(
             envvar="INTERTIE_PATIENCE",
-            help="How long to try again when nothing answers, for example 30s; 3s if left out.",
+            help="How long to retry when the server is unavailable, such as 30s. Default: 3s.",
         ),
     ] = "",
     traceback: Annotated[
-        bool, typer.Option("--traceback", help="Show where in the program an error came from.")
+        bool, typer.Option("--traceback", help="Print a Python traceback on errors.")
     ] = False,
 ) -> None:
-    """Submit AI tasks to a federation of computing power, and check what they cost."""
-    ctx.obj = Globals(context=context, traceback=traceback, patience=patience)
+    """Submit AI tasks to a federation of compute pools and verify their cost."""
+    ctx.obj = GlobalOptions(context=context, traceback=traceback, patience=patience)
 
 
 def run() -> int:
     """Run the command in `sys.argv` and return its exit code."""
-    sys.excepthook = print_traceback if "--traceback" in sys.argv else tell_fault
+    sys.excepthook = print_traceback if "--traceback" in sys.argv else print_internal_error
     try:
         get_command(app)()
     except SystemExit as stop:

@@ -1,7 +1,7 @@
-"""A group of commands that are imported when they are called, not when they are listed.
+"""A command group that imports each command only when it runs.
 
-`intertie --help` and `intertie version` must be quick, and most commands need gRPC. So the root has
-a table of names with one line of help each; the module behind a name is loaded when it is run.
+`intertie --help` and `intertie version` must be fast, but most commands import gRPC. The group
+therefore lists commands from a table of names and help lines.
 """
 
 from collections.abc import Iterator, Mapping
@@ -17,9 +17,9 @@ from typer.main import get_command, get_group
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One name: where its command is, and its line in the help.
+    """The location and help line of a command.
 
-    `attribute` of `module` is a `typer.Typer` (a group) or a function (a command).
+    `attribute` names a `typer.Typer` (a group) or a function (a command) in `module`.
     """
 
     module: str
@@ -29,30 +29,30 @@ class Entry:
 
     def load(self, name: str) -> Any:  # noqa: ANN401 - typer's own copy of click has no public name
         """Import the command."""
-        found = getattr(import_module(self.module), self.attribute)
-        if isinstance(found, typer.Typer):
-            found.rich_markup_mode = None
-            command: Any = get_group(found)
+        target = getattr(import_module(self.module), self.attribute)
+        if isinstance(target, typer.Typer):
+            target.rich_markup_mode = None
+            command: Any = get_group(target)
         else:
             single = typer.Typer(add_completion=False, rich_markup_mode=None)
-            single.command(name)(found)
+            single.command(name)(target)
             command = get_command(single)
         command.name = name
         return command
 
 
 class LazyGroup(TyperGroup):
-    """See the module's text. A subclass sets `entries`."""
+    """A group whose commands are listed in `entries`, which a subclass sets."""
 
     entries: Mapping[str, Entry] = {}
     _listing = False
 
     def list_commands(self, ctx: Any) -> list[str]:  # noqa: ANN401 - as in typer
-        """Names of the group's own commands, then those of `entries`."""
+        """Return the names of the registered commands, followed by those in `entries`."""
         return [*super().list_commands(ctx), *self.entries]
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:  # noqa: ANN401 - as in typer
-        """The command; while names are listed only its name and help."""
+        """Import and return a command. While listing, return a stub with only its help line."""
         entry = self.entries.get(cmd_name)
         if entry is None:
             return super().get_command(ctx, cmd_name)
@@ -66,7 +66,7 @@ class LazyGroup(TyperGroup):
             super().format_help(ctx, formatter)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - as in typer
-        """Write the names under the headings of the table."""
+        """List the commands, grouped by panel."""
         if self.commands:
             super().format_commands(ctx, formatter)
             return

@@ -1,4 +1,4 @@
-"""Options that many commands share. Loads nothing but typer."""
+"""Options shared by many commands. Imports only typer, to keep startup fast."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -8,7 +8,7 @@ import typer
 
 
 class Format(StrEnum):
-    """How a command prints what it found."""
+    """An output format."""
 
     TABLE = "table"
     WIDE = "wide"
@@ -19,22 +19,24 @@ class Format(StrEnum):
 
 Output = Annotated[
     Format,
-    typer.Option("-o", "--output", help="table, wide, json, yaml, or name (one a line)."),
+    typer.Option("-o", "--output", help="Output format. `name` prints one name per line."),
 ]
 
 Project = Annotated[
-    str, typer.Option("--project", help="The project; that of the identity if left out.")
+    str, typer.Option("--project", help="Project. Default: the project of your identity.")
 ]
 
 TaskId = Annotated[
     str,
-    typer.Argument(metavar="ID", help="Full name, id, display name, or a unique beginning of one."),
+    typer.Argument(
+        metavar="ID", help="Task ID, display name, a unique prefix of either, or full name."
+    ),
 ]
 
 
 @dataclass(frozen=True, slots=True)
-class Globals:
-    """The options that stand before the command."""
+class GlobalOptions:
+    """Global options, which come before the command name."""
 
     context: str = ""
     traceback: bool = False
@@ -42,7 +44,7 @@ class Globals:
 
 
 def is_given(ctx: typer.Context, parameter: str) -> bool:
-    """Whether the command line sets a parameter, named as in the command's function."""
+    """Return whether the command line sets a parameter, given by its Python name."""
     source = ctx.get_parameter_source(parameter)
     return source is not None and source.name == "COMMANDLINE"
 

@@ -42,9 +42,9 @@ _STYLES = {
 
 @dataclass(frozen=True, slots=True)
 class Column(Generic[T]):
-    """One column: its title, what it shows of a value, and whether only `-o wide` shows it.
+    """A table column. `text` formats a value, and a `wide` column appears only with `-o wide`.
 
-    A `brief` column holds free text, which the default table on a terminal shortens with "...".
+    A `brief` column contains free text, which the default table on a terminal shortens with "...".
     """
 
     title: str
@@ -53,7 +53,7 @@ class Column(Generic[T]):
     brief: bool = False
 
     def cell(self, value: T, *, shorten: bool) -> str:
-        """The text for one row of a table."""
+        """Return the text of this column for one row."""
         text = self.text(value)
         if shorten and self.brief and len(text) > _BRIEF_WIDTH:
             return text[: _BRIEF_WIDTH - 3] + "..."
@@ -62,13 +62,13 @@ class Column(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class View(Generic[T]):
-    """How values of one kind are printed.
+    """Prints values of one type in every output format.
 
     Args:
-        plural: key of the list in JSON.
-        columns: of the table.
-        name: what `-o name` prints.
-        json: the JSON object of one value.
+        plural: JSON key of the list.
+        columns: Table columns.
+        name: Returns the text for `-o name`.
+        json: Returns the JSON object of one value.
     """
 
     plural: str
@@ -76,31 +76,31 @@ class View(Generic[T]):
     name: Callable[[T], str]
     json: Callable[[T], dict[str, Any]]
 
-    def many(self, values: Sequence[T], output: Format) -> None:
+    def print_list(self, values: Sequence[T], output: Format) -> None:
         """Print a list."""
         match output:
             case Format.JSON | Format.YAML:
-                structured({self.plural: [self.json(value) for value in values]}, output)
+                print_structured({self.plural: [self.json(value) for value in values]}, output)
             case Format.NAME:
-                lines(self.name(value) for value in values)
+                print_lines(self.name(value) for value in values)
             case _:
-                shown = [c for c in self.columns if output is Format.WIDE or not c.wide]
+                columns = [c for c in self.columns if output is Format.WIDE or not c.wide]
                 shorten = output is Format.TABLE and sys.stdout.isatty()
-                rows = [[c.cell(value, shorten=shorten) for c in shown] for value in values]
-                table([column.title for column in shown], rows)
+                rows = [[c.cell(value, shorten=shorten) for c in columns] for value in values]
+                print_table([column.title for column in columns], rows)
 
-    def one(self, value: T, output: Format) -> None:
-        """Print one value: all columns, one a line, as a table."""
+    def print_one(self, value: T, output: Format) -> None:
+        """Print one value. The table formats show every column on its own line."""
         match output:
             case Format.JSON | Format.YAML:
-                structured(self.json(value), output)
+                print_structured(self.json(value), output)
             case Format.NAME:
-                lines([self.name(value)])
+                print_lines([self.name(value)])
             case _:
-                facts([(c.title, c.text(value)) for c in self.columns])
+                print_fields([(c.title, c.text(value)) for c in self.columns])
 
 
-def structured(value: object, output: Format) -> None:
+def print_structured(value: object, output: Format) -> None:
     """Print JSON or YAML."""
     if output is Format.YAML:
         import yaml  # slow to import
@@ -113,34 +113,30 @@ def structured(value: object, output: Format) -> None:
     _write(text.rstrip("\n"))
 
 
-def json_line(value: object) -> None:
-    """Print one JSON object on a line of its own: an element of a stream."""
+def print_json_line(value: object) -> None:
+    """Print one JSON object on a single line, for streaming output."""
     _write(escape_json(json.dumps(value, ensure_ascii=False)))
 
 
-Tell = Callable[[Iterable[str]], None]
-"""Takes lines for people, such as `lines`."""
-
-
-def lines(texts: Iterable[str]) -> None:
+def print_lines(texts: Iterable[str]) -> None:
     """Print each text as exactly one line."""
     for text in texts:
         _write(escape(text))
 
 
-def document(text: str) -> None:
-    """Print a file's content: unchanged when piped, since it may be signed; else escaped."""
+def print_document(text: str) -> None:
+    """Print a file's content. Piped output is not escaped, because it may be signed."""
     sys.stdout.write(escape(text, keep="\n\t") if sys.stdout.isatty() else text)
     sys.stdout.flush()
 
 
-def table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print aligned columns under their titles."""
     _print_grid([titles, *rows], is_title=lambda row, _: row == 0)
 
 
-def facts(pairs: Sequence[tuple[str, str]]) -> None:
-    """Print `name  value` lines; those without a value are left out."""
+def print_fields(pairs: Sequence[tuple[str, str]]) -> None:
+    """Print `name  value` lines, omitting empty values."""
     rows = [
         ("" if number else name.lower(), line.expandtabs())
         for name, value in pairs
@@ -150,8 +146,8 @@ def facts(pairs: Sequence[tuple[str, str]]) -> None:
     _print_grid(rows, is_title=lambda _, column: column == 0)
 
 
-def notice(text: str) -> None:
-    """Print one message on stderr. Its further lines are indented."""
+def print_notice(text: str) -> None:
+    """Print one message on stderr, with continuation lines indented."""
     _write(escape_message(text), err=True)
 
 
@@ -164,8 +160,8 @@ def write_log(data: bytes, *, err: bool = False) -> None:
     stream.buffer.flush()
 
 
-def progress_is_shown() -> bool:
-    """Whether somebody looks at stderr."""
+def should_show_progress() -> bool:
+    """Return whether stderr is a terminal."""
     return sys.stderr.isatty()
 
 

@@ -1,7 +1,7 @@
-"""A whole federation on this machine: etcd, replicas, regions, agents, each a real process.
+"""Run a complete federation on one machine, with etcd, replicas, regions and agents as processes.
 
-Used by `intertie dev`, by `intertie demo` and by benchmarks. Every step may be repeated: what is
-there stays, what runs goes on.
+Used by `intertie dev`, the demo, tests and benchmarks. Operations are idempotent: they keep
+existing state and leave running processes alone.
 """
 
 import contextlib
@@ -15,9 +15,9 @@ from typing import Any
 
 from intertie.clock import SystemClock
 from intertie.devcluster import configs, database, identities, joining
+from intertie.devcluster.admin import run_blocking, set_initial_policy
 from intertie.devcluster.contexts import write_contexts
-from intertie.devcluster.delays import change_rtt, tell_delays, write_delays, write_latencies
-from intertie.devcluster.enrollment import finished, set_first_policy
+from intertie.devcluster.delays import change_rtt, send_delay_command, write_delays, write_latencies
 from intertie.devcluster.layout import (
     Description,
     Layout,
@@ -33,43 +33,47 @@ from intertie.sdk.policy.file import load_policy
 
 AGENTS = 2
 
-Tell = Callable[[str], None]
+OnProgress = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """How many replicas there are, and the kind of their store: `sqlite` or `postgres`."""
+    """The number of replicas and their store type, `sqlite` or `postgres`."""
 
     replicas: int = 1
     kind: str = "sqlite"
 
     def __str__(self) -> str:
-        """For people."""
         many = f"{self.replicas} replicas" if self.replicas > 1 else "one replica"
         return f"{many} on {self.kind}"
 
 
 class Cluster:
-    """See the module's text. `tell` hears what is being done, for progress."""
+    """Creates, starts and stops a development cluster.
 
-    def __init__(self, root: Path, tell: Tell = lambda _: None) -> None:
+    Args:
+        root: The state directory.
+        on_progress: Called with a short message before each step.
+    """
+
+    def __init__(self, root: Path, on_progress: OnProgress = lambda _: None) -> None:
         self.layout = Layout.at(root)
         self.processes = Processes(self.layout)
-        self._tell = tell
+        self._on_progress = on_progress
 
     @property
     def description(self) -> Description:
-        """What it consists of."""
+        """The cluster's topology and ports, read from the state directory."""
         return self.layout.load()
 
     @property
     def names(self) -> list[str]:
-        """Its processes in starting order."""
+        """The names of all processes, in start order."""
         return [name for wave in self.waves for name in wave]
 
     @property
     def waves(self) -> list[list[str]]:
-        """Its processes by what needs what: those of a wave start at once."""
+        """Process names grouped by dependency. The processes of one group start concurrently."""
         description = self.description
         second = ["renewal", *description.replicas, *(["delay"] if description.is_delayed else [])]
         first = [*description.etcds, *([database.NAME] if description.postgres else [])]
@@ -80,17 +84,17 @@ class Cluster:
     def up(
         self, agents: int | None = None, plan: Plan | None = None, store: Store | None = None
     ) -> None:
-        """Make what is missing and start what does not run.
+        """Create missing state and start all stopped processes.
 
         Args:
-            agents: of a new federation; None = as many as it has, or `AGENTS`.
-            plan: the regions of a new federation, instead of one with `agents`.
-            store: of a new federation; None = as it is, or SQLite and one replica.
+            agents: Number of agents. Defaults to the existing number, or `AGENTS` if new.
+            plan: The regions of a new cluster. Replaces the single default region.
+            store: Replicas and store. Defaults to the existing ones, or one replica on SQLite.
 
         Raises:
-            IntertieError: ALREADY_EXISTS, with other agents, regions, or another store;
-                UNREACHABLE, naming the process that did not start. What had started goes on, and
-                the next `up` continues.
+            IntertieError: ALREADY_EXISTS if the arguments conflict with the existing cluster;
+                UNREACHABLE if a process fails to start. Started processes keep running, and the
+                next `up` continues from there.
         """
         if shutil.which("etcd") is None:
             raise error(
@@ -99,69 +103,74 @@ class Cluster:
                 remedy="Install it: apt-get install etcd-server",
             )
         self.describe(agents, plan, store)
-        self._tell("issuing identities")
+        self._on_progress("issuing identities")
         identities.issue_all(self.layout, self.description, SystemClock())
         configs.write_prices(self.layout, plan)
         write_contexts(self.layout, self.description)
         for wave in self.waves:
             self._start_wave(wave)
         if plan is not None and plan.policy is not None:
-            finished(set_first_policy(self.layout, load_policy(plan.policy)))
+            run_blocking(set_initial_policy(self.layout, load_policy(plan.policy)))
 
     def describe(
         self, agents: int | None = None, plan: Plan | None = None, store: Store | None = None
     ) -> None:
-        """Write down what a new federation consists of, or find that it is the one that is there.
+        """Save the description of a new cluster, or check the arguments against the existing one.
 
-        Args and errors are those of `up`.
+        Arguments and errors are the same as for `up`.
         """
-        want = store or Store()
+        requested = store or Store()
         self.layout.root.mkdir(mode=0o711, parents=True, exist_ok=True)
         if not self.layout.description_file.exists():
-            kind: Any = {"replicas": want.replicas, "postgres": want.kind == database.NAME}
+            kind: Any = {
+                "replicas": requested.replicas,
+                "postgres": requested.kind == database.NAME,
+            }
             self.layout.save(
                 describe_plan(plan, **kind)
                 if plan is not None
                 else describe(agents or AGENTS, **kind)
             )
             return
-        has = Store(len(self.description.replicas), _kind(self.description))
-        if store is not None and want != has:
+        existing_store = Store(len(self.description.replicas), _kind(self.description))
+        if store is not None and requested != existing_store:
             raise error(
                 Reason.ALREADY_EXISTS,
-                f"{self.layout.root} holds a federation of {has}, not of {want}.",
-                remedy="Leave --replicas and --store out, or choose another --state directory.",
+                f"{self.layout.root} contains a federation with {existing_store}, not {requested}.",
+                remedy="Omit --replicas and --store, or choose another --state directory.",
             )
         if plan is not None:
-            self._same_regions(plan)
-        have = len(self.description.agents)
-        if agents is not None and agents != have:
+            self._check_same_regions(plan)
+        existing = len(self.description.agents)
+        if agents is not None and agents != existing:
             raise error(
                 Reason.ALREADY_EXISTS,
-                f"{self.layout.root} holds a federation with {have} agents, not {agents}.",
-                remedy="Leave --agents out to start that one, or choose another --state directory.",
+                f"{self.layout.root} contains a federation with {existing} agents, not {agents}.",
+                remedy="Omit --agents to start it, or choose another --state directory.",
             )
 
-    def _same_regions(self, plan: Plan) -> None:
-        have, want = list(self.description.regions), [region.id for region in plan.region]
-        if have != want:
+    def _check_same_regions(self, plan: Plan) -> None:
+        existing, requested = list(self.description.regions), [region.id for region in plan.region]
+        if existing != requested:
             raise error(
                 Reason.ALREADY_EXISTS,
-                f"{self.layout.root} holds a federation of {', '.join(have)}, not of the plan's"
-                f" {', '.join(want)}.",
-                remedy="Leave --regions out to start it, or choose another --state directory.",
+                (
+                    f"{self.layout.root} contains the regions {', '.join(existing)}, but the plan has "
+                    f"{', '.join(requested)}."
+                ),
+                remedy="Omit --regions to start it, or choose another --state directory.",
             )
 
     def start(self, name: str) -> Process:
-        """Start one process and wait until it serves."""
-        self._tell(f"starting {name}")
+        """Start one process and wait until it is healthy."""
+        self._on_progress(f"starting {name}")
         process = self._spawn(name)
         self.processes.wait_healthy(process)
         return process
 
     def _start_wave(self, names: list[str]) -> None:
-        """Start several at once and wait until all serve."""
-        self._tell(f"starting {', '.join(names)}")
+        """Start several processes concurrently and wait until all are healthy."""
+        self._on_progress(f"starting {', '.join(names)}")
         for process in [self._spawn(name) for name in names]:
             self.processes.wait_healthy(process)
 
@@ -187,96 +196,96 @@ class Cluster:
             self.layout.save(after)
 
     def kill(self, name: str) -> None:
-        """End one process as a crash does; of an agent the supervisor too, and so its tasks."""
-        self._end(name, kill=True)
+        """Kill a process with SIGKILL. For an agent, also kill its supervisor and its tasks."""
+        self._stop_process(name, kill=True)
 
-    def _end(self, name: str, *, kill: bool = False) -> None:
+    def _stop_process(self, name: str, *, kill: bool = False) -> None:
         supervisors = self._supervisors(name)
         if not kill:
             self.processes.stop(name)
         for pid in supervisors:
-            with contextlib.suppress(ProcessLookupError):  # it was ending already
+            with contextlib.suppress(ProcessLookupError):  # It has already exited.
                 os.kill(pid, signal.SIGKILL if kill else signal.SIGTERM)
         if kill:
             self.processes.stop(name, kill=True)
 
     def change_delay(self, first: str, second: str, rtt_ms: float) -> list[dict[str, Any]]:
-        """Let a round trip between two regions take so long from now on; returns all paths.
+        """Set the round-trip time between two regions and return all delay paths.
 
-        What regions measure, and with it the plans of the federation, follow within seconds.
+        The regions' measurements and the federation's routing follow within seconds.
         """
-        paths = tell_delays(self.layout, {"from": first, "to": second, "rtt_ms": rtt_ms})
+        paths = send_delay_command(self.layout, {"from": first, "to": second, "rtt_ms": rtt_ms})
         change_rtt(self.layout, first, second, rtt_ms)
         return paths
 
     # --- whole regions ---------------------------------------------------------------------------
 
     def join_region(self, region: str) -> bool:
-        """Have a region that comes later ask to join; True once it is approved and may start.
+        """Request to join a region that the plan defers. Return True once it is approved.
 
-        Repeat it after `approve_region`, or `intertie region approve`. Where it joined before,
-        nothing is done.
+        Call this again after `approve_region` or `intertie region approve`. It does nothing if the
+        region has already joined.
         """
-        own = self._region(region)
-        if not own.joins or not own.is_away:
+        entry = self._region(region)
+        if not entry.joins or not entry.is_pending:
             return True
         self.layout.joined(region).mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not finished(joining.ask_to_join(self.layout, self.description, own)):
+        if not run_blocking(joining.request_join(self.layout, self.description, entry)):
             return False
-        regions = {**self.description.regions, region: replace(own, is_away=False)}
+        regions = {**self.description.regions, region: replace(entry, is_pending=False)}
         self.layout.save(replace(self.description, regions=regions))
         write_contexts(self.layout, self.description)
         return True
 
     def approve_region(self, region: str, reason: str) -> None:
-        """Let a region in that asks to join, as the administrator; NOT_FOUND if it does not."""
-        finished(joining.approve(self.layout, self._region(region), reason))
+        """Approve a region's join request. Raise NOT_FOUND if there is none."""
+        run_blocking(joining.approve(self.layout, self._region(region), reason))
 
     def start_region(self, region: str) -> None:
-        """Start a region and its agents, as far as they do not run.
+        """Start a region and its agents, skipping those that are running.
 
         Raises:
-            IntertieError: WRONG_STATE if it has not joined.
+            IntertieError: WRONG_STATE if the region has not joined.
         """
-        own = self._region(region)
-        if own.is_away:
+        entry = self._region(region)
+        if entry.is_pending:
             raise error(
                 Reason.WRONG_STATE,
                 f"{region} is not a member yet.",
-                remedy=f"Let it join: intertie dev join {region}",
+                remedy=f"Join it first: intertie dev join {region}",
             )
         self._start_wave([region])
-        self._start_wave(list(own.agents))
+        self._start_wave(list(entry.agents))
 
     def stop_region(self, region: str, *, kill: bool = False) -> None:
-        """End a region, its agents and their tasks: in good order, or as a power cut does."""
+        """Stop a region, its agents and their tasks. `kill` simulates a power failure."""
         names = [region, *self._region(region).agents]
         for name in names if kill else reversed(names):
-            self._tell(f"stopping {name}")
-            self._end(name, kill=kill)
+            self._on_progress(f"stopping {name}")
+            self._stop_process(name, kill=kill)
 
     def _region(self, region: str) -> Region:
-        found = self.description.regions.get(region)
-        if found is None:
+        entry = self.description.regions.get(region)
+        if entry is None:
             raise error(
                 Reason.NOT_FOUND,
                 f"There is no region {region!r}.",
-                remedy="One of: " + ", ".join(self.description.regions),
+                remedy="Choose one of: " + ", ".join(self.description.regions),
             )
-        return found
+        return entry
 
     def _enroll(self, agent: str) -> None:
-        """Let an agent of a region that joined get its identity there, unless it has one."""
-        own = self.description.region_of(agent)
-        identity = configs.agent_identity(self.layout, own, agent)
-        if own.joins and not (identity / "cert.pem").exists():
-            finished(joining.enroll(self.layout, own, agent))
+        """Enroll an agent with a token if its region joined by token and it has no identity."""
+        entry = self.description.region_of(agent)
+        identity = configs.agent_identity(self.layout, entry, agent)
+        if entry.joins and not (identity / "cert.pem").exists():
+            run_blocking(joining.enroll(self.layout, entry, agent))
 
     def down(self) -> None:
-        """Stop everything in good order."""
+        """Stop all processes gracefully."""
         for name in reversed(self.names):
-            self._tell(f"stopping {name}")
-            self._end(name)
+            self._on_progress(f"stopping {name}")
+            self._stop_process(name)
 
     def _supervisors(self, name: str) -> list[int]:
         return supervisor_pids(self.layout.process(name)) if name in self.description.agents else []
@@ -324,10 +333,11 @@ def _kind(description: Description) -> str:
 
 
 def supervisor_pids(state: Path) -> list[int]:
-    """The supervisors that an agent started, known by their command line, wherever their directory
-    is now.
+    """Return the PIDs of the supervisors that were started for an agent's state directory.
 
-    Above each stands its guard, with the same command line. It ends by itself, and must end last.
+    They are found by command line, so this works even if the directory has moved. Each supervisor's
+    parent is a watchdog with the same command line. The watchdog is excluded, because it must exit
+    last and does so by itself.
     """
     mark = b"\0%b\0--cgroup\0" % os.fsencode(state / "supervisor")
     parents = {}
@@ -340,7 +350,7 @@ def supervisor_pids(state: Path) -> list[int]:
 
 
 def etcd_argv(layout: Layout, description: Description, name: str) -> list[str]:
-    """One member of etcd, with TLS and client certificates, on loopback."""
+    """Return the command line of an etcd member that listens on loopback with mutual TLS."""
     client, peer, metrics = description.etcds[name]
     identity = layout.identity("etcd")
     url, peer_url = f"https://127.0.0.1:{client}", f"https://127.0.0.1:{peer}"
@@ -366,6 +376,7 @@ def etcd_argv(layout: Layout, description: Description, name: str) -> list[str]:
         "log-level": "warn",
         "logger": "zap",
     }
-    if len(members) == 1:  # it waits up to one election timeout before it elects itself
+    # A single member waits up to one election timeout before it elects itself.
+    if len(members) == 1:
         flags |= {"heartbeat-interval": "50", "election-timeout": "250"}
     return ["etcd", *(f"--{flag}={value}" for flag, value in flags.items())]

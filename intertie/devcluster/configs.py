@@ -1,23 +1,23 @@
-"""The configuration files of a development federation, from its description.
+"""Generate the configuration files of a development cluster from its description.
 
-Leases are short, so that what a person tries out (kill a node, watch the move) takes seconds. The
-values are written as a person would write them; each service checks its own file.
+Leases are short, so that an experiment such as killing a node takes only seconds.
 """
 
 import json
 import os
-import re
 from collections.abc import Mapping
 from pathlib import Path
+
+import tomli_w
 
 from intertie.devcluster import database
 from intertie.devcluster.identities import operator, replica_id
 from intertie.devcluster.layout import PROJECT, TRUST_DOMAIN, Description, Layout, Ports, Region
 from intertie.devcluster.plan import Plan, PricesPlan
 from intertie.devcluster.processes import interpreter
-from intertie.sdk.membership.node_setup import closed_to_others
+from intertie.sdk.membership.node_setup import find_private_path
 
-Value = str | int | float | bool | list[str]
+Value = str | int | float | bool | list[str] | dict[str, str]
 Table = Mapping[str, Value]
 
 BEACON: Mapping[str, Value] = {
@@ -26,13 +26,11 @@ BEACON: Mapping[str, Value] = {
     "window": 20,
     "max_age": "1m",
 }
-"""Probes so often that a change is seen within seconds, and one slow answer of a busy machine is no
-p95; the longest round trip of a plan is in time.
+"""Frequent probes detect a change within seconds and keep one slow response on a busy machine out
+of the p95. The timeout covers the longest round trip that a plan allows.
 """
 PRICES = PricesPlan(device_hour="1.20", core_hour="0.04", gib_hour="0.005")
-"""Of the federation."""
-BARE = re.compile(r"[A-Za-z0-9_-]+")
-"""A key that TOML takes without quotes."""
+"""The federation's default prices."""
 AGENT_CPU = "2"
 AGENT_MEMORY = "2GiB"
 AGENT_DISK = "4GiB"
@@ -43,7 +41,7 @@ UIDS_PER_AGENT = 500
 def federation(
     layout: Layout, description: Description, name: str = "federation"
 ) -> dict[str, Table]:
-    """Of one replica."""
+    """Return the configuration of a federation replica."""
     ports = description.replicas[name]
     place = description.jurisdiction
     readers = {PROJECT: place, "admin/dev": place, **description.readers}
@@ -75,44 +73,47 @@ def federation(
 
 
 def write_prices(layout: Layout, plan: Plan | None) -> None:
-    """Write the price lists of a new federation and of its regions; what is there stays."""
+    """Write the price lists of the federation and its regions, keeping existing files."""
     _write_list(layout.prices_file, "dev-1", PRICES)
-    for own in plan.region if plan is not None else ():
-        if own.prices is not None:
-            path = layout.region_prices_file(own.id)
+    for region_info in plan.region if plan is not None else ():
+        if region_info.prices is not None:
+            path = layout.region_prices_file(region_info.id)
             path.parent.mkdir(mode=0o700, exist_ok=True)
-            _write_list(path, f"dev-{own.id}-1", own.prices)
+            _write_list(path, f"dev-{region_info.id}-1", region_info.prices)
 
 
 def _write_list(path: Path, version: str, prices: PricesPlan) -> None:
     if path.exists():
         return
-    text = json.dumps(prices.listed(version).to_fields(), indent=2)
+    text = json.dumps(prices.to_price_list(version).to_fields(), indent=2)
     path.write_text(text + "\n", encoding="utf-8")
 
 
 def _region_prices(layout: Layout, description: Description) -> Table:
-    files = {own.id: layout.region_prices_file(own.id) for own in description.regions.values()}
+    files = {
+        region_info.id: layout.region_prices_file(region_info.id)
+        for region_info in description.regions.values()
+    }
     return {region: str(path) for region, path in files.items() if path.exists()}
 
 
 def region(layout: Layout, description: Description, name: str) -> dict[str, Table]:
-    """Of one region; the federation must have made its keys."""
+    """Return the configuration of a region. The federation must have generated its keys."""
     keys = layout.process("federation") / "keys"
-    own = description.regions[name]
+    region_info = description.regions[name]
     return {
         "": {
-            "region": own.id,
-            "jurisdiction": own.jurisdiction,
-            "coordinates": ",".join(str(degrees) for degrees in own.coordinates or ()),
+            "region": region_info.id,
+            "jurisdiction": region_info.jurisdiction,
+            "coordinates": ",".join(str(degrees) for degrees in region_info.coordinates or ()),
             "trust_domain": TRUST_DOMAIN,
             "state_dir": str(layout.process(name)),
-            "identity_dir": str(region_identity(layout, own, name)),
-            "listen": f"127.0.0.1:{own.ports.grpc}",
-            "metrics_port": own.ports.telemetry,
+            "identity_dir": str(region_identity(layout, region_info, name)),
+            "listen": f"127.0.0.1:{region_info.ports.grpc}",
+            "metrics_port": region_info.ports.telemetry,
         },
         "federation": {
-            "endpoints": [f"127.0.0.1:{port}" for port in own.uplinks.values()]
+            "endpoints": [f"127.0.0.1:{port}" for port in region_info.uplinks.values()]
             or description.endpoints,
             "grant_keys": [_line(keys / "grant.pub")],
             "witnesses": [_line(keys / "witness.vkey")],
@@ -126,29 +127,39 @@ def region(layout: Layout, description: Description, name: str) -> dict[str, Tab
             "summary_interval": "1s",
         },
         "log": {"heartbeat": "10s"},
-        "peer_blobs": {peer: str(layout.process(peer) / "blobs") for peer in own.reads},
-        **_beacon(own),
-        **_region_enrollment(layout, own),
+        "peer_blobs": {peer: str(layout.process(peer) / "blobs") for peer in region_info.reads},
+        **_beacon(region_info),
+        **_region_enrollment(layout, region_info),
     }
 
 
-def region_identity(layout: Layout, own: Region, name: str) -> Path:
-    """Where the identity of a region's scheduler is."""
-    return layout.joined(own.id) / "identity" if own.joins else layout.identity(name)
+def region_identity(layout: Layout, region_info: Region, name: str) -> Path:
+    """Return the identity directory of a region's scheduler."""
+    return (
+        layout.joined(region_info.id) / "identity" if region_info.joins else layout.identity(name)
+    )
 
 
-def agent_identity(layout: Layout, own: Region, agent: str) -> Path:
-    """Where the identity of an agent is."""
-    return layout.joined(own.id) / agent / "identity" if own.joins else layout.identity(agent)
+def agent_identity(layout: Layout, region_info: Region, agent: str) -> Path:
+    """Return the identity directory of an agent."""
+    return (
+        layout.joined(region_info.id) / agent / "identity"
+        if region_info.joins
+        else layout.identity(agent)
+    )
 
 
-def operator_identity(layout: Layout, own: Region, name: str) -> Path:
-    """Where the identity of a region's operator is."""
-    return layout.joined(own.id) / "operator" if own.joins else layout.identity(operator(name))
+def operator_identity(layout: Layout, region_info: Region, name: str) -> Path:
+    """Return the identity directory of a region's operator."""
+    return (
+        layout.joined(region_info.id) / "operator"
+        if region_info.joins
+        else layout.identity(operator(name))
+    )
 
 
 def _shared(layout: Layout, description: Description) -> Table:
-    """What the replicas have in common."""
+    """Return the store, key and blob settings that all replicas share."""
     if not description.postgres:
         return {}
     first = layout.process("federation")
@@ -163,7 +174,7 @@ def _replicas(description: Description, ports: Ports) -> dict[str, Table]:
 
 
 def _federation_enrollment(layout: Layout, description: Description, name: str) -> dict[str, Table]:
-    """Where people join at this replica; they are told of all, for whichever owns the shards."""
+    """Return a replica's enrollment settings. They list all replicas, since any may be the leader."""
     if name not in description.joins:
         return {}
     listen = f"127.0.0.1:{description.joins[name]}"
@@ -178,25 +189,27 @@ def _federation_enrollment(layout: Layout, description: Description, name: str) 
     }
 
 
-def _region_enrollment(layout: Layout, own: Region) -> dict[str, Table]:
-    if not own.join:
+def _region_enrollment(layout: Layout, region_info: Region) -> dict[str, Table]:
+    if not region_info.join:
         return {}
-    ca = layout.joined(own.id) / "ca" if own.joins else layout.regional_ca(own.id)
-    return {"enrollment": {"ca_dir": str(ca), "listen": f"127.0.0.1:{own.join}"}}
+    ca = (
+        layout.joined(region_info.id) / "ca"
+        if region_info.joins
+        else layout.regional_ca(region_info.id)
+    )
+    return {"enrollment": {"ca_dir": str(ca), "listen": f"127.0.0.1:{region_info.join}"}}
 
 
-def _beacon(own: Region) -> dict[str, Table]:
-    """Where a region is probed, and how it reaches the beacons of others."""
-    if not own.beacon:
+def _beacon(region_info: Region) -> dict[str, Table]:
+    """Return a region's beacon address and its proxied routes to the other beacons."""
+    if not region_info.beacon:
         return {}
-    return {
-        "beacon": {"listen": f"127.0.0.1:{own.beacon}", **BEACON},
-        "beacon.via": {region: f"127.0.0.1:{port}" for region, port in own.doors.items()},
-    }
+    via = {region: f"127.0.0.1:{port}" for region, port in region_info.beacon_routes.items()}
+    return {"beacon": {"listen": f"127.0.0.1:{region_info.beacon}", **BEACON, "via": via}}
 
 
 def agent(layout: Layout, description: Description, name: str) -> dict[str, Table]:
-    """Of one agent. Each has its share of this machine and its own range of user ids."""
+    """Return the configuration of an agent, with its own capacity and range of user IDs."""
     number = list(description.agents).index(name)
     region = description.region_of(name)
     return {
@@ -220,47 +233,37 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
 
 
 def first_uid(number: int) -> int:
-    """The first user id of an agent's tasks; 0 = tasks run as our own user."""
-    return 0 if why_one_user() else FIRST_UID + number * UIDS_PER_AGENT
+    """Return the first user ID for an agent's tasks. 0 runs tasks as the current user."""
+    return 0 if shared_user_reason() else FIRST_UID + number * UIDS_PER_AGENT
 
 
-def why_one_user() -> str:
-    """Why tasks run as our own user; empty if each has a user of its own."""
+def shared_user_reason() -> str:
+    """Return why tasks must run as the current user, or an empty string if they need not."""
     if os.geteuid() != 0:
-        return "only root can give each task a user of its own"
-    if closed := closed_to_others(Path(interpreter()).resolve()):
-        return f"other users cannot reach {interpreter()}: {closed} is private"
+        return "only root can run each task as a separate user"
+    if private := find_private_path(Path(interpreter()).resolve()):
+        return f"other users cannot reach {interpreter()}: {private} is private"
     return ""
 
 
-def isolation() -> str:
-    """What people should know of the users that tasks run as; empty if nothing."""
-    why = why_one_user()
+def isolation_warning() -> str:
+    """Return a warning if tasks run as the current user, or an empty string."""
+    why = shared_user_reason()
     if not why:
         return ""
     return (
-        f"Tasks run as the user that you are, for {why}. They can read, change and end whatever "
-        "you can, the federation's keys among it: run only tasks that you trust."
+        f"Tasks run as your user, because {why}. They can read, modify and kill anything that you "
+        "can, including the federation's keys. Run only tasks that you trust."
     )
 
 
 def write(layout: Layout, name: str, tables: Mapping[str, Table]) -> None:
-    """Write the file of a process."""
-    lines = []
-    for table, values in tables.items():
-        if table:
-            lines.append(f"\n[{table}]")
-        # JSON's strings, numbers, booleans and arrays of strings are TOML's too.
-        lines.extend(f"{_key(key)} = {json.dumps(value)}" for key, value in values.items())
+    """Write the configuration file of a process."""
+    settings = {**tables[""], **{key: table for key, table in tables.items() if key}}
     path = layout.config(name)
     path.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
     path.touch(mode=0o600)
-    path.write_text("\n".join(lines) + "\n", encoding="utf-8")
-
-
-def _key(name: str) -> str:
-    """A name as a key of TOML."""
-    return name if BARE.fullmatch(name) else json.dumps(name)
+    path.write_text(tomli_w.dumps(settings), encoding="utf-8")
 
 
 def _etcd(layout: Layout, description: Description) -> Table:

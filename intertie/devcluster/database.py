@@ -1,6 +1,6 @@
-"""The PostgreSQL of a development federation: one server on loopback, with a password of its own.
+"""The PostgreSQL server of a development cluster.
 
-With fsync, as in production. Must not be used beyond this machine.
+It listens on loopback only, uses a generated password and runs with fsync, as in production.
 """
 
 import secrets
@@ -13,7 +13,7 @@ NAME = "postgres"
 
 
 def server(layout: Layout, description: Description) -> PostgresServer:
-    """The server; `prepare` makes its files. CONFIG_INVALID if PostgreSQL is not installed."""
+    """Return the server, without starting it. Raise CONFIG_INVALID if it is not installed."""
     if postgres_programs() is None:
         raise error(
             Reason.CONFIG_INVALID,
@@ -29,7 +29,7 @@ def server(layout: Layout, description: Description) -> PostgresServer:
 
 
 def _password(layout: Layout) -> str:
-    """Made once; only our own user may read it."""
+    """Return the password, generating it on first use in a file with mode 0600."""
     path = layout.identities / "postgres.password"
     if not path.exists():
         path.touch(mode=0o600)

@@ -1,8 +1,7 @@
-"""The delay proxy of a development federation: its file of routes, and commands to it.
+"""Configure and control the delay proxy of a development cluster.
 
-Each region's link to the federation and its probes of other regions' beacons pass the proxy, which
-takes as long as a real link between the two places. The proxy itself is
-`intertie.devcluster.delay`, a process of its own.
+Each region's federation session and beacon probes pass through the proxy, which adds the latency
+between the two locations. The proxy (`intertie.devcluster.delay`) is a separate process.
 """
 
 import json
@@ -13,11 +12,11 @@ from typing import Any
 from intertie.devcluster.layout import Description, Layout, Rtt
 from intertie.errors import Reason, error
 
-ANSWER_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 
 
 def write_delays(layout: Layout, description: Description) -> None:
-    """Write what the proxy reads at its start."""
+    """Write the routes and delays that the proxy reads at startup."""
     routes: list[dict[str, str | int]] = [
         {
             "listen": port,
@@ -37,7 +36,7 @@ def write_delays(layout: Layout, description: Description) -> None:
             "udp": True,
         }
         for region in description.regions.values()
-        for place, port in region.doors.items()
+        for place, port in region.beacon_routes.items()
     ]
     paths = [
         {"from": origin, "to": place, "delay_ms": rtt.ms / 2, "jitter_ms": rtt.jitter_ms}
@@ -49,13 +48,13 @@ def write_delays(layout: Layout, description: Description) -> None:
 
 
 def write_latencies(layout: Layout, description: Description) -> None:
-    """Write the round trips that count until they are measured: no probe takes longer."""
+    """Write upper bounds on round-trip times, which the federation uses until it has measurements."""
     pairs = [
         {"from": origin, "to": place, "p95_ms": rtt.ms + 2 * rtt.jitter_ms}
         for rtt in description.rtts
         for origin, place in ((rtt.first, rtt.second), (rtt.second, rtt.first))
     ]
-    # A region is one site: from it to itself there is no way to go.
+    # A region is a single site, so its latency to itself is zero.
     pairs += [
         {"from": region.id, "to": region.id, "p95_ms": 0.0}
         for region in description.regions.values()
@@ -65,7 +64,7 @@ def write_latencies(layout: Layout, description: Description) -> None:
 
 
 def change_rtt(layout: Layout, first: str, second: str, ms: float) -> None:
-    """Keep a round trip: for the next start of the proxy and of the replica."""
+    """Save a round-trip time for the next start of the proxy and the replica."""
     description = layout.load()
     pair = {first, second}
     old = next((rtt for rtt in description.rtts if {rtt.first, rtt.second} == pair), None)
@@ -75,29 +74,30 @@ def change_rtt(layout: Layout, first: str, second: str, ms: float) -> None:
     layout.save(replace(description, rtts=(*rest, new)))
 
 
-def tell_delays(layout: Layout, command: dict[str, Any]) -> list[dict[str, Any]]:
-    """Send a command to the proxy; returns the paths as they are then.
+def send_delay_command(layout: Layout, command: dict[str, Any]) -> list[dict[str, Any]]:
+    """Send a command to the proxy and return the resulting paths.
 
     Raises:
-        IntertieError: UNREACHABLE if it does not run; INVALID_ARGUMENT if it refuses.
+        IntertieError: UNREACHABLE if the proxy is not running; INVALID_FIELD if it rejects the
+            command.
     """
     with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(ANSWER_S)
+        connection.settimeout(RESPONSE_TIMEOUT_S)
         try:
             connection.connect(str(layout.delay_control))
             connection.sendall(json.dumps(command).encode() + b"\n")
-            answer = json.loads(connection.makefile().readline())
+            response = json.loads(connection.makefile().readline())
         except (OSError, ValueError):
             raise error(
                 Reason.UNREACHABLE,
-                "The delay proxy does not answer.",
-                remedy="It runs in federations of several regions: intertie dev up --regions FILE",
+                "The delay proxy is not responding.",
+                remedy="It runs only with several regions: intertie dev up --regions FILE",
             ) from None
-    if "error" in answer:
+    if "error" in response:
         raise error(
             Reason.INVALID_FIELD,
-            f"The delay proxy refuses: {answer['error']}",
-            remedy="Give a round trip in milliseconds, 0 to 20000.",
+            f"The delay proxy rejected the command: {response['error']}",
+            remedy="Use a round-trip time from 0 to 20000 milliseconds.",
         )
-    paths: list[dict[str, Any]] = answer["paths"]
+    paths: list[dict[str, Any]] = response["paths"]
     return paths

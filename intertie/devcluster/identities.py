@@ -1,7 +1,7 @@
-"""Issues what a development federation needs: CAs, identities, and their renewal.
+"""Create the CAs and identities of a development cluster, and renew them.
 
-On real hosts identities come by joining; here one process plays every CA. Leaves have the lives of
-`intertie.pki.profile`, so a small process issues them again in time (`renew`), as operators would.
+On real hosts, identities come from joining. Here one process acts as every CA. Certificates have
+the normal lifetimes of `intertie.pki.profile`, so a helper process calls `renew` periodically.
 """
 
 import random
@@ -30,33 +30,33 @@ REPLICA = "fed-1"
 
 
 @dataclass(frozen=True, slots=True)
-class Person:
-    """Whose identity it is: the directory's name and the SPIFFE ID; `authority` names the CA."""
+class IdentitySpec:
+    """An identity to issue: its directory name, its SPIFFE ID and the name of its CA."""
 
     name: str
     spiffe_id: str
     authority: str
 
 
-def people(description: Description) -> list[Person]:
-    """Everybody who needs an identity."""
+def identity_specs(description: Description) -> list[IdentitySpec]:
+    """Return all identities that the cluster issues directly."""
     fixed = [
         *(
-            Person(name, f"spiffe://{TRUST_DOMAIN}/federation/{replica_id(name)}", "root")
+            IdentitySpec(name, f"spiffe://{TRUST_DOMAIN}/federation/{replica_id(name)}", "root")
             for name in description.replicas
         ),
-        Person("user", f"spiffe://{TRUST_DOMAIN}/project/{PROJECT}/user", "root"),
-        Person("admin", f"spiffe://{TRUST_DOMAIN}/admin/dev", "root"),
-        Person("billing", f"spiffe://{TRUST_DOMAIN}/billing/dev", "root"),
-        Person("etcd", f"spiffe://{ETCD_DOMAIN}/federation/etcd", "etcd"),
-        Person("etcd-client", f"spiffe://{ETCD_DOMAIN}/federation/client", "etcd"),
+        IdentitySpec("user", f"spiffe://{TRUST_DOMAIN}/project/{PROJECT}/user", "root"),
+        IdentitySpec("admin", f"spiffe://{TRUST_DOMAIN}/admin/dev", "root"),
+        IdentitySpec("billing", f"spiffe://{TRUST_DOMAIN}/billing/dev", "root"),
+        IdentitySpec("etcd", f"spiffe://{ETCD_DOMAIN}/federation/etcd", "etcd"),
+        IdentitySpec("etcd-client", f"spiffe://{ETCD_DOMAIN}/federation/client", "etcd"),
     ]
     issued = [name for name, region in description.regions.items() if not region.joins]
-    return fixed + [person for name in issued for person in _of_region(description, name)]
+    return fixed + [spec for name in issued for spec in _region_identities(description, name)]
 
 
-def renewed_by_themselves(description: Description) -> set[str]:
-    """Who has the CA that issued it, and renews itself with it."""
+def self_renewing_processes(description: Description) -> set[str]:
+    """Return the processes that have access to their CA and renew their own certificates."""
     if not description.join:
         return set()
     return {
@@ -66,67 +66,67 @@ def renewed_by_themselves(description: Description) -> set[str]:
 
 
 def replica_id(process: str) -> str:
-    """The id of the replica that runs as this process."""
+    """Return the replica ID for a process name."""
     number = process.removeprefix("federation").removeprefix("-")
     return f"fed-{number}" if number else REPLICA
 
 
 def operator(process: str) -> str:
-    """The directory of the identity of a region's operator."""
+    """Return the name of the operator's identity directory for a region process."""
     return "operator" if process == "region" else f"operator-{process}"
 
 
-def _of_region(description: Description, process: str) -> list[Person]:
+def _region_identities(description: Description, process: str) -> list[IdentitySpec]:
     region = description.regions[process]
     domain = f"spiffe://{region_trust_domain(region.id, TRUST_DOMAIN)}"
     return [
-        Person(process, f"{domain}/scheduler", region.id),
-        Person(operator(process), f"{domain}/operator/dev", region.id),
-        *(Person(name, f"{domain}/node/{name}", region.id) for name in region.agents),
+        IdentitySpec(process, f"{domain}/scheduler", region.id),
+        IdentitySpec(operator(process), f"{domain}/operator/dev", region.id),
+        *(IdentitySpec(name, f"{domain}/node/{name}", region.id) for name in region.agents),
     ]
 
 
 def issue_all(layout: Layout, description: Description, clock: Clock) -> None:
-    """Make what is missing: CAs and identities. What is there stays."""
+    """Create the missing CAs and identities."""
     authorities = _authorities(layout, description, clock)
     layout.identities.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for person in people(description):
-        if not (layout.identity(person.name) / "cert.pem").exists():
-            _issue(layout, authorities, person, clock)
+    for spec in identity_specs(description):
+        if not (layout.identity(spec.name) / "cert.pem").exists():
+            _issue(layout, authorities, spec, clock)
 
 
 def renew(layout: Layout, description: Description, clock: Clock, rng: random.Random) -> list[str]:
-    """Issue again what is past half to two thirds of its life; returns whose."""
+    """Renew certificates past half to two thirds of their lifetime, and return their names."""
     authorities = _authorities(layout, description, clock)
     renewed = []
-    themselves = renewed_by_themselves(description)
-    for person in people(description):
-        if person.name in themselves:
+    self_renewing = self_renewing_processes(description)
+    for spec in identity_specs(description):
+        if spec.name in self_renewing:
             continue
-        domain = ETCD_DOMAIN if person.authority == "etcd" else TRUST_DOMAIN
-        credentials = load(layout.identity(person.name), domain)
+        domain = ETCD_DOMAIN if spec.authority == "etcd" else TRUST_DOMAIN
+        credentials = load(layout.identity(spec.name), domain)
         identity = credentials.identity
         not_before_ms = identity.not_after_ms - LEAF_TTL_MS[identity.role] - BACKDATE_MS
         due_ms = renew_at_ms(not_before_ms, identity.not_after_ms, rng)
         if clock.now().utc_ms >= due_ms:
-            _issue(layout, authorities, person, clock)
-            renewed.append(person.name)
+            _issue(layout, authorities, spec, clock)
+            renewed.append(spec.name)
     return renewed
 
 
 def _authorities(layout: Layout, description: Description, clock: Clock) -> dict[str, Authority]:
     root = _authority(layout.ca, TRUST_DOMAIN, clock)
-    found = {"root": root, "etcd": _authority(layout.etcd_ca, ETCD_DOMAIN, clock)}
+    authorities = {"root": root, "etcd": _authority(layout.etcd_ca, ETCD_DOMAIN, clock)}
     if not layout.signer.exists():
         write_authority(layout.signer, create_intermediate(root, clock.now()))
     for region in description.regions.values():
         if region.joins:
-            continue  # its CA is its own, and its key was made by it
+            continue  # This region generates its own CA when it joins.
         path = layout.regional_ca(region.id)
         if not path.exists():
             write_authority(path, create_regional(root, region.id, clock.now(), hosts=HOSTS))
-        found[region.id] = load_authority(path, TRUST_DOMAIN, region.id)
-    return found
+        authorities[region.id] = load_authority(path, TRUST_DOMAIN, region.id)
+    return authorities
 
 
 def _authority(path: Path, domain: str, clock: Clock) -> Authority:
@@ -136,10 +136,12 @@ def _authority(path: Path, domain: str, clock: Clock) -> Authority:
     return load_authority(path, domain)
 
 
-def _issue(layout: Layout, authorities: dict[str, Authority], person: Person, clock: Clock) -> None:
-    authority = authorities[person.authority]
-    spiffe_id = parse(person.spiffe_id, authority.federation)
+def _issue(
+    layout: Layout, authorities: dict[str, Authority], spec: IdentitySpec, clock: Clock
+) -> None:
+    authority = authorities[spec.authority]
+    spiffe_id = parse(spec.spiffe_id, authority.federation)
     key = new_key()
     hosts: Iterable[str] = HOSTS if spiffe_id.role in SERVING_ROLES else ()
     issued = issue(authority, spiffe_id, key.public_key(), clock.now(), hosts=tuple(hosts))
-    write_identity(layout.identity(person.name), key, issued)
+    write_identity(layout.identity(spec.name), key, issued)

@@ -1,25 +1,24 @@
-"""How a region that the plan keeps for later joins a running development federation, by tokens.
+"""Join a deferred region to a running development cluster with tokens.
 
-The same steps that `intertie token create`, `intertie join` and `intertie region approve` take on
-real hosts, by whoever takes them there. Everything lies in one directory of the region. Must not
-start processes.
+These are the steps that `intertie token create`, `intertie join` and `intertie region approve`
+perform on real hosts. All files go into one directory per region.
 """
 
 import asyncio
 from collections.abc import Iterable
 from pathlib import Path
 
-from intertie.devcluster.enrollment import ADMIN
+from intertie.devcluster.admin import ADMIN
 from intertie.devcluster.layout import Description, Layout, Region
 from intertie.enrollment.join_string import Purpose
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.files import read_private, write_private
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
-from intertie.sdk.membership.joiner import Joiner
+from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.node_setup import join_node
 from intertie.sdk.membership.operator import OperatorClient
-from intertie.sdk.membership.region_setup import RegionPlan, join_region
+from intertie.sdk.membership.region_setup import RegionSettings, join_region
 from intertie.sdk.membership.values import Join
 
 HOST = "localhost"
@@ -27,22 +26,22 @@ TOKEN = "token"  # noqa: S105 - the name of a file
 
 
 def is_certified(layout: Layout, region: Region) -> bool:
-    """Whether the federation certified its CA."""
+    """Return whether the region has completed its join."""
     return (layout.joined(region.id) / "config.toml").exists()
 
 
-async def ask_to_join(layout: Layout, description: Description, region: Region) -> bool:
-    """Ask with a token of its own; True once it was approved and all is written.
+async def request_join(layout: Layout, description: Description, region: Region) -> bool:
+    """Request to join. Return True once the region is approved and its files are written.
 
     Raises:
-        IntertieError: JOIN_REJECTED; JOIN_TOKEN_INVALID if it is too old: the next call has
-            another.
+        IntertieError: JOIN_REJECTED; JOIN_TOKEN_INVALID if the token has expired, in which case the
+            next call creates a new one.
     """
     directory = layout.joined(region.id)
-    token = await _token_of_region(layout, region)
+    token = await _region_token(layout, region)
     try:
-        async with await _owner(description, token) as joiner:
-            await join_region(joiner, _plan(directory, region), _unsaid, _unsaid)
+        async with await _connect_to_leader(description, token) as joiner:
+            await join_region(joiner, _plan(directory, region), _discard, _discard)
     except IntertieError as problem:
         if problem.reason is Reason.JOIN_TOKEN_INVALID:
             (directory / TOKEN).unlink()
@@ -51,50 +50,50 @@ async def ask_to_join(layout: Layout, description: Description, region: Region) 
 
 
 async def approve(layout: Layout, region: Region, reason: str) -> Join:
-    """Let it in, as the administrator.
+    """Approve a region's join request as the administrator.
 
     Raises:
-        IntertieError: NOT_FOUND if it does not ask.
+        IntertieError: NOT_FOUND if there is no pending request.
     """
     async with _admin(layout) as admin:
-        asking = [join async for join in admin.list_joins() if join.region == region.id]
-        if not asking:
-            raise error(Reason.NOT_FOUND, f"{region.id} does not ask to join.")
-        return await admin.approve(asking[0].id, reason)
+        pending = [join async for join in admin.list_joins() if join.region == region.id]
+        if not pending:
+            raise error(Reason.NOT_FOUND, f"There is no pending join request for {region.id}.")
+        return await admin.approve(pending[0].id, reason)
 
 
 async def enroll(layout: Layout, region: Region, agent: str) -> None:
-    """Get an agent its identity from its region, which must run."""
+    """Obtain an agent's identity from its region, which must be running."""
     access = load_contexts(layout.context_file).get(region.id).pool()
     async with OperatorClient(access) as operator:
-        made = await operator.create_node_token(node=agent)
-    async with await Joiner.open(f"127.0.0.1:{region.join}", made.token) as joiner:
-        await join_node(joiner, layout.joined(region.id) / agent, agent, _unsaid)
+        created = await operator.create_node_token(node=agent)
+    async with await JoinClient.open(f"127.0.0.1:{region.join}", created.token) as joiner:
+        await join_node(joiner, layout.joined(region.id) / agent, agent, _discard)
 
 
-async def _owner(description: Description, token: str) -> Joiner:
-    """Reach the replica that owns the shards: the others do not serve the port for joining."""
+async def _connect_to_leader(description: Description, token: str) -> JoinClient:
+    """Connect to the leader, the only replica that serves enrollment."""
     *others, last = description.joins.values()
     for port in others:
         try:
-            return await Joiner.open(f"127.0.0.1:{port}", token)
+            return await JoinClient.open(f"127.0.0.1:{port}", token)
         except IntertieError as problem:
             if problem.reason is not Reason.UNREACHABLE:
                 raise
-    return await Joiner.open(f"127.0.0.1:{last}", token)
+    return await JoinClient.open(f"127.0.0.1:{last}", token)
 
 
-def _unsaid(what: Iterable[str]) -> None:
-    """What is next is done by this command, or said by it."""
+def _discard(what: Iterable[str]) -> None:
+    """Discard output. `intertie dev` performs or prints the next steps itself."""
     del what
 
 
-async def _token_of_region(layout: Layout, region: Region) -> str:
+async def _region_token(layout: Layout, region: Region) -> str:
     path = layout.joined(region.id) / TOKEN
     if not path.exists():
         async with _admin(layout) as admin:
-            made = await admin.create_token(Purpose.REGION, region=region.id)
-        await asyncio.to_thread(write_private, path, made.token.encode())
+            created = await admin.create_token(Purpose.REGION, region=region.id)
+        await asyncio.to_thread(write_private, path, created.token.encode())
     return (await asyncio.to_thread(read_private, path)).decode()
 
 
@@ -102,8 +101,8 @@ def _admin(layout: Layout) -> AdminClient:
     return AdminClient(load_contexts(layout.context_file).get(ADMIN).federation())
 
 
-def _plan(directory: Path, region: Region) -> RegionPlan:
-    return RegionPlan(
+def _plan(directory: Path, region: Region) -> RegionSettings:
+    return RegionSettings(
         directory=directory,
         jurisdiction=region.jurisdiction,
         hosts=(HOST,),

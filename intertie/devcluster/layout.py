@@ -1,8 +1,7 @@
-"""Where a development federation keeps its things: one state directory, one file that describes it.
+"""The state directory of a development cluster and the file that describes the cluster.
 
-Ports are chosen by the kernel once and then kept, so that a process can be killed and started again
-under the same address; only that for health and metrics changes where another program took it.
-Must not start anything.
+Ports are chosen once and saved, so a killed process restarts at the same address. Only the
+telemetry port changes, if another program has taken it.
 """
 
 import json
@@ -24,7 +23,7 @@ TRUST_DOMAIN = "intertie.example"
 PROJECT = "demo"
 FORMAT = 2
 ETCD_MEMBERS = 3
-"""Where there are several replicas: one may fail, as of the replicas."""
+"""Size of etcd in a cluster with several replicas. It tolerates the loss of one member."""
 FIRST_PORT, LAST_PORT = 10_000, 32_768
 
 
@@ -38,7 +37,7 @@ class Ports:
 
 @dataclass(frozen=True, slots=True)
 class Rtt:
-    """A round trip between two regions, and where its figure is from."""
+    """The round-trip time between two regions, and the source of that figure."""
 
     first: str
     second: str
@@ -49,7 +48,7 @@ class Rtt:
 
 @dataclass(frozen=True, slots=True)
 class Agent:
-    """One agent of a region; `site` is the region's jurisdiction or a place below it."""
+    """An agent. `site` is the region's jurisdiction or a location within it."""
 
     ports: Ports
     site: str
@@ -57,13 +56,16 @@ class Agent:
 
 @dataclass(frozen=True, slots=True)
 class Region:
-    """One region.
+    """A region of the cluster.
 
-    `uplinks` are where it finds each replica, beyond the delay proxy; `beacon` is where it echoes
-    probes, and `doors` where it reaches the beacons of others, beyond the proxy too. All are of
-    several regions only. `join` is for nodes that join by a token. A region that `joins` does so
-    itself by a token, and is away until it has. `reads` are the regions whose blob roots it may
-    read.
+    Attributes:
+        uplinks: Delay proxy port for each federation replica. Multi-region clusters only.
+        beacon: Port that echoes latency probes. Multi-region clusters only.
+        beacon_routes: Delay proxy port for each other region's beacon. Multi-region only.
+        join: Enrollment port for nodes.
+        joins: The region joins later with a token.
+        is_pending: The region has not joined yet.
+        reads: Regions whose blob stores it may read.
     """
 
     id: str
@@ -74,24 +76,29 @@ class Region:
     coordinates: tuple[float, float] | None = None
     uplinks: Mapping[str, int] = field(default_factory=dict)
     beacon: int = 0
-    doors: Mapping[str, int] = field(default_factory=dict)
+    beacon_routes: Mapping[str, int] = field(default_factory=dict)
     join: int = 0
     joins: bool = False
-    is_away: bool = False
+    is_pending: bool = False
     reads: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """What a development federation consists of; kept in `dev.json`.
+    """The topology and ports of a development cluster, stored in `dev.json`.
 
-    `regions` is by the name of the region's process. `near` is the region beside which the replica
-    stands, `rtts` are round trips by pair; both are empty where nothing is delayed. `readers` says
-    where people read logs and outputs: by project, or by `admin/NAME`. `join` is the port of the
-    first replica for those who join by a token; 0 if nobody can. `standbys` are further replicas,
-    `standby_joins` their ports for joining, `postgres` that of their store; SQLite if 0. Of etcd
-    `etcd` is the first member, `etcd_others` are the further ones by the names of their processes;
-    the ports are for clients, peers and health.
+    Attributes:
+        etcd: Client, peer and health ports of the first etcd member.
+        federation: Ports of the first replica.
+        regions: Regions by process name.
+        near: The region where the replicas are located. Empty without a delay proxy.
+        rtts: Round-trip times between regions. Empty without a delay proxy.
+        readers: Location from which logs and outputs are read, by project or `admin/NAME`.
+        join: Enrollment port of the first replica. 0 disables enrollment.
+        standbys: Ports of the other replicas, by process name.
+        standby_joins: Enrollment ports of the other replicas.
+        postgres: PostgreSQL port. 0 selects SQLite.
+        etcd_others: Ports of the other etcd members, by process name.
     """
 
     etcd: tuple[int, int, int]
@@ -109,22 +116,22 @@ class Description:
 
     @property
     def replicas(self) -> Mapping[str, Ports]:
-        """Ports of all replicas by the names of their processes."""
+        """Ports of all replicas, by process name."""
         return {"federation": self.federation, **self.standbys}
 
     @property
     def joins(self) -> Mapping[str, int]:
-        """Ports for joining by the names of the replicas; empty if nobody can."""
+        """Enrollment ports by replica name. Empty if enrollment is disabled."""
         return {"federation": self.join, **self.standby_joins} if self.join else {}
 
     @property
     def etcds(self) -> Mapping[str, tuple[int, int, int]]:
-        """Ports of all members of etcd by the names of their processes."""
+        """Ports of all etcd members, by process name."""
         return {"etcd": self.etcd, **self.etcd_others}
 
     @property
     def endpoints(self) -> list[str]:
-        """Where the replicas are called."""
+        """The gRPC addresses of the replicas."""
         return [f"127.0.0.1:{ports.grpc}" for ports in self.replicas.values()]
 
     @property
@@ -134,23 +141,23 @@ class Description:
 
     @property
     def present(self) -> dict[str, Region]:
-        """The regions that are not away, by the name of their process."""
-        return {name: region for name, region in self.regions.items() if not region.is_away}
+        """The regions that have joined, by process name."""
+        return {name: region for name, region in self.regions.items() if not region.is_pending}
 
     @property
     def agents(self) -> dict[str, Ports]:
-        """Ports of all agents by name, region after region."""
-        every = (region.agents for region in self.regions.values())
-        return {name: agent.ports for agents in every for name, agent in agents.items()}
+        """Ports of all agents by name, in region order."""
+        per_region = (region.agents for region in self.regions.values())
+        return {name: agent.ports for agents in per_region for name, agent in agents.items()}
 
     @property
     def servers(self) -> dict[str, Ports]:
-        """Ports of all replicas, regions and agents by the names of their processes."""
+        """Ports of all replicas, regions and agents, by process name."""
         regions = {name: region.ports for name, region in self.regions.items()}
         return {**self.replicas, **regions, **self.agents}
 
     def with_telemetry(self, name: str, port: int) -> "Description":
-        """The same with another port for the health and metrics of a server."""
+        """Return a copy with a different telemetry port for one process."""
         ports = replace(self.servers[name], telemetry=port)
         if name == "federation":
             return replace(self, federation=ports)
@@ -159,40 +166,40 @@ class Description:
         if name in self.regions:
             region = replace(self.regions[name], ports=ports)
             return replace(self, regions={**self.regions, name: region})
-        home, own = next((n, r) for n, r in self.regions.items() if name in r.agents)
-        agents = {**own.agents, name: replace(own.agents[name], ports=ports)}
-        return replace(self, regions={**self.regions, home: replace(own, agents=agents)})
+        home, owning_region = next((n, r) for n, r in self.regions.items() if name in r.agents)
+        agents = {**owning_region.agents, name: replace(owning_region.agents[name], ports=ports)}
+        return replace(self, regions={**self.regions, home: replace(owning_region, agents=agents)})
 
     @property
     def jurisdiction(self) -> str:
-        """Where the replica is, and people unless `readers` says otherwise."""
+        """The jurisdiction of the replicas, and of users that are not listed in `readers`."""
         first = next(iter(self.regions.values()))
         return (self.regions[self.near] if self.near else first).jurisdiction
 
     def region_of(self, agent: str) -> Region:
-        """The region of an agent."""
+        """Return the region that an agent belongs to."""
         return next(region for region in self.regions.values() if agent in region.agents)
 
     @property
     def is_delayed(self) -> bool:
-        """Whether a delay proxy stands between the regions."""
+        """Whether traffic between regions passes through the delay proxy."""
         return bool(self.near)
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The directories below a state directory."""
+    """The paths within a state directory."""
 
     root: Path
 
     @property
     def description_file(self) -> Path:
-        """What the federation consists of."""
+        """The cluster description."""
         return self.root / "dev.json"
 
     @property
     def processes_file(self) -> Path:
-        """Which processes run."""
+        """The table of started processes."""
         return self.root / "processes.json"
 
     @property
@@ -206,22 +213,22 @@ class Layout:
         return self.root / "prices.json"
 
     def region_prices_file(self, region: str) -> Path:
-        """The price list of a region, if it has its own."""
+        """Return the path of a region's own price list, which may not exist."""
         return self.root / "prices" / f"{region}.json"
 
     @property
     def latencies_file(self) -> Path:
-        """The round trips as the federation is told them."""
+        """The configured round-trip times, read by the federation."""
         return self.root / "latencies.json"
 
     @property
     def delay_control(self) -> Path:
-        """The socket by which delays change while the proxy runs."""
+        """The control socket of the delay proxy."""
         return self.root / "delay.sock"
 
     @property
     def context_file(self) -> Path:
-        """The client's contexts."""
+        """The client configuration file."""
         return self.root / "context.toml"
 
     @property
@@ -231,41 +238,41 @@ class Layout:
 
     @property
     def signer(self) -> Path:
-        """The CA below the root that certifies those who join."""
+        """The intermediate CA that issues certificates during enrollment."""
         return self.root / "ca" / "signer"
 
     @property
     def etcd_ca(self) -> Path:
-        """The CA of etcd's own connections."""
+        """The CA for etcd connections."""
         return self.root / "ca" / "etcd"
 
     def regional_ca(self, region: str) -> Path:
-        """The CA of a region."""
+        """Return the directory of a region's CA."""
         return self.root / "ca" / region
 
     def process(self, name: str) -> Path:
-        """The directory of one process: state, configuration, log."""
+        """Return the directory with a process's state, configuration and log."""
         return self.root / name
 
     @property
     def identities(self) -> Path:
-        """All identities; only our own user may look."""
+        """The private directory that contains all identities."""
         return self.root / "identities"
 
     def identity(self, name: str) -> Path:
-        """The identity of a process or person."""
+        """Return the identity directory of a process or user."""
         return self.identities / name
 
     def joined(self, region: str) -> Path:
-        """What a region was given that joined by a token: CA, identities, a directory per agent."""
+        """Return the directory with the CA and identities of a region that joined by token."""
         return self.root / "joined" / region
 
     def config(self, name: str) -> Path:
-        """The configuration of a process."""
+        """Return the configuration file of a process."""
         return self.process(name) / "config.toml"
 
     def log(self, name: str) -> Path:
-        """The log of a process."""
+        """Return the log file of a process."""
         return self.process(name) / "log.jsonl"
 
     def save(self, description: Description) -> None:
@@ -274,36 +281,36 @@ class Layout:
         self.description_file.write_text(text + "\n", encoding="utf-8")
 
     def load(self) -> Description:
-        """Read the description; NOT_FOUND if there is none."""
+        """Read the description. Raise NOT_FOUND if there is none."""
         try:
             raw = json.loads(self.description_file.read_text(encoding="utf-8"))
         except FileNotFoundError:
             raise error(
                 Reason.NOT_FOUND,
-                f"{self.root} holds no development federation.",
+                f"{self.root} contains no development federation.",
                 remedy="Start one with: intertie dev up",
             ) from None
         if raw["format"] > FORMAT:
             raise error(
                 Reason.STATE_DIR_NEWER,
-                f"{self.root} was made by a newer version (format {raw['format']}).",
+                f"{self.root} was created by a newer version (format {raw['format']}).",
                 remedy="Use that version, or another --state directory.",
             )
         return _description(raw)
 
     @classmethod
     def at(cls, path: Path) -> Self:
-        """The layout below a path, made absolute."""
+        """Return the layout rooted at the absolute form of `path`."""
         return cls(path.expanduser().resolve())
 
 
 def describe(
     agents: int, rng: random.Random | None = None, *, replicas: int = 1, postgres: bool = False
 ) -> Description:
-    """A new federation of one region with free ports."""
-    assert postgres or replicas == 1, "several replicas share a PostgreSQL"
+    """Describe a new single-region cluster, choosing free ports."""
+    assert postgres or replicas == 1, "several replicas require PostgreSQL"
     with ExitStack() as stack:
-        ports = _Free(stack, rng)
+        ports = _PortAllocator(stack, rng)
         members = {
             f"agent-{n}": Agent(Ports(0, ports.take()), JURISDICTION) for n in range(1, agents + 1)
         }
@@ -321,10 +328,10 @@ def describe(
 def describe_plan(
     plan: Plan, rng: random.Random | None = None, *, replicas: int = 1, postgres: bool = False
 ) -> Description:
-    """A new federation of several regions; processes have the names of their regions."""
-    assert postgres or replicas == 1, "several replicas share a PostgreSQL"
+    """Describe a new multi-region cluster. Each region's process is named after the region."""
+    assert postgres or replicas == 1, "several replicas require PostgreSQL"
     with ExitStack() as stack:
-        ports = _Free(stack, rng)
+        ports = _PortAllocator(stack, rng)
         shared = _shared(ports, replicas, postgres=postgres)
         names = ["federation", *shared["standbys"]]
         return Description(
@@ -343,15 +350,15 @@ def describe_plan(
 
 
 def with_free_telemetry(description: Description, name: str) -> Description:
-    """The description itself, or one with a new port for a server whose own is taken.
+    """Return the description, with a new telemetry port for `name` if its port is in use.
 
-    Nobody but `dev` knows the port for health and metrics; the others are known to other processes.
+    Only the telemetry port can change, because other processes are configured with the other ports.
     """
     if _is_free(description.servers[name].telemetry):
         return description
     known = {int(number) for number in re.findall(r"\d+", json.dumps(asdict(description)))}
     with ExitStack() as stack:
-        return description.with_telemetry(name, _Free(stack, None, known).take())
+        return description.with_telemetry(name, _PortAllocator(stack, None, known).take())
 
 
 def _is_free(port: int) -> bool:
@@ -362,8 +369,8 @@ def _is_free(port: int) -> bool:
     return False
 
 
-def _shared(ports: "_Free", replicas: int, *, postgres: bool) -> dict[str, Any]:
-    """What several replicas have beside the first one: their store, and an etcd of three."""
+def _shared(ports: "_PortAllocator", replicas: int, *, postgres: bool) -> dict[str, Any]:
+    """Allocate ports for standby replicas, PostgreSQL and additional etcd members."""
     members = range(2, ETCD_MEMBERS + 1) if replicas > 1 else ()
     standbys = [f"federation-{n}" for n in range(2, replicas + 1)]
     return {
@@ -374,7 +381,9 @@ def _shared(ports: "_Free", replicas: int, *, postgres: bool) -> dict[str, Any]:
     }
 
 
-def _planned(region: RegionPlan, plan: Plan, replicas: Sequence[str], ports: "_Free") -> Region:
+def _planned(
+    region: RegionPlan, plan: Plan, replicas: Sequence[str], ports: "_PortAllocator"
+) -> Region:
     members = {
         f"{region.id}-{n + 1}": Agent(Ports(0, ports.take()), region.site(n))
         for n in range(region.agents)
@@ -388,30 +397,30 @@ def _planned(region: RegionPlan, plan: Plan, replicas: Sequence[str], ports: "_F
         coordinates=region.coordinates,
         uplinks={replica: ports.take() for replica in replicas},
         beacon=ports.take(udp=True),
-        doors={to.id: ports.take(udp=True) for to in plan.region if to.id != region.id},
+        beacon_routes={to.id: ports.take(udp=True) for to in plan.region if to.id != region.id},
         join=ports.take(),
         joins=region.later,
-        is_away=region.later,
+        is_pending=region.later,
         reads=region.reads,
     )
 
 
-class _Free:
-    """Free ports, all held until the end of `stack`, so that no two are the same.
+class _PortAllocator:
+    """Allocates free ports and keeps them bound until `stack` closes, so that all are distinct.
 
-    They are below those that the system gives to outgoing connections: one of these could take the
-    port of a process that was killed, before it is started again.
+    The ports are below the ephemeral range. Otherwise an outgoing connection could take the port of
+    a killed process before it restarts.
     """
 
     def __init__(
         self, stack: ExitStack, rng: random.Random | None, known: Collection[int] = ()
     ) -> None:
         self._stack = stack
-        self._candidates = [p for p in range(FIRST_PORT, _first_given_port()) if p not in known]
+        self._candidates = [p for p in range(FIRST_PORT, _first_ephemeral_port()) if p not in known]
         (rng or random.SystemRandom()).shuffle(self._candidates)
 
     def take(self, *, udp: bool = False) -> int:
-        """One, for connections or for datagrams."""
+        """Allocate a TCP or UDP port."""
         kind = socket.SOCK_DGRAM if udp else socket.SOCK_STREAM
         while True:
             port = self._candidates.pop()
@@ -421,11 +430,11 @@ class _Free:
                 return port
 
     def pair(self) -> Ports:
-        """Both of one process."""
+        """Allocate the gRPC and telemetry ports of a process."""
         return Ports(self.take(), self.take())
 
     def three(self) -> tuple[int, int, int]:
-        """Those of etcd."""
+        """Allocate the three ports of an etcd member."""
         return self.take(), self.take(), self.take()
 
 
@@ -446,7 +455,7 @@ def _description(raw: Mapping[str, Any]) -> Description:
 
 
 def _regions(raw: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The regions; format 1 had a single one, without its names."""
+    """Return the regions. Format 1 had a single unnamed region."""
     if raw["format"] > 1:
         return dict(raw["regions"])
     agents = {name: {"ports": ports, "site": JURISDICTION} for name, ports in raw["agents"].items()}
@@ -474,16 +483,16 @@ def _region(raw: Mapping[str, Any]) -> Region:
         coordinates=(where[0], where[1]) if where else None,
         uplinks=raw.get("uplinks", {"federation": raw["uplink"]} if raw.get("uplink") else {}),
         beacon=raw.get("beacon", 0),
-        doors=raw.get("doors", {}),
+        beacon_routes=raw.get("beacon_routes", {}),
         join=raw.get("join", 0),
         joins=raw.get("joins", False),
-        is_away=raw.get("is_away", False),
+        is_pending=raw.get("is_pending", False),
         reads=tuple(raw.get("reads", ())),
     )
 
 
-def _first_given_port() -> int:
-    """The first port that the system gives to outgoing connections by itself."""
+def _first_ephemeral_port() -> int:
+    """Return the start of the ephemeral port range, clamped to the usable range."""
     try:
         first, _ = Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()
     except OSError:

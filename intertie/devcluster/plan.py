@@ -1,30 +1,28 @@
-"""Which regions a development federation has, where they are, and how far from each other.
+"""The plan file of `intertie dev up --regions FILE`: regions, locations and round-trip times.
 
-`intertie dev up --regions FILE` reads a plan from TOML. Must not choose ports nor start anything.
+federation = "north"                  # the region where the replicas are located
+policy = "policy.yaml"                # optional residency policy, relative to this file
 
-    federation = "north"                  # the region beside which the replica stands
-    policy = "policy.yaml"                # residency policy, beside this file; none if left out
+[readers]                             # where users read logs and outputs; by default
+demo = "DE/DE-HH"                     # demo and admin/dev are located with the replicas
 
-    [readers]                             # where people read logs and outputs; demo and admin/dev
-    demo = "DE/DE-HH"                     # are beside the replica if left out
+[[region]]
+id = "north"
+jurisdiction = "DE/DE-HH/port"
+place = "Hamburg"
+coordinates = [53.55, 9.99]           # latitude, longitude in degrees
+agents = 2
+sites = ["DE/DE-HH/port/hall-1"]      # more specific jurisdictions for the first agents
+reads = ["south"]                     # regions whose blob stores it may read checkpoints from
+later = false                         # true: it joins the running cluster with a token
+prices = {device_hour = "1.20", core_hour = "0.04", gib_hour = "0.005"}
+                                      # in EUR; defaults to the federation's prices
 
-    [[region]]
-    id = "north"
-    jurisdiction = "DE/DE-HH/port"
-    place = "Hamburg"
-    coordinates = [53.55, 9.99]           # latitude, longitude in degrees
-    agents = 2
-    sites = ["DE/DE-HH/port/hall-1"]      # refines the jurisdiction of the first agents
-    reads = ["south"]                     # whose blob roots it may read, for checkpoints
-    later = false                         # true: it joins by a token while the others run
-    prices = {device_hour = "1.20", core_hour = "0.04", gib_hour = "0.005"}
-                                          # its own prices, EUR; those of the federation if left out
-
-    [[rtt]]
-    between = ["north", "south"]
-    ms = 12.5                             # round trip; half of it each way
-    jitter_ms = 0.5                       # at most this much more, each way
-    source = "where the figure is from"
+[[rtt]]
+between = ["north", "south"]
+ms = 12.5                             # round trip; half in each direction
+jitter_ms = 0.5                       # maximum extra delay in each direction
+source = "where the figure comes from"
 """
 
 import re
@@ -47,12 +45,12 @@ RESERVED = frozenset(
     {"etcd", "postgres", "renewal", "federation", "region", "delay", "ca", "identities", "joined"}
 )
 NUMBERED = re.compile(r"(etcd|federation)-\d+")
-"""Names of further members and replicas."""
+"""Process names of additional etcd members and replicas."""
 MAX_REGIONS = 32
 MAX_RTT_MS = 2_000.0
 MINOR_DIGITS = 6
 CURRENCY = "EUR"
-"""Of all prices of a development federation."""
+"""The currency of all prices in a development cluster."""
 
 
 def _region_id(text: str) -> str:
@@ -63,18 +61,18 @@ def _region_id(text: str) -> str:
 
 
 def _path(text: str) -> str:
-    if fault := path_error(text):
-        raise ValueError(fault)
+    if problem := path_error(text):
+        raise ValueError(problem)
     return text
 
 
 def _price(text: str) -> str:
     try:
         amount = Money.parse(CURRENCY, text)
-    except IntertieError as fault:
-        raise ValueError(fault.message) from None
+    except IntertieError as problem:
+        raise ValueError(problem.message) from None
     if amount.total_nanos < 0:
-        raise ValueError(f"{text} is below 0")
+        raise ValueError(f"{text} is negative")
     return text
 
 
@@ -86,14 +84,14 @@ class _Strict(BaseModel):
 
 
 class PricesPlan(_Strict):
-    """What a region takes for what a task holds, in the currency of the federation."""
+    """A region's hourly prices for allocated resources, in `CURRENCY`."""
 
     device_hour: Price
     core_hour: Price
     gib_hour: Price
 
-    def listed(self, version: str) -> PriceList:
-        """The same as a price list, with digits enough for bills of seconds."""
+    def to_price_list(self, version: str) -> PriceList:
+        """Convert to a price list, with enough decimals to bill runs of a few seconds."""
         rates = {
             "accelerator.held_device_ms": Money.parse(CURRENCY, self.device_hour),
             "cpu.held_core_ms": Money.parse(CURRENCY, self.core_hour),
@@ -103,7 +101,7 @@ class PricesPlan(_Strict):
 
 
 class RegionPlan(_Strict):
-    """One region to be."""
+    """A region in the plan file."""
 
     id: Annotated[str, AfterValidator(_region_id)]
     jurisdiction: Annotated[str, AfterValidator(_path)]
@@ -118,18 +116,18 @@ class RegionPlan(_Strict):
     prices: PricesPlan | None = None
 
     @model_validator(mode="after")
-    def _sites_refine(self) -> Self:
+    def _check_sites(self) -> Self:
         if len(self.sites) > self.agents:
             message = f"{len(self.sites)} sites for {self.agents} agents"
             raise ValueError(message)
         for site in self.sites:
             if not covers(self.jurisdiction, site):
-                message = f"site {site} is not below {self.jurisdiction}"
+                message = f"site {site} is not within {self.jurisdiction}"
                 raise ValueError(message)
         return self
 
     def site(self, number: int) -> str:
-        """The jurisdiction of an agent, counted from 0."""
+        """Return the jurisdiction of the agent with this zero-based index."""
         return self.sites[number] if number < len(self.sites) else self.jurisdiction
 
 
@@ -139,11 +137,11 @@ class RttPlan(_Strict):
     between: tuple[str, str]
     ms: float = Field(ge=0, le=MAX_RTT_MS, allow_inf_nan=False)
     jitter_ms: float = Field(default=0, ge=0, le=MAX_RTT_MS, allow_inf_nan=False)
-    source: str = Field(min_length=1, description="Where the figure is from.")
+    source: str = Field(min_length=1, description="Where the figure comes from.")
 
 
 class Plan(_Strict):
-    """A whole federation to be."""
+    """The contents of a plan file."""
 
     federation: str
     policy: Path | None = None
@@ -152,68 +150,72 @@ class Plan(_Strict):
     rtt: tuple[RttPlan, ...] = ()
 
     @model_validator(mode="after")
-    def _names_agree(self) -> Self:
+    def _check_names(self) -> Self:
         ids = [region.id for region in self.region]
         if len(set(ids)) < len(ids):
             raise ValueError("two regions have the same id")
         if taken := {id_ for id_ in ids if id_ in RESERVED or NUMBERED.fullmatch(id_)}:
-            raise ValueError(f"{', '.join(sorted(taken))}: dev needs this name itself")
+            raise ValueError(f"{', '.join(sorted(taken))}: this name is reserved")
         if self.federation not in ids:
-            raise ValueError(f"federation: {self.federation} is none of {', '.join(ids)}")
+            raise ValueError(f"federation: {self.federation} is not one of {', '.join(ids)}")
         if self.federation in {region.id for region in self.region if region.later}:
-            raise ValueError(f"federation: {self.federation} comes later; the replica needs it now")
+            raise ValueError(
+                f"federation: {self.federation} hosts the replicas, so it cannot join later"
+            )
         for region in self.region:
             if unknown := set(region.reads) - (set(ids) - {region.id}):
-                raise ValueError(f"reads: {', '.join(sorted(unknown))} is no other region")
+                raise ValueError(
+                    f"reads: {', '.join(sorted(unknown))} is not another region in the plan"
+                )
         pairs = [frozenset(rtt.between) for rtt in self.rtt]
         for rtt in self.rtt:
             if not set(rtt.between) <= set(ids) or rtt.between[0] == rtt.between[1]:
-                raise ValueError(f"rtt: {rtt.between} is no pair of regions")
+                raise ValueError(f"rtt: {rtt.between} is not a pair of regions")
         if len(set(pairs)) < len(pairs):
             raise ValueError("rtt: a pair is given twice")
         return self
 
-    def keeping(self, *later: str) -> Self:
-        """The same, but these regions come later."""
+    def with_deferred(self, *later: str) -> Self:
+        """Return a copy in which exactly these regions join later."""
         region = tuple(r.model_copy(update={"later": r.id in later}) for r in self.region)
-        assert set(later) == {r.id for r in region if r.later}, "regions of the plan"
-        assert self.federation not in later, "the replica stands beside it"
+        assert set(later) == {r.id for r in region if r.later}, "unknown region"
+        assert self.federation not in later, "the region that hosts the replicas cannot join later"
         return self.model_copy(update={"region": region})
 
     def round_trips(self) -> Mapping[tuple[str, str], RttPlan]:
-        """By pair, in the order of the regions; pairs that the file leaves out are missing."""
-        given = {frozenset(rtt.between): rtt for rtt in self.rtt}
+        """Return the configured round trips by pair, in region order."""
+        by_pair = {frozenset(rtt.between): rtt for rtt in self.rtt}
         ids = [region.id for region in self.region]
         pairs = combinations(ids, 2)
-        return {pair: given[frozenset(pair)] for pair in pairs if frozenset(pair) in given}
+        return {pair: by_pair[frozenset(pair)] for pair in pairs if frozenset(pair) in by_pair}
 
 
 def read_plan(path: Path) -> Plan:
-    """Read a plan.
+    """Read and validate a plan file and the policy file that it refers to.
 
     Raises:
-        IntertieError: CONFIG_INVALID, naming the field; as of `load_policy`, of its policy.
+        IntertieError: CONFIG_INVALID with the field name, or an error from `load_policy`.
     """
     try:
         plan = Plan.model_validate(tomllib.loads(path.read_text(encoding="utf-8")))
     except FileNotFoundError:
-        raise _invalid(path, "there is no such file") from None
-    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as wrong:
-        raise _invalid(path, str(wrong)) from None
-    except ValidationError as wrong:
-        first = wrong.errors()[0]
+        raise _invalid(path, "no such file") from None
+    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as exc:
+        raise _invalid(path, str(exc)) from None
+    except ValidationError as exc:
+        first = exc.errors()[0]
         field = ".".join(str(part) for part in first["loc"])
         raise _invalid(path, f"{field}: {first['msg']}" if field else first["msg"]) from None
     if plan.policy is None:
         return plan
-    beside = path.parent / plan.policy
-    load_policy(beside)
-    return plan.model_copy(update={"policy": beside})
+    policy_path = path.parent / plan.policy
+    load_policy(policy_path)
+    return plan.model_copy(update={"policy": policy_path})
 
 
 def _invalid(path: Path, why: str) -> IntertieError:
     return error(
         Reason.CONFIG_INVALID,
         f"{path}: {why}.",
-        remedy="Repair the file; docs/operators.md shows one.",
+        remedy="Fix the file. docs/operators.md has an example.",
     )

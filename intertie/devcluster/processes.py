@@ -1,7 +1,7 @@
-"""Processes of a development federation: started detached, known by pid and start time.
+"""Start and track the detached processes of a development cluster.
 
-A pid alone may have been given to another program since, so each is kept with its start time as the
-kernel counts it. Processes outlive the command that started them. Nothing is ever found by name.
+The processes outlive the command that started them. PIDs can be reused, so each process is
+identified by its PID and its kernel start time, never by name.
 """
 
 import contextlib
@@ -27,9 +27,9 @@ from intertie.errors import IntertieError, Reason, error
 
 STOP_S = 15.0
 POSTGRES = "postgres:"
-"""Begins the health of a database server, which answers no HTTP; its address follows."""
+"""Prefix of the health address of PostgreSQL, which has no HTTP endpoint."""
 HEALTH_S = 60.0
-"""A bound, not a wait: a busy machine starts a dozen interpreters at once."""
+"""Startup timeout. It is generous because a busy machine starts many interpreters at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,12 +43,12 @@ class Process:
 
     @property
     def is_alive(self) -> bool:
-        """Whether this very process still runs."""
+        """Whether this process is running and its PID has not been reused."""
         return start_time(self.pid) == self.started
 
 
 def start_time(pid: int) -> int:
-    """When a process started, in the kernel's ticks since boot; 0 if it is gone or a zombie."""
+    """Return a process's start time in clock ticks since boot, or 0 if it has exited."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii")
     except (FileNotFoundError, ProcessLookupError):
@@ -58,15 +58,15 @@ def start_time(pid: int) -> int:
 
 
 class Processes:
-    """The processes of one state directory, kept in its `processes.json`."""
+    """The processes of one state directory, recorded in its `processes.json`."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
         self.environment: Mapping[str, str] = {}
-        """Set for all that are started, beside this process's own."""
+        """Extra environment variables for every started process."""
 
     def all(self) -> dict[str, Process]:
-        """All that were started and not stopped since, dead or alive."""
+        """Return all processes that were started and not stopped, including dead ones."""
         try:
             raw = json.loads(self._layout.processes_file.read_text(encoding="utf-8"))
         except FileNotFoundError:
@@ -74,17 +74,17 @@ class Processes:
         return {name: Process(**value) for name, value in raw.items()}
 
     def alive(self) -> dict[str, Process]:
-        """Those that run now."""
+        """Return the running processes."""
         return {name: p for name, p in self.all().items() if p.is_alive}
 
     def start(self, name: str, argv: Sequence[str], health: str) -> Process:
-        """Start one, unless it runs; its output goes to its log."""
+        """Start a process with its output redirected to its log, unless it is running."""
         running = self.alive().get(name)
         if running is not None:
             return running
         self._layout.process(name).mkdir(parents=True, exist_ok=True)
-        self._layout.log(name).touch(mode=0o600)  # tasks of other users live beside it
-        with _uninterrupted():
+        self._layout.log(name).touch(mode=0o600)  # Tasks of other users can reach this directory.
+        with _defer_signals():
             with self._layout.log(name).open("ab") as log:
                 child = subprocess.Popen(
                     argv,
@@ -96,62 +96,62 @@ class Processes:
                     env={**os.environ, **self.environment},
                 )
             process = Process(name, child.pid, start_time(child.pid), health)
-            child.returncode = 0  # it outlives this object, which would warn of that
-            self._keep(name, process)
+            child.returncode = 0  # Prevents Popen's warning about a running child.
+            self._record(name, process)
         return process
 
     def wait_healthy(self, process: Process, within_s: float = HEALTH_S) -> None:
-        """Wait until it answers; UNREACHABLE with the end of its log if it does not."""
-        if not _retry(lambda: not process.is_alive or _is_healthy(process), within_s):
+        """Wait until a process is healthy. Raise UNREACHABLE with its last log lines otherwise."""
+        if not _poll_until(lambda: not process.is_alive or _is_healthy(process), within_s):
             raise self.startup_error(process.name, f"did not become healthy within {within_s:g} s")
         if not process.is_alive:
-            raise self.startup_error(process.name, "ended at once")
+            raise self.startup_error(process.name, "exited during startup")
 
     def stop(self, name: str, *, kill: bool = False) -> None:
-        """End one: in good order, or as a crash does."""
+        """Stop a process with SIGTERM, or with SIGKILL if `kill` is set or it does not exit."""
         process = self.all().get(name)
         if process is None:
             return
         if process.is_alive:
             os.kill(process.pid, signal.SIGKILL if kill else signal.SIGTERM)
-        if not _retry(lambda: _is_gone(process), STOP_S):
+        if not _poll_until(lambda: _is_gone(process), STOP_S):
             os.kill(process.pid, signal.SIGKILL)
-            _retry(lambda: _is_gone(process), STOP_S)
-        self._keep(name, None)
+            _poll_until(lambda: _is_gone(process), STOP_S)
+        self._record(name, None)
 
-    def _keep(self, name: str, process: Process | None) -> None:
-        """Remember a process, or forget it: one at a time, for others may start and stop too."""
+    def _record(self, name: str, process: Process | None) -> None:
+        """Add or remove a record under a file lock, because other commands may run concurrently."""
         file = self._layout.processes_file
         with file.with_suffix(".lock").open("ab") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            kept = {n: asdict(p) for n, p in self.all().items() if n != name}
+            records = {n: asdict(p) for n, p in self.all().items() if n != name}
             if process is not None:
-                kept[name] = asdict(process)
+                records[name] = asdict(process)
             temporary = file.with_suffix(".new")
-            temporary.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
+            temporary.write_text(json.dumps(records, indent=2) + "\n", encoding="utf-8")
             temporary.replace(file)
 
     def startup_error(self, name: str, what: str) -> IntertieError:
-        """The error "<name> <what>", with the last lines of that process's log."""
+        """Return the error "<name> <what>" with the last lines of the process's log."""
         log = self._layout.log(name)
         lines = log.read_text(encoding="utf-8", errors="replace").splitlines()
         tail = [line[:400] for line in lines[-8:]]
         return error(
             Reason.UNREACHABLE,
-            f"{name} {what}. The end of {log}:\n" + "\n".join(tail),
-            remedy="The others are left as they are: repair it and repeat the command to go on.",
+            f"{name} {what}. Last lines of {log}:\n" + "\n".join(tail),
+            remedy="The other processes keep running. Fix the problem and repeat the command.",
         )
 
 
 def _is_gone(process: Process) -> bool:
-    """Whether it has ended; reaps it where it is our own child."""
+    """Return whether a process has exited, reaping it if it is a child."""
     with contextlib.suppress(ChildProcessError):
         os.waitpid(process.pid, os.WNOHANG)
     return not process.is_alive
 
 
 def _is_healthy(process: Process) -> bool:
-    """Whether `host:port/path` answers 200; a process that serves nothing need only live."""
+    """Run the health check. A process without a health address always passes."""
     if not process.health:
         return True
     if process.health.startswith(POSTGRES):
@@ -166,40 +166,41 @@ def _is_healthy(process: Process) -> bool:
             return False
 
 
-def _retry(condition: Callable[[], bool], within_s: float) -> bool:
-    """Ask until it holds or the time is over."""
-    asking = retry(
-        retry=retry_if_result(lambda holds: not holds),
+def _poll_until(condition: Callable[[], bool], within_s: float) -> bool:
+    """Poll until the condition is true or the time is up, and return the result."""
+    poll = retry(
+        retry=retry_if_result(lambda result: not result),
         stop=stop_after_delay(within_s),
         wait=wait_fixed(0.05),
     )(condition)
     try:
-        return bool(asking())
+        return bool(poll())
     except RetryError:
         return False
 
 
 def interpreter() -> str:
-    """The interpreter of this environment; `python3` on PATH may be another one."""
+    """Return this environment's interpreter. `python3` on the PATH may be a different one."""
     return sys.executable
 
 
 @contextmanager
-def _uninterrupted() -> Iterator[None]:
-    """Let an interrupt wait: nobody could stop a process that was started and not written down.
+def _defer_signals() -> Iterator[None]:
+    """Defer SIGINT and SIGTERM, so that a started process is always recorded and can be stopped.
 
-    Signals are not masked, for the process would inherit that. Only the main thread hears any.
+    The signals are not masked, because the child would inherit the mask. Only the main thread
+    receives signals.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    came: list[int] = []
+    received: list[int] = []
     numbers = (signal.SIGINT, signal.SIGTERM)
-    before = {n: signal.signal(n, lambda number, _: came.append(number)) for n in numbers}
+    before = {n: signal.signal(n, lambda number, _: received.append(number)) for n in numbers}
     try:
         yield
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
-    if came:
-        signal.raise_signal(came[0])
+    if received:
+        signal.raise_signal(received[0])

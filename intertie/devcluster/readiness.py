@@ -5,8 +5,8 @@ A process is healthy as soon as it serves, even if it cannot connect to its peer
 
 from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
 
+from intertie.devcluster.admin import ADMIN, run_blocking
 from intertie.devcluster.cluster import Cluster
-from intertie.devcluster.enrollment import ADMIN, finished
 from intertie.errors import IntertieError
 from intertie.model.states import Reachability, RegionState
 from intertie.sdk.client import Client
@@ -16,10 +16,10 @@ TIMEOUT_S = 60.0
 
 
 def wait_connected(cluster: Cluster, timeout_s: float = TIMEOUT_S) -> None:
-    """Wait until every process runs, and every region and node is reachable.
+    """Wait until every process is running and every region and node is reachable.
 
     Raises:
-        IntertieError: UNREACHABLE with the name and the last log lines of one that is not.
+        IntertieError: UNREACHABLE with the name and last log lines of a process that is not.
     """
     retrying = Retrying(
         retry=retry_if_exception_type(IntertieError),
@@ -27,7 +27,7 @@ def wait_connected(cluster: Cluster, timeout_s: float = TIMEOUT_S) -> None:
         wait=wait_fixed(0.1),
         reraise=True,
     )
-    retrying(lambda: finished(_check(cluster)))
+    retrying(lambda: run_blocking(_check(cluster)))
 
 
 async def _check(cluster: Cluster) -> None:

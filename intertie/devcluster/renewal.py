@@ -1,7 +1,7 @@
-"""Plays every CA of a development federation: issues identities again before they end.
+"""The process that renews a development cluster's certificates before they expire.
 
-Run as `python -m intertie.devcluster.renewal STATE_DIR` by `intertie dev up`. Servers and channels
-see the new files and take them without a pause.
+`intertie dev up` runs it as `python -m intertie.devcluster.renewal STATE_DIR`. Servers and channels
+reload the new files without interruption.
 """
 
 import random
@@ -17,22 +17,22 @@ from intertie.devcluster.identities import renew
 from intertie.devcluster.layout import Layout
 from intertie.telemetry import logs
 
-EVERY_S = 60.0
+INTERVAL_S = 60.0
 
 
 def main() -> None:
-    """Look once a minute until told to stop."""
+    """Check once a minute until SIGTERM or SIGINT."""
     clock = SystemClock()
     logs.set_up(clock, service="renewal")
     layout = Layout.at(Path(sys.argv[1]))
-    told = threading.Event()
+    stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: told.set())
+        signal.signal(number, lambda *_: stop.set())
     log = structlog.get_logger(__name__)
-    while not told.wait(EVERY_S):
+    while not stop.wait(INTERVAL_S):
         renewed = renew(layout, layout.load(), clock, random.Random())
         if renewed:
-            log.info("renewed identities", of=renewed)
+            log.info("renewed identities", names=renewed)
 
 
 if __name__ == "__main__":

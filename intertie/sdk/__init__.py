@@ -1,1 +1,1 @@
-"""The asynchronous client and its thin synchronous facade."""
+"""The Python SDK: asynchronous clients and a thin synchronous wrapper."""

@@ -1,12 +1,12 @@
-"""The client of a federation: one method per thing that a person may want done.
+"""The asynchronous client of a federation.
 
     async with Client.from_context() as client:
         task = await client.create_task(load_spec(path), base=path.parent)
         done = await client.wait(str(task.name))
 
-Values are those of `intertie.model` and `intertie.sdk.resources`; errors are `IntertieError` with a
-reason of the catalogue. Every call has a deadline, and only UNAVAILABLE is retried, with the same
-request_id. For one event loop; `intertie.SyncClient` is the same without one.
+Methods return values from `intertie.model` and `intertie.sdk.resources`, and raise `IntertieError`
+(docs/errors.md). Every call has a deadline. Only UNAVAILABLE is retried, with the same request_id.
+`intertie.SyncClient` offers the same methods without asyncio.
 """
 
 import asyncio
@@ -30,19 +30,19 @@ from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.ports import IdSource
 from intertie.residency import constraints_of
 from intertie.residency.payload import without_payload
-from intertie.sdk.calls.batches import Batches
+from intertie.sdk.calls.batches import BatchSubmitter
 from intertie.sdk.calls.checkpoints import Checkpoint, read_blob, read_checkpoint
 from intertie.sdk.calls.client import ServiceClient
-from intertie.sdk.calls.following import follow
+from intertie.sdk.calls.latency import measure, needs_measuring, with_measurements
+from intertie.sdk.calls.log_follow import follow
 from intertie.sdk.calls.log_gaps import mark_gaps
-from intertie.sdk.calls.nearness import measure, measured, needs_measuring
+from intertie.sdk.calls.log_read import STREAMS, read_log
 from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
-from intertie.sdk.calls.reading import STREAMS, read_log
-from intertie.sdk.calls.status import ask_status
-from intertie.sdk.calls.uploading import OnProgress, Uploader
-from intertie.sdk.calls.watching import OnTask, wait_all, watch
-from intertie.sdk.connection import Endpoint, OnRetry, Patience
+from intertie.sdk.calls.status import get_status
+from intertie.sdk.calls.upload import OnProgress, Uploader
+from intertie.sdk.calls.watch import OnTask, wait_all, watch
+from intertie.sdk.connection import Endpoint, OnRetry, Timeouts
 from intertie.sdk.contexts import Context, load_contexts
 from intertie.sdk.resources import (
     REGION,
@@ -74,15 +74,18 @@ PAGE = 200
 
 
 class Client(ServiceClient):
-    """See the module's text.
+    """Submits, inspects and controls the tasks of one project.
+
+    Methods identify a task by its full name, `projects/{project}/tasks/{id}`, and raise NOT_FOUND
+    if it does not exist. Use a client from one event loop only.
 
     Args:
-        endpoint: where the federation is and who we are.
-        project: the project; that of the identity if empty.
-        ids: makes request_ids, in the order of time so that the server's index grows at its end.
-        patience: deadlines and how long to retry.
-        on_retry: told why a call is tried again.
-        beacons: host:port of beacons that are reached otherwise than they say, by region.
+        endpoint: Federation address and client identity.
+        project: Project name. Defaults to the project in the client certificate.
+        ids: Generates request IDs. They are time-ordered, so the server appends to its index.
+        timeouts: Call deadline and retry limits.
+        on_retry: Called with the error before each retry.
+        beacons: Overrides of advertised beacon addresses, as region ID to host:port.
     """
 
     def __init__(
@@ -91,11 +94,11 @@ class Client(ServiceClient):
         *,
         project: str = "",
         ids: IdSource | None = None,
-        patience: Patience = Patience(),
+        timeouts: Timeouts = Timeouts(),
         on_retry: OnRetry | None = None,
         beacons: Mapping[str, str] | None = None,
     ) -> None:
-        super().__init__(endpoint, ids=ids, patience=patience, on_retry=on_retry)
+        super().__init__(endpoint, ids=ids, timeouts=timeouts, on_retry=on_retry)
         self._project = project
         self._beacons = dict(beacons or {})
 
@@ -106,15 +109,27 @@ class Client(ServiceClient):
         *,
         config: Path | None = None,
         project: str = "",
-        patience: Patience = Patience(),
+        timeouts: Timeouts = Timeouts(),
         on_retry: OnRetry | None = None,
     ) -> Self:
-        """A client of a context of the configuration file, the current one if none is named."""
+        """Create a client from a context in the configuration file.
+
+        Args:
+            name: Context name. Defaults to the current context.
+            config: Configuration file. Defaults to INTERTIE_CONFIG or
+                `~/.config/intertie/config.toml`.
+            project: Overrides the project of the context.
+            timeouts: Call deadline and retry limits.
+            on_retry: Called with the error before each retry.
+
+        Raises:
+            IntertieError: CONFIG_INVALID if the file or the context is missing or invalid.
+        """
         context: Context = load_contexts(config).get(name)
         return cls(
             context.federation(),
             project=project or context.project,
-            patience=patience,
+            timeouts=timeouts,
             on_retry=on_retry,
             beacons=context.beacons,
         )
@@ -128,19 +143,19 @@ class Client(ServiceClient):
 
     @property
     def project(self) -> str:
-        """The project that names and lists are of.
+        """The project that this client works in.
 
         Raises:
-            IntertieError: CONFIG_INVALID if neither the identity nor the caller names one.
+            IntertieError: CONFIG_INVALID if neither the caller nor the certificate names one.
         """
-        own = self._project or self.connection.identity.current.identity.project
-        if not own:
+        project_name = self._project or self.connection.identity.current.identity.project
+        if not project_name:
             raise error(
                 Reason.CONFIG_INVALID,
-                f"{self.connection.identity.current.identity} belongs to no project.",
-                remedy="Name one: --project, or project in the context.",
+                f"{self.connection.identity.current.identity} does not belong to a project.",
+                remedy="Pass --project, or set project in the context.",
             )
-        return own
+        return project_name
 
     @property
     def _parent(self) -> str:
@@ -149,27 +164,40 @@ class Client(ServiceClient):
     # --- submit ----------------------------------------------------------------------------------
 
     async def upload(self, packed: Packed, on_progress: OnProgress | None = None) -> int:
-        """Upload what the federation lacks of a packed spec's files; the bytes that were sent.
+        """Upload the files of a packed spec that the federation does not have yet.
+
+        Args:
+            packed: The result of `pack`.
+            on_progress: Called as the upload proceeds.
+
+        Returns:
+            The total size of the uploaded files, in bytes.
 
         Raises:
-            IntertieError: RESIDENCY_VIOLATION, before anything is sent, if a federation replica
-                may not have the task's payload.
+            IntertieError: RESIDENCY_VIOLATION, before anything is sent, if a federation replica may
+                not store the task's payload.
         """
         await self._check_residency(packed.spec)
         return await Uploader(self.connection, on_progress).upload(packed.blobs)
 
     async def _check_residency(self, spec: TaskSpec) -> None:
-        """Ask, with routing metadata only, whether a packed spec's payload may be sent."""
+        """Check that the spec's payload may be sent. The request carries only routing metadata."""
         if constraints_of(spec).is_restricted:
             metadata = spec_to_pb(without_payload(spec))
             request = pb.CheckResidencyRequest(parent=self._parent, spec=metadata)
             await self.connection.unary(TaskServiceStub, "CheckResidency", request)
 
-    async def located(self, spec: TaskSpec) -> TaskSpec:
-        """A spec that is bound to `here` with what this client measures; others as they are."""
+    async def measure_latency(self, spec: TaskSpec) -> TaskSpec:
+        """Add measured round-trip times to a spec with `latency.origin: here`.
+
+        Other specs are returned unchanged.
+
+        Raises:
+            IntertieError: UNREACHABLE if no region's beacon responds.
+        """
         if not needs_measuring(spec):
             return spec
-        return measured(spec, await self.measure_rtts())
+        return with_measurements(spec, await self.measure_rtts())
 
     async def create_task(
         self,
@@ -180,18 +208,26 @@ class Client(ServiceClient):
         fail_if_unmatched: bool = False,
         on_progress: OnProgress | None = None,
     ) -> Task:
-        """Submit a task; the first one of an array. It is durable when this returns.
+        """Upload a task's files and submit it. The task is durable when this returns.
 
         Args:
-            spec: what to run.
-            base: the directory that `run.workdir` and `run.files` are relative to; here if absent.
-            request_id: a UUID; the same id and spec give the same task. Made if absent. Of a
-                spec that is bound to `here` repeat what `located` gave, for no two measurements
-                are the same.
-            fail_if_unmatched: fail if no region could ever run it, instead of waiting.
-            on_progress: told how far the upload is.
+            spec: The task to run.
+            base: The directory that `run.workdir` and `run.files` are relative to. Defaults to the
+                working directory.
+            request_id: Idempotency key (a UUID): the same ID and spec return the same task.
+                Generated if empty. To repeat a request with `latency.origin: here`, reuse the spec
+                from `measure_latency`, because every measurement differs.
+            fail_if_unmatched: Fail instead of waiting if no region could ever run the task.
+            on_progress: Called as the upload proceeds.
+
+        Returns:
+            The new task, or the first member of an array.
+
+        Raises:
+            IntertieError: INVALID_FIELD for an invalid spec; RESIDENCY_VIOLATION if the federation
+                may not store the task's payload.
         """
-        packed = pack(await self.located(spec), base or Path())
+        packed = pack(await self.measure_latency(spec), base or Path())
         await self.upload(packed, on_progress)
         request = pb.CreateTaskRequest(
             parent=self._parent,
@@ -204,8 +240,12 @@ class Client(ServiceClient):
     async def validate_task(
         self, spec: TaskSpec, *, base: Path | None = None, fail_if_unmatched: bool = False
     ) -> TaskSpec:
-        """Have everything checked and create nothing; the spec as it would be accepted."""
-        packed = pack(await self.located(spec), base or Path())
+        """Run all checks of `create_task` without uploading or creating anything.
+
+        Returns:
+            The spec as the federation would accept it.
+        """
+        packed = pack(await self.measure_latency(spec), base or Path())
         await self._check_residency(packed.spec)
         request = pb.CreateTaskRequest(
             parent=self._parent,
@@ -215,29 +255,34 @@ class Client(ServiceClient):
             fail_if_unmatched=fail_if_unmatched,
             pending_uploads=[ref.sha256 for ref in packed.blobs],
         )
-        answer = await self.connection.unary(TaskServiceStub, "CreateTask", request)
-        return spec_from_pb(answer.spec)
+        response = await self.connection.unary(TaskServiceStub, "CreateTask", request)
+        return spec_from_pb(response.spec)
 
     async def create_tasks(
         self, specs: Iterable[TaskSpec], *, request_ids: Sequence[str] = ()
     ) -> list[Created]:
-        """Submit many tasks in batches, several in flight; one result for each, in order.
+        """Submit many tasks in concurrent batches.
 
-        The specs must be packed and their files uploaded (`pack`, `upload`). A spec whose payload
-        the federation may not have is not sent; its result is RESIDENCY_VIOLATION.
+        Args:
+            specs: Packed specs whose files are already uploaded (`pack`, `upload`).
+            request_ids: One idempotency key per spec. Generated if empty.
+
+        Returns:
+            One result per spec, in order. A spec whose payload the federation may not store is not
+            sent; its result is RESIDENCY_VIOLATION.
         """
-        listed = list(specs)
-        ids = list(request_ids) or [self._ids.uuid7() for _ in listed]
-        refused = await self._residency_errors(listed)
-        encoded = [encode_spec(spec) for i, spec in enumerate(listed) if i not in refused]
+        spec_list = list(specs)
+        ids = list(request_ids) or [self._ids.uuid7() for _ in spec_list]
+        refused = await self._residency_errors(spec_list)
+        encoded = [encode_spec(spec) for i, spec in enumerate(spec_list) if i not in refused]
         ids = [id_ for i, id_ in enumerate(ids) if i not in refused]
-        sent = iter(await Batches(self.connection, self._parent).create(encoded, ids))
+        sent = iter(await BatchSubmitter(self.connection, self._parent).create(encoded, ids))
         return [
-            Created(error=refused[i]) if i in refused else next(sent) for i in range(len(listed))
+            Created(error=refused[i]) if i in refused else next(sent) for i in range(len(spec_list))
         ]
 
     async def _residency_errors(self, specs: Sequence[TaskSpec]) -> dict[int, IntertieError]:
-        """Return, by index, why specs must not be sent. What has passed is not checked again."""
+        """Return residency errors by spec index. Constraints that passed are not checked again."""
         passed: set[object] = set()
         errors: dict[int, IntertieError] = {}
         for i, spec in enumerate(specs):
@@ -257,7 +302,7 @@ class Client(ServiceClient):
     # --- tasks -----------------------------------------------------------------------------------
 
     async def get_task(self, name: str) -> Task:
-        """A task by its full name."""
+        """Return a task by its full name."""
         request = pb.GetTaskRequest(name=name)
         return task_from_pb(await self.connection.unary(TaskServiceStub, "GetTask", request))
 
@@ -267,7 +312,12 @@ class Client(ServiceClient):
         *,
         limit: int | None = None,
     ) -> AsyncIterator[Task]:
-        """Tasks that match an AIP-160 filter, up to `limit`: newest first, arrays by index."""
+        """Yield the project's tasks, newest first. Array members are ordered by index.
+
+        Args:
+            filter: An AIP-160 filter expression. Empty matches all tasks.
+            limit: Maximum number of tasks. None means no limit.
+        """
         size = min(limit or PAGE, PAGE)
         request = pb.ListTasksRequest(parent=self._parent, page_size=size, filter=filter)
         async for page in self._pages("ListTasks", request):
@@ -277,12 +327,18 @@ class Client(ServiceClient):
                 return
 
     async def count_tasks(self, filter: str = "") -> int:  # noqa: A002 - AIP-160's word
-        """The number of tasks of the project that match an AIP-160 filter."""
+        """Return the number of the project's tasks that match an AIP-160 filter."""
         request = pb.ListTasksRequest(parent=self._parent, filter=filter, count_only=True)
         return sum([page.count async for page in self._pages("ListTasks", request)])
 
     async def cancel_task(self, name: str, reason: str = "", *, etag: str = "") -> Task:
-        """Ask that a task end; it is CANCELLING until its region confirms."""
+        """Cancel a task and return it. It stays CANCELLING until its region confirms the stop.
+
+        Args:
+            name: Full name of the task.
+            reason: Recorded in the task's events.
+            etag: If set, fail with ETAG_MISMATCH unless the task still has this etag.
+        """
         request = pb.CancelTaskRequest(
             name=name, reason=reason, request_id=self._ids.uuid7(), etag=etag
         )
@@ -297,14 +353,14 @@ class Client(ServiceClient):
         limits: RetryLimits | None = None,
         previous_checkpoint: bool = False,
     ) -> Task:
-        """Restart a FAILED or HELD task from its checkpoint, with all its attempts.
+        """Restart a FAILED or HELD task from its checkpoint, reset its attempts and return it.
 
         Args:
-            name: full name of the task; it stays the same.
-            reason: recorded in the task's events.
-            etag: if set, the task must still have this etag.
-            limits: limits to raise.
-            previous_checkpoint: discard the newest snapshot and use the one before it.
+            name: Full name of the task. The task keeps this name.
+            reason: Recorded in the task's events.
+            etag: If set, fail with ETAG_MISMATCH unless the task still has this etag.
+            limits: New, higher limits.
+            previous_checkpoint: Discard the newest snapshot and use the one before it.
         """
         request = pb.RetryTaskRequest(
             name=name,
@@ -317,9 +373,16 @@ class Client(ServiceClient):
         return task_from_pb(await self.connection.unary(TaskServiceStub, "RetryTask", request))
 
     async def fence_run(self, name: str, attestation: str, *, etag: str = "") -> Task:
-        """Vouch that no process of a task's newest run lives, so that it may be placed again.
+        """Force-fence a task's newest run, so that the task can be rescheduled, and return the
+        task.
 
-        For administrators. Refused while anything says that the run may live.
+        The caller, an administrator, attests that no process of the run is alive. The federation
+        refuses while it has evidence that the run may be alive.
+
+        Args:
+            name: Full name of the task.
+            attestation: How the caller verified that the run has stopped.
+            etag: If set, fail with ETAG_MISMATCH unless the task still has this etag.
         """
         request = pb.FenceRunRequest(
             name=name, attestation=attestation, request_id=self._ids.uuid7(), etag=etag
@@ -335,16 +398,21 @@ class Client(ServiceClient):
         reclaims: Sequence[WhatIfReclaim] = (),
         policy: bytes = b"",
     ) -> Plan:
-        """What would happen to a spec, region by region. Only routing metadata is sent.
+        """Evaluate a spec against every region without submitting it.
+
+        Only routing metadata is sent.
 
         Args:
-            spec: what would be asked for.
-            base: the directory that relative paths of the spec start from.
-            regions_down: suppose that these regions are gone.
-            reclaims: suppose that owners take so much back.
-            policy: suppose that this policy file is in force.
+            spec: The task to evaluate.
+            base: The directory that relative paths in the spec start from.
+            regions_down: What-if: IDs of regions to treat as unavailable.
+            reclaims: What-if: resources that owners reclaim.
+            policy: What-if: canonical bytes of a residency policy to apply instead.
+
+        Returns:
+            The chosen region, if any, and the checks for each region.
         """
-        packed = pack(await self.located(spec), base or Path())
+        packed = pack(await self.measure_latency(spec), base or Path())
         what_if = pb.WhatIf(
             regions_down=regions_down,
             reclaims=[WHAT_IF_RECLAIM.to_pb(reclaim) for reclaim in reclaims],
@@ -356,22 +424,25 @@ class Client(ServiceClient):
         return plan_from_pb(await self.connection.unary(TaskServiceStub, "PlanTask", request))
 
     async def explain_task(self, name: str, *, decision: int = 0) -> Plan:
-        """Why a task runs, waits or cannot run, region by region.
+        """Explain, for each region, why a task runs there, waits or cannot run there.
 
-        With the number of a run: the decision that began it, as it was kept and made again.
+        Args:
+            name: Full name of the task.
+            decision: A run number, to replay the stored routing decision that started that run. 0
+                evaluates the current state.
         """
         request = pb.ExplainTaskRequest(name=name, decision=decision)
         return plan_from_pb(await self.connection.unary(TaskServiceStub, "ExplainTask", request))
 
     async def list_task_events(self, name: str) -> AsyncIterator[TaskEvent]:
-        """The changes of a task, oldest first."""
+        """Yield the events of a task, oldest first."""
         request = pb.ListTaskEventsRequest(parent=name, page_size=PAGE)
         async for page in self._pages("ListTaskEvents", request):
             for event in page.events:
                 yield event_from_pb(event)
 
     async def list_runs(self, name: str) -> AsyncIterator[Run]:
-        """The runs of a task, oldest first."""
+        """Yield the runs of a task, oldest first."""
         async for page in self._pages("ListRuns", pb.ListRunsRequest(parent=name, page_size=PAGE)):
             for run in page.runs:
                 yield run_from_pb(run)
@@ -383,7 +454,16 @@ class Client(ServiceClient):
         resume_token: str = "",
         send_initial: bool = False,
     ) -> AsyncGenerator[WatchBatch, None]:
-        """Changes of tasks for ever, over broken connections too; see `calls.watching.watch`."""
+        """Stream task changes until the caller stops, reconnecting as needed.
+
+        Args:
+            names: Up to 1,000 full names. Empty watches all tasks of the project.
+            resume_token: Token of an earlier batch. Empty starts now.
+            send_initial: Start with the current states of the named tasks.
+
+        Returns:
+            Batches of changes. The first batch may be empty; no change after it is missed.
+        """
         return watch(
             self.connection,
             self._parent,
@@ -395,10 +475,15 @@ class Client(ServiceClient):
     async def wait(
         self, name: str, *, timeout_s: float | None = None, on_task: OnTask | None = None
     ) -> Task:
-        """Wait until a task is final, or held for a person to decide.
+        """Wait until a task is final or held, and return it.
+
+        Args:
+            name: Full name of the task.
+            timeout_s: Maximum wait in seconds. None waits indefinitely.
+            on_task: Called with the task after each change.
 
         Raises:
-            IntertieError: DEADLINE_EXCEEDED after `timeout_s`; the task goes on.
+            IntertieError: DEADLINE_EXCEEDED after `timeout_s`. The task keeps running.
         """
         return (await self.wait_all([name], timeout_s=timeout_s, on_task=on_task))[name]
 
@@ -409,15 +494,18 @@ class Client(ServiceClient):
         timeout_s: float | None = None,
         on_task: OnTask | None = None,
     ) -> dict[str, Task]:
-        """Wait for several tasks as `wait` does."""
+        """Wait for several tasks, as `wait` does, and return them by full name."""
         try:
             async with asyncio.timeout(timeout_s):
                 return await wait_all(self.connection, self._parent, names, on_task)
         except TimeoutError:
             raise error(
                 Reason.DEADLINE_EXCEEDED,
-                f"Not all tasks had ended after {timeout_s} s.",
-                remedy="They go on; wait again, or look at them (intertie task show).",
+                f"Timed out after {timeout_s} s waiting for the tasks to finish.",
+                remedy=(
+                    "The tasks are still active. Wait again, or check them with `intertie task "
+                    "show`."
+                ),
             ) from None
 
     # --- logs and outputs ------------------------------------------------------------------------
@@ -433,9 +521,18 @@ class Client(ServiceClient):
         follow: bool = False,
         rank: int = 0,
     ) -> AsyncIterator[bytes]:
-        """The bytes of one log of one run (0 = the newest); goes on by offset after a break.
+        """Stream the bytes of one log, resuming after a disconnect.
 
-        `rank`: of which node of a gang. A line `[intertie: N bytes omitted; ...]` marks each gap.
+        A line `[intertie: N bytes omitted; ...]` marks each gap in the log.
+
+        Args:
+            name: Full name of the task.
+            run: Run number. 0 selects the newest run.
+            stream: `stdout` or `stderr`.
+            offset: Absolute byte offset to start at.
+            tail_bytes: If positive, start this many bytes before the end instead.
+            follow: Keep reading until the run has ended.
+            rank: Rank within a gang.
         """
         chunks = self.log_chunks(
             name,
@@ -461,7 +558,7 @@ class Client(ServiceClient):
         follow: bool = False,
         rank: int = 0,
     ) -> AsyncGenerator[LogChunk, None]:
-        """As `logs`, with the run and offset of each chunk."""
+        """Stream a log as `logs` does, with the run number and offset of each chunk."""
         if run == 0:
             newest = (await self.get_task(name)).run
             run = newest.n if newest is not None else 0
@@ -484,7 +581,7 @@ class Client(ServiceClient):
     def follow_logs(
         self, name: str, streams: Sequence[str] = STREAMS
     ) -> AsyncGenerator[LogChunk, None]:
-        """The logs of all runs of a task as they are written, until it is settled."""
+        """Stream the logs of all runs as they are written, until the task is final or held."""
         return follow(self.connection, TaskName.parse(name), streams)
 
     async def list_outputs(self, name: str) -> AsyncIterator[TaskOutput]:
@@ -504,15 +601,15 @@ class Client(ServiceClient):
         """Download a task's output tree and return the local path of each entry.
 
         Args:
-            name: full name of the task.
-            directory: the target; created if missing.
-            outputs: some entries from `list_outputs`; all by default.
-            force: overwrite existing files (docs/files.md).
-            on_progress: called with the bytes received so far.
+            name: Full name of the task.
+            directory: Target directory. Created if missing.
+            outputs: Entries from `list_outputs`. Defaults to all of them.
+            force: Overwrite existing files (docs/files.md).
+            on_progress: Called with the bytes received so far.
 
         Raises:
             IntertieError: ALREADY_EXISTS for a conflict, before anything is written;
-                DIGEST_MISMATCH if the region sends other content than it listed.
+                DIGEST_MISMATCH if the content differs from the region's listing.
         """
         task = await self.get_task(name)
         if outputs is None:
@@ -539,10 +636,16 @@ class Client(ServiceClient):
     async def get_checkpoint(
         self, name: str, *, rank: int = 0, previous: bool = False
     ) -> Checkpoint:
-        """List the newest or `previous` snapshot. Where ranks share a path, `rank` wins.
+        """List the files of a task's checkpoint.
+
+        Args:
+            name: Full name of the task.
+            rank: The rank whose version is used when several ranks wrote the same path.
+            previous: List the snapshot before the newest one.
 
         Raises:
-            IntertieError: NOT_FOUND if there is no such snapshot; RESIDENCY_VIOLATION.
+            IntertieError: NOT_FOUND if there is no such snapshot; RESIDENCY_VIOLATION if the
+                checkpoint may not be relayed to this client.
         """
         task = await self.get_task(name)
         return await read_checkpoint(self.connection, task, rank=rank, previous=previous)
@@ -550,7 +653,13 @@ class Client(ServiceClient):
     async def download_checkpoint(
         self, checkpoint: Checkpoint, directory: Path, *, force: bool = False
     ) -> list[str]:
-        """Write a checkpoint into a directory and return warnings; see `download_tree`."""
+        """Download a checkpoint and return warnings for the user.
+
+        Args:
+            checkpoint: The result of `get_checkpoint`.
+            directory: Target directory. Created if missing.
+            force: Overwrite existing files (docs/files.md).
+        """
         return await download_tree(
             directory,
             checkpoint.files,
@@ -561,13 +670,13 @@ class Client(ServiceClient):
     # --- regions ---------------------------------------------------------------------------------
 
     async def get_region(self, id_: str) -> Region:
-        """A region by its id or name."""
+        """Return a region by its ID (`eu`) or full name (`regions/eu`)."""
         request = region_service_pb2.GetRegionRequest(name=full_name("regions", id_))
         stub = region_service_pb2_grpc.RegionServiceStub
         return REGION.from_pb(await self.connection.unary(stub, "GetRegion", request))
 
     async def list_regions(self) -> AsyncIterator[Region]:
-        """All regions, by id."""
+        """Yield all regions, ordered by ID."""
         request = region_service_pb2.ListRegionsRequest(page_size=PAGE)
         stub = region_service_pb2_grpc.RegionServiceStub
         async for page in self.connection.pages(stub, "ListRegions", request):
@@ -575,17 +684,19 @@ class Client(ServiceClient):
                 yield REGION.from_pb(region)
 
     async def status(self) -> ServiceStatus:
-        """How the replica that answers is, and its regions as it sees them."""
-        return await ask_status(self.connection)
+        """Return the health of the responding replica and of its regions."""
+        return await get_status(self.connection)
 
     async def measure_rtts(self) -> dict[str, Stats]:
-        """Round trips from here to the regions whose beacons answer, by region."""
+        """Measure round-trip times from this machine to each region whose beacon responds."""
         regions = [region async for region in self.list_regions()]
-        named = {region.id: region.beacon for region in regions if region.beacon}
-        return await measure({id_: self._beacons.get(id_, at) for id_, at in named.items()})
+        advertised = {region.id: region.beacon for region in regions if region.beacon}
+        return await measure(
+            {id_: self._beacons.get(id_, address) for id_, address in advertised.items()}
+        )
 
     async def list_rtts(self) -> AsyncIterator[Rtt]:
-        """Round trips of all ordered pairs of regions, those that nobody measured too."""
+        """Yield the round-trip times of all ordered pairs of regions, including unmeasured pairs."""
         request = region_service_pb2.ListRttsRequest(page_size=PAGE)
         stub = region_service_pb2_grpc.RegionServiceStub
         async for page in self.connection.pages(stub, "ListRtts", request):

@@ -1,7 +1,6 @@
-"""Calls of one identity to one endpoint: deadlines, retries, and errors of the catalogue.
+"""A gRPC connection with deadlines, retries and conversion of errors to `IntertieError`.
 
-Only UNAVAILABLE is retried, with the very same request, so a mutation keeps its request_id. Must
-not know what any method means.
+Only UNAVAILABLE is retried. The request is resent unchanged, so a mutation keeps its request_id.
 """
 
 import asyncio
@@ -27,35 +26,36 @@ from intertie.enrollment.expiry import expiry_error
 from intertie.errors import IntertieError, Reason
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock
-from intertie.sdk.membership.renewing import OwnRenewal
+from intertie.sdk.membership.renewal import CertificateRenewer
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import preserve_status, shorten_connection_error
 
 M = TypeVar("M")
 
-MakeStub = Callable[..., Any]
+StubFactory = Callable[..., Any]
 OnRetry = Callable[[IntertieError], None]
 
 _UNTRUSTED = ("CERTIFICATE_VERIFY_FAILED", "Hostname Verification")
-_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.1, 2.0
+_INITIAL_BACKOFF_S, _MAX_BACKOFF_S = 0.1, 2.0
 _HEALTHY_NS = 60 * 10**9
 """A stream that stayed open this long was working, even if it had nothing to deliver."""
 
-# Finished grpc.aio calls sit in reference cycles. Unless they are collected before the interpreter
-# finalizes, gRPC delays the exit of the user's program by two seconds (see process/leaving.py).
+# Finished grpc.aio calls are part of reference cycles. Unless they are collected before the
+# interpreter finalizes, gRPC delays the exit of the user's program by two seconds (see
+# `intertie.runtime.process.exit`).
 atexit.register(gc.collect)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
-    """Where a server is and who we are to it.
+    """A server address and the client identity to present to it.
 
     Args:
         target: `host:port`.
-        server_name: DNS name in the server's certificate, whatever is dialled.
-        identity: directory with key.pem, cert.pem, trust.pem.
-        trust_domain: the federation's trust domain.
+        server_name: DNS name expected in the server's certificate, independent of `target`.
+        identity: Directory with key.pem, cert.pem and trust.pem.
+        trust_domain: The federation's trust domain.
     """
 
     target: str
@@ -65,13 +65,13 @@ class Endpoint:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Patience:
-    """How long to wait, in seconds.
+class Timeouts:
+    """Client timeouts, in seconds.
 
     Args:
-        call_s: one attempt of a unary call.
-        retry_s: all attempts of one.
-        stream_s: a stream that cannot be opened again.
+        call_s: Deadline of one attempt of a unary call.
+        retry_s: Total time to keep retrying a unary call.
+        stream_s: Total time to keep reconnecting a broken stream.
     """
 
     call_s: float = 20.0
@@ -80,22 +80,25 @@ class Patience:
 
 
 def is_unavailable(problem: BaseException) -> bool:
-    """Whether the same call may work later; a server whose certificate does not hold never will."""
+    """Return whether a retry may succeed. An untrusted server certificate is not retryable."""
     return (
         isinstance(problem, IntertieError)
         and problem.entry.code == "UNAVAILABLE"
-        and not any(words in problem.message for words in _UNTRUSTED)
+        and not any(fragment in problem.message for fragment in _UNTRUSTED)
     )
 
 
 class Connection:
-    """See the module's text. For one event loop; close it.
+    """Makes calls to one endpoint. Use it from one event loop, and close it afterwards.
 
     Args:
-        endpoint: where and who.
-        clock: tells the server our time, and counts patience.
-        patience: how long to wait.
-        on_retry: told why a call is tried again.
+        endpoint: Server address and client identity.
+        clock: Measures timeouts and supplies the client time that is sent to the server.
+        timeouts: Call deadline and retry limits.
+        on_retry: Called with the error before each retry.
+
+    Raises:
+        IntertieError: The identity cannot be loaded or its certificate has expired.
     """
 
     def __init__(
@@ -103,70 +106,74 @@ class Connection:
         endpoint: Endpoint,
         *,
         clock: Clock | None = None,
-        patience: Patience = Patience(),
+        timeouts: Timeouts = Timeouts(),
         on_retry: OnRetry | None = None,
     ) -> None:
         self.endpoint = endpoint
         self.clock = clock or SystemClock()
-        self.patience = patience
+        self.timeouts = timeouts
         self.identity = IdentityDirectory(endpoint.identity, endpoint.trust_domain)
         self._channels = Channels(self.identity, self.clock)
-        self._renewal = OwnRenewal(
+        self._renewal = CertificateRenewer(
             self.identity, self._channels, endpoint.target, endpoint.server_name, self.clock
         )
-        self._looking = False
+        self._started = False
         self._on_retry = on_retry
-        self._check_life()
+        self._check_not_expired()
 
-    def _check_life(self) -> None:
-        """Say that our certificate has ended, which TLS would only call a failed handshake."""
-        over = expiry_error(self.identity, self.clock.now())
-        if over is not None:
-            raise over
+    def _check_not_expired(self) -> None:
+        """Raise if the client certificate has expired. TLS would only report a failed handshake."""
+        expired_error = expiry_error(self.identity, self.clock.now())
+        if expired_error is not None:
+            raise expired_error
 
     async def unary(
-        self, make: MakeStub, method: str, request: object, timeout_s: float | None = None
+        self, stub_class: StubFactory, method: str, request: object, timeout_s: float | None = None
     ) -> Any:  # noqa: ANN401 - the response message of the method
-        """Call a method, again after UNAVAILABLE; the caller knows what type the answer has."""
+        """Call a unary method, retrying on UNAVAILABLE, and return the response message."""
         retrying = AsyncRetrying(
             retry=retry_if_exception(is_unavailable),
-            wait=wait_random_exponential(_FIRST_PAUSE_S, _LONGEST_PAUSE_S),
-            stop=stop_before_delay(self.patience.retry_s),
-            before_sleep=self._told,
+            wait=wait_random_exponential(_INITIAL_BACKOFF_S, _MAX_BACKOFF_S),
+            stop=stop_before_delay(self.timeouts.retry_s),
+            before_sleep=self._before_retry,
             reraise=True,
         )
-        return await retrying(self._once, make, method, request, timeout_s)
+        return await retrying(self._call_once, stub_class, method, request, timeout_s)
 
     async def pages(
         self,
-        make: MakeStub,
+        stub_class: StubFactory,
         method: str,
         request: Any,  # noqa: ANN401 - a List request with a page_token
     ) -> AsyncIterator[Any]:
-        """The responses of a List method, page by page (AIP-158)."""
+        """Yield each page of a List method (AIP-158)."""
         while True:
-            page = await self.unary(make, method, request)
+            page = await self.unary(stub_class, method, request)
             yield page
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
 
     async def send(
-        self, make: MakeStub, method: str, requests: AsyncIterator[object], timeout_s: float | None
+        self,
+        stub_class: StubFactory,
+        method: str,
+        requests: AsyncIterator[object],
+        timeout_s: float | None,
     ) -> Any:  # noqa: ANN401 - the response message of the method
-        """Stream requests to a method, once."""
-        method_of = getattr(self._stub(make), method)
-        call = method_of(requests, timeout=timeout_s, metadata=clock_metadata(self.clock))
+        """Call a client-streaming method, without retries."""
+        rpc = getattr(self._stub(stub_class), method)
+        call = rpc(requests, timeout=timeout_s, metadata=clock_metadata(self.clock))
         try:
             return await preserve_status(call)
         except grpc.aio.AioRpcError as failure:
             raise self._error(failure) from failure
 
     async def stream(
-        self, make: MakeStub, method: str, request: object
+        self, stub_class: StubFactory, method: str, request: object
     ) -> AsyncGenerator[Any, None]:
-        """Stream the responses of a method, once; closing the iterator cancels the call."""
-        call = getattr(self._stub(make), method)(request, metadata=clock_metadata(self.clock))
+        """Call a server-streaming method, without retries. Closing the iterator cancels the call."""
+        call = getattr(self._stub(stub_class), method)(request, metadata=clock_metadata(self.clock))
         try:
             async for message in call:
                 yield message
@@ -175,29 +182,31 @@ class Connection:
         finally:
             call.cancel()
 
-    async def resumed(
+    async def resumable_stream(
         self,
         reopen: Callable[[], AsyncGenerator[M, None]],
         *,
         endless: bool = False,
-        patience_s: float | None = None,
+        reconnect_timeout_s: float | None = None,
     ) -> AsyncGenerator[M, None]:
-        """What `reopen()` streams, opened again after UNAVAILABLE; `reopen` knows where to go on.
+        """Yield the messages of a stream, reopening it after UNAVAILABLE.
 
         Args:
-            reopen: makes the stream from where the last message left off.
-            endless: open it again also when it ends without an error.
-            patience_s: how long it may stay broken; that of the connection if absent.
+            reopen: Opens the stream at the position after the last delivered message.
+            endless: Also reopen the stream when it ends without an error.
+            reconnect_timeout_s: How long to keep reconnecting. Defaults to `Timeouts.stream_s`.
         """
-        patience_ns = int((self.patience.stream_s if patience_s is None else patience_s) * 1e9)
+        reconnect_timeout_ns = int(
+            (self.timeouts.stream_s if reconnect_timeout_s is None else reconnect_timeout_s) * 1e9
+        )
         give_up_ns: int | None = None
-        pause_s = _FIRST_PAUSE_S
+        pause_s = _INITIAL_BACKOFF_S
         while True:
             opened_ns = self.clock.now().boot_ns
             try:
                 async with aclosing(reopen()) as stream:
                     async for message in stream:
-                        give_up_ns, pause_s = None, _FIRST_PAUSE_S
+                        give_up_ns, pause_s = None, _INITIAL_BACKOFF_S
                         yield message
                 if not endless:
                     return
@@ -205,29 +214,29 @@ class Connection:
                 now_ns = self.clock.now().boot_ns
                 if problem.reason is Reason.STREAM_EXPIRED:  # routine, not an outage
                     give_up_ns = None
-                    await asyncio.sleep(_FIRST_PAUSE_S)
+                    await asyncio.sleep(_INITIAL_BACKOFF_S)
                     continue
                 if now_ns - opened_ns > _HEALTHY_NS:
                     give_up_ns = None
-                give_up_ns = give_up_ns or now_ns + patience_ns
+                give_up_ns = give_up_ns or now_ns + reconnect_timeout_ns
                 if not is_unavailable(problem) or now_ns >= give_up_ns:
                     raise
                 if self._on_retry is not None:
                     self._on_retry(problem)
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            pause_s = min(2 * pause_s, _MAX_BACKOFF_S)
 
     async def close(self) -> None:
-        """End all calls and close the channels."""
+        """Cancel all calls and close the channels."""
         await self._renewal.close()
         await self._channels.close()
 
-    async def _once(
-        self, make: MakeStub, method: str, request: object, timeout_s: float | None
+    async def _call_once(
+        self, stub_class: StubFactory, method: str, request: object, timeout_s: float | None
     ) -> Any:  # noqa: ANN401 - the response message of the method
         try:
-            return await getattr(self._stub(make), method)(
-                request, timeout=timeout_s or self.patience.call_s
+            return await getattr(self._stub(stub_class), method)(
+                request, timeout=timeout_s or self.timeouts.call_s
             )
         except grpc.aio.AioRpcError as failure:
             raise self._error(failure) from failure
@@ -235,14 +244,14 @@ class Connection:
     def _error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
         return shorten_connection_error(self._channels.convert_error(failure), self.endpoint.target)
 
-    def _stub(self, make: MakeStub) -> Any:  # noqa: ANN401 - a generated stub
-        if not self._looking:
-            self._looking = True
+    def _stub(self, stub_class: StubFactory) -> Any:  # noqa: ANN401 - a generated stub
+        if not self._started:
+            self._started = True
             self._channels.start()
             self._renewal.start()
-        return self._channels.stub(self.endpoint.target, self.endpoint.server_name, make)
+        return self._channels.stub(self.endpoint.target, self.endpoint.server_name, stub_class)
 
-    def _told(self, state: RetryCallState) -> None:
+    def _before_retry(self, state: RetryCallState) -> None:
         problem = state.outcome.exception() if state.outcome is not None else None
         if self._on_retry is not None and isinstance(problem, IntertieError):
             self._on_retry(problem)

@@ -1,4 +1,4 @@
-"""Contexts: which federation to talk to, and as whom. Kept as kubectl keeps its own.
+"""Client contexts, as in kubectl: each one names a federation and an identity.
 
     current = "dev"
 
@@ -6,25 +6,24 @@
     endpoint = "127.0.0.1:7400"          # the federation
     trust_domain = "intertie.example"
     identity = "~/.config/intertie/dev"  # key.pem cert.pem trust.pem
-    project = "vision"                   # only if the identity does not say one
+    project = "vision"                   # only if the certificate names no project
 
     [contexts.dev.region]                # only for operators
     id = "eu"
     endpoint = "127.0.0.1:7500"
     identity = "~/.config/intertie/eu-operator"
 
-    [contexts.dev.beacons]               # only where beacons are reached otherwise than they say
+    [contexts.dev.beacons]               # optional overrides of advertised beacon addresses
     eu = "10.0.0.7:7900"
 
-The file is `~/.config/intertie/config.toml` or what INTERTIE_CONFIG names. It holds paths, never a
-key. Must not open a connection.
+The file is `~/.config/intertie/config.toml`, or the path in INTERTIE_CONFIG. It contains paths to
+keys, never the keys themselves.
 """
 
-import json
 import os
 import tomllib
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, fields, replace
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -45,7 +44,7 @@ DEFAULT_TRUST_DOMAIN = "intertie.example"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegionAccess:
-    """A region's own endpoint, and the operator's identity there."""
+    """A region's endpoint and the operator's identity directory for it."""
 
     id: str
     endpoint: str
@@ -54,7 +53,7 @@ class RegionAccess:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """One federation and one identity. `identity` is a directory; `~` is the home directory."""
+    """A federation and a client identity. `identity` is a directory and may start with `~`."""
 
     name: str
     endpoint: str
@@ -66,7 +65,7 @@ class Context:
     beacons: Mapping[str, str] = field(default_factory=dict)
 
     def federation(self) -> Endpoint:
-        """Where the federation is."""
+        """Return the endpoint of the federation."""
         return Endpoint(
             target=self.endpoint,
             server_name=self.server_name or federation_dns_name(self.trust_domain),
@@ -75,10 +74,10 @@ class Context:
         )
 
     def pool(self) -> Endpoint:
-        """Where the region's own server is.
+        """Return the endpoint of the regional scheduler.
 
         Raises:
-            IntertieError: CONFIG_INVALID if the context names none.
+            IntertieError: CONFIG_INVALID if the context has no region.
         """
         if self.region is None:
             raise error(
@@ -99,50 +98,58 @@ class Context:
 
 @dataclass(frozen=True, slots=True)
 class Contexts:
-    """The file as a value."""
+    """The contents of the client configuration file."""
 
     path: Path
     current: str = ""
     by_name: Mapping[str, Context] = field(default_factory=dict)
 
     def get(self, name: str = "") -> Context:
-        """A context by name, the current one if none is given.
+        """Return the named context, or the current context if `name` is empty.
 
         Raises:
-            IntertieError: CONFIG_INVALID naming the file and what to do.
+            IntertieError: CONFIG_INVALID if there is no such context.
         """
-        wanted = name or self.current
-        if not wanted:
-            raise _unusable(self.path, "has no current context", "intertie context use NAME")
-        found = self.by_name.get(wanted)
-        if found is None:
+        selected = name or self.current
+        if not selected:
+            raise _config_error(self.path, "has no current context", "intertie context use NAME")
+        context = self.by_name.get(selected)
+        if context is None:
             known = ", ".join(sorted(self.by_name)) or "none"
-            raise _unusable(
-                self.path, f"has no context {wanted!r} (there are: {known})", "intertie context add"
+            raise _config_error(
+                self.path,
+                f"has no context {selected!r} (available: {known})",
+                "intertie context add",
             )
-        return found
+        return context
 
     def with_context(self, context: Context, *, use: bool) -> "Contexts":
-        """A copy with a context added or replaced."""
+        """Return a copy with a context added or replaced. `use` makes it the current context."""
         current = context.name if use or not self.current else self.current
         return replace(self, current=current, by_name={**self.by_name, context.name: context})
 
     def save(self) -> None:
-        """Write the file, mode 0600."""
+        """Write the file with mode 0600."""
+        import tomli_w  # Most commands only read the file.
+
         make_private_directory(self.path.parent)
-        write_private(self.path, "\n".join(_lines(self)).encode())
+        write_private(self.path, tomli_w.dumps(_to_toml(self)).encode())
 
 
 def config_path() -> Path:
-    """Where the file is."""
+    """Return the path in INTERTIE_CONFIG, or `~/.config/intertie/config.toml`."""
     return Path(os.environ.get(VARIABLE) or DEFAULT_FILE).expanduser()
 
 
 def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Contexts:
-    """Read the file.
+    """Read the client configuration file.
+
+    Args:
+        path: Defaults to `config_path()`.
+        missing_ok: Treat a missing file as empty.
 
     Raises:
-        IntertieError: CONFIG_INVALID naming the file, the key and what to do.
+        IntertieError: CONFIG_INVALID if the file is missing, unreadable or invalid.
     """
     path = path or config_path()
     try:
@@ -150,19 +157,21 @@ def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Cont
     except FileNotFoundError:
         if missing_ok:
             return Contexts(path)
-        raise _unusable(
+        raise _config_error(
             path, "does not exist", "intertie dev up, or intertie context add"
         ) from None
     except OSError as problem:
-        raise _unusable(path, f"cannot be read: {problem.strerror}", "chmod 600 it") from None
+        raise _config_error(path, f"cannot be read: {problem.strerror}", "chmod 600 it") from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as problem:
-        raise _unusable(path, f"is no TOML: {problem}", "mend the line that it names") from None
+        raise _config_error(path, f"is not valid TOML: {problem}", "fix that line") from None
     contexts = data.pop("contexts", {})
     current = data.pop("current", "")
     if data or not isinstance(contexts, dict) or not isinstance(current, str):
-        raise _unusable(path, "may hold `current` and `[contexts.NAME]` only", "remove the rest")
-    read = {name: _context(path, name, body) for name, body in contexts.items()}
-    return Contexts(path, current, read)
+        raise _config_error(
+            path, "may contain only `current` and `[contexts.NAME]`", "remove the other keys"
+        )
+    by_name = {name: _context(path, name, body) for name, body in contexts.items()}
+    return Contexts(path, current, by_name)
 
 
 T = TypeVar("T", Context, RegionAccess)
@@ -170,67 +179,56 @@ T = TypeVar("T", Context, RegionAccess)
 
 def _context(path: Path, name: str, body: object) -> Context:
     where = f"contexts.{name}"
-    given = _table(path, where, body)
-    region = given.pop("region", None)
-    beacons = _table(path, f"{where}.beacons", given.pop("beacons", {}))
+    values = _table(path, where, body)
+    region = values.pop("region", None)
+    beacons = _table(path, f"{where}.beacons", values.pop("beacons", {}))
     if not all(isinstance(address, str) for address in beacons.values()):
-        raise _unusable(path, f"has a {where}.beacons that is no text", "write eu = HOST:PORT")
-    context = replace(_made(path, where, Context, {**given, "name": name}), beacons=beacons)
+        raise _config_error(
+            path, f"has a value in {where}.beacons that is not a string", "write eu = HOST:PORT"
+        )
+    context = replace(_from_table(path, where, Context, {**values, "name": name}), beacons=beacons)
     check_trust_domain(context.trust_domain)
     if region is None:
         return context
-    access = _made(path, f"{where}.region", RegionAccess, _table(path, f"{where}.region", region))
+    access = _from_table(
+        path, f"{where}.region", RegionAccess, _table(path, f"{where}.region", region)
+    )
     return replace(context, region=access)
 
 
 def _table(path: Path, where: str, body: object) -> dict[str, Any]:
     if not isinstance(body, dict):
-        raise _unusable(path, f"has a {where} that is no table", "write it as [contexts.NAME]")
+        raise _config_error(
+            path, f"has a value at {where} that is not a table", "write it as [contexts.NAME]"
+        )
     return dict(body)
 
 
-def _made(path: Path, where: str, model: type[T], given: Mapping[str, Any]) -> T:
+def _from_table(path: Path, where: str, model: type[T], values: Mapping[str, Any]) -> T:
     known = {f.name for f in fields(model)}
-    for key, value in given.items():
+    for key, value in values.items():
         if key not in known:
-            raise _unusable(path, f"has an unknown key {where}.{key}", "remove it")
+            raise _config_error(path, f"has an unknown key {where}.{key}", "remove it")
         if not isinstance(value, str):
-            raise _unusable(path, f"has a {where}.{key} that is no text", "put it in quotes")
+            raise _config_error(
+                path, f"has a value at {where}.{key} that is not a string", "put it in quotes"
+            )
     try:
-        return model(**given)
+        return model(**values)
     except TypeError:
         needed = [name for name in ("id", "endpoint", "identity") if name in known]
-        lacks = ", ".join(name for name in needed if name not in given)
-        raise _unusable(path, f"lacks {lacks} in {where}", "add it") from None
+        missing = ", ".join(name for name in needed if name not in values)
+        raise _config_error(path, f"is missing {missing} in {where}", "add it") from None
 
 
-def _lines(contexts: Contexts) -> Iterator[str]:
-    yield f"current = {_quoted(contexts.current)}"
-    for name in sorted(contexts.by_name):
-        context = contexts.by_name[name]
-        yield ""
-        yield f"[contexts.{_quoted(name)}]"
-        for key in ("endpoint", "trust_domain", "server_name", "identity", "project"):
-            if getattr(context, key):
-                yield f"{key} = {_quoted(getattr(context, key))}"
-        if context.region is not None:
-            yield ""
-            yield f"[contexts.{_quoted(name)}.region]"
-            for key in ("id", "endpoint", "identity"):
-                if getattr(context.region, key):
-                    yield f"{key} = {_quoted(getattr(context.region, key))}"
-        if context.beacons:
-            yield ""
-            yield f"[contexts.{_quoted(name)}.beacons]"
-            yield from (f"{r} = {_quoted(at)}" for r, at in sorted(context.beacons.items()))
-    yield ""
+def _to_toml(contexts: Contexts) -> dict[str, Any]:
+    tables = {
+        name: {key: value for key, value in asdict(context).items() if value and key != "name"}
+        for name, context in sorted(contexts.by_name.items())
+    }
+    return {"current": contexts.current, "contexts": tables}
 
 
-def _quoted(text: str) -> str:
-    """A TOML basic string; JSON's escapes are a part of TOML's."""
-    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007F")
-
-
-def _unusable(path: Path, problem: str, remedy: str) -> IntertieError:
+def _config_error(path: Path, problem: str, remedy: str) -> IntertieError:
     remedy = f"Run {remedy}." if remedy.startswith("intertie ") else f"{remedy.capitalize()}."
     return error(Reason.CONFIG_INVALID, f"{path} {problem}.", remedy=remedy)

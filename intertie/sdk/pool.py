@@ -1,4 +1,4 @@
-"""The client of a region's own server, for its operator: nodes, runs, native tasks, corrections."""
+"""Client for a regional scheduler, used by the region's operator."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -16,8 +16,8 @@ from intertie.model.names import full_name
 from intertie.model.spec import TaskSpec
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.packing import pack
-from intertie.sdk.calls.status import ask_status
-from intertie.sdk.calls.uploading import OnProgress, Uploader
+from intertie.sdk.calls.status import get_status
+from intertie.sdk.calls.upload import OnProgress, Uploader
 from intertie.sdk.connection import Endpoint
 from intertie.sdk.contexts import Context
 from intertie.sdk.resources import LENDING, NODE, POOL_RUN, QUANTITY, RECLAIM, Node, PoolRun
@@ -25,37 +25,42 @@ from intertie.wire.failures import circuit_breaker_from_pb
 from intertie.wire.tasks import spec_to_pb
 
 PAGE = 200
-LOOK_EVERY_S = 0.5
+POLL_INTERVAL_S = 0.5
 
 
 class PoolClient(ServiceClient):
-    """See the module's text."""
+    """Manages a region's nodes, runs, native tasks, lending policy and usage adjustments.
+
+    Nodes and reclaims are identified by ID or full name, tasks by full name. A `reason` is recorded
+    in the audit log.
+    """
 
     @staticmethod
     def _endpoint(context: Context) -> Endpoint:
         return context.pool()
 
     async def status(self) -> ServiceStatus:
-        """How the region's scheduler is, and its nodes as it sees them."""
-        return await ask_status(self.connection)
+        """Return the health of the regional scheduler and of its nodes."""
+        return await get_status(self.connection)
 
     async def list_nodes(self) -> AsyncIterator[Node]:
-        """Nodes of the pool, by id."""
+        """Yield the region's nodes, ordered by ID."""
         request = pb.ListNodesRequest(page_size=PAGE)
         async for page in self.connection.pages(PoolServiceStub, "ListNodes", request):
             for node in page.nodes:
                 yield NODE.from_pb(node)
 
     async def get_node(self, id_: str) -> Node:
-        """A node by its id or name."""
+        """Return a node by its ID or full name."""
         return NODE.from_pb(
             await self._unary("GetNode", pb.GetNodeRequest(name=full_name("nodes", id_)))
         )
 
     async def remove_node(self, id_: str, reason: str) -> int:
-        """Declare that a node is dead and stays away; how many runs were there.
+        """Remove a dead node permanently and return the number of runs that it had.
 
-        Only when no process of a task can live there any longer: what ran there starts elsewhere.
+        Those runs restart elsewhere, so call this only when no task process can be alive on the
+        node.
         """
         request = pb.RemoveNodeRequest(
             name=full_name("nodes", id_), dead=True, reason=reason, request_id=self._ids.uuid7()
@@ -63,42 +68,43 @@ class PoolClient(ServiceClient):
         return int((await self._unary("RemoveNode", request)).runs)
 
     async def quarantine_node(self, id_: str, reason: str) -> Node:
-        """Set a node aside: it gets no new work, what runs there goes on."""
+        """Stop placing new runs on a node. Its current runs continue."""
         request = pb.QuarantineNodeRequest(
             name=full_name("nodes", id_), reason=reason, request_id=self._ids.uuid7()
         )
         return NODE.from_pb(await self._unary("QuarantineNode", request))
 
     async def release_node(self, id_: str, reason: str) -> Node:
-        """Give a node that was set aside work again."""
+        """Release a node from quarantine."""
         request = pb.ReleaseNodeRequest(
             name=full_name("nodes", id_), reason=reason, request_id=self._ids.uuid7()
         )
         return NODE.from_pb(await self._unary("ReleaseNode", request))
 
     async def fence_run(self, task: str, attestation: str) -> PoolRun:
-        """Vouch that no process of a run lives, so that it may be placed again.
+        """Force-fence a run, so that it can be rescheduled.
 
-        Refused while anything says that it may live.
+        The caller attests that no process of the run is alive. The region refuses while it has
+        evidence that the run may be alive.
         """
         request = pb.FenceRunRequest(
             task=task, attestation=attestation, request_id=self._ids.uuid7()
         )
         return POOL_RUN.from_pb(await self._unary("FenceRun", request))
 
-    async def get_guard(self) -> CircuitBreakerStatus:
-        """Whether the guard against mass expiry holds runs of silent nodes."""
+    async def get_circuit_breaker(self) -> CircuitBreakerStatus:
+        """Return the state of the circuit breaker that pauses rescheduling between nodes."""
         return circuit_breaker_from_pb(
             await self._unary("GetCircuitBreaker", pb.GetCircuitBreakerRequest())
         )
 
-    async def acknowledge_guard(self, reason: str) -> CircuitBreakerStatus:
-        """Let what the guard holds move: the silent nodes are dead indeed."""
+    async def acknowledge_circuit_breaker(self, reason: str) -> CircuitBreakerStatus:
+        """Confirm that the unreachable nodes are down, so that rescheduling resumes."""
         request = pb.AcknowledgeCircuitBreakerRequest(reason=reason, request_id=self._ids.uuid7())
         return circuit_breaker_from_pb(await self._unary("AcknowledgeCircuitBreaker", request))
 
     async def list_runs(self, *, live_only: bool = False) -> AsyncGenerator[PoolRun]:
-        """Runs of the pool, native and guest, newest first."""
+        """Yield native and guest runs, newest first. `live_only` omits runs that have ended."""
         request = pb.ListRunsRequest(page_size=PAGE, live_only=live_only)
         async for page in self.connection.pages(PoolServiceStub, "ListRuns", request):
             for run in page.runs:
@@ -112,13 +118,15 @@ class PoolClient(ServiceClient):
         request_id: str = "",
         on_progress: OnProgress | None = None,
     ) -> PoolRun:
-        """Submit a task of the region's own; its files go to the region's blob root.
+        """Submit a task directly to the region, upload its files there and return its run.
 
         Args:
-            spec: what to run.
-            base: the directory that `run.workdir` and `run.files` are relative to; here if absent.
-            request_id: a UUID; the same id and spec give the same run. Made if absent.
-            on_progress: told how far the upload is.
+            spec: The task to run.
+            base: The directory that `run.workdir` and `run.files` are relative to. Defaults to the
+                working directory.
+            request_id: Idempotency key (a UUID): the same ID and spec return the same run.
+                Generated if empty.
+            on_progress: Called as the upload proceeds.
         """
         packed = pack(spec, base or Path())
         await Uploader(self.connection, on_progress).upload(packed.blobs)
@@ -134,50 +142,50 @@ class PoolClient(ServiceClient):
         timeout_s: float | None = None,
         on_run: Callable[[PoolRun], None] | None = None,
     ) -> PoolRun:
-        """The newest run of a task once it has ended.
+        """Poll until the newest run of a task has ended, and return it.
 
         Args:
-            task: full name of the task.
-            timeout_s: how long to wait; for ever if absent.
-            on_run: told the run each time it is looked at.
+            task: Full name of the task.
+            timeout_s: Maximum wait in seconds. None waits indefinitely.
+            on_run: Called with the run after each poll.
 
         Raises:
-            IntertieError: NOT_FOUND, DEADLINE_EXCEEDED after `timeout_s`.
+            IntertieError: NOT_FOUND if the task has no run; DEADLINE_EXCEEDED after `timeout_s`.
         """
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
-                    found = await self._newest(task)
+                    run = await self._newest(task)
                     if on_run is not None:
-                        on_run(found)
-                    if found.outcome is not None:
-                        return found
-                    await asyncio.sleep(LOOK_EVERY_S)
+                        on_run(run)
+                    if run.outcome is not None:
+                        return run
+                    await asyncio.sleep(POLL_INTERVAL_S)
         except TimeoutError:
             raise error(
                 Reason.DEADLINE_EXCEEDED,
                 f"The run of {task} has not ended after {timeout_s:g} s.",
-                remedy="It goes on: see it with intertie run list --live.",
+                remedy="The run is still active. Check it with `intertie run list --live`.",
             ) from None
 
     async def _newest(self, task: str) -> PoolRun:
         async with aclosing(self.list_runs()) as runs:
-            async for found in runs:
-                if found.task == task:
-                    return found
-        raise error(Reason.NOT_FOUND, f"The region knows no run of {task}.")
+            async for run in runs:
+                if run.task == task:
+                    return run
+        raise error(Reason.NOT_FOUND, f"The region has no run of {task}.")
 
     async def evict_run(self, task: str, reason: str) -> PoolRun:
-        """Stop a run; a guest's returns to the federation."""
+        """Stop a run. A guest task returns to the federation for rescheduling."""
         request = pb.EvictRunRequest(task=task, reason=reason, request_id=self._ids.uuid7())
         return POOL_RUN.from_pb(await self._unary("EvictRun", request))
 
     async def get_lending_policy(self) -> Lending:
-        """What the region lends."""
+        """Return the region's lending policy."""
         return LENDING.from_pb(await self._unary("GetLendingPolicy", pb.GetLendingPolicyRequest()))
 
     async def set_lending_policy(self, policy: Lending, reason: str, etag: str = "") -> Lending:
-        """Replace what the region lends, if it is still at the revision `etag`."""
+        """Replace the lending policy. If `etag` is set, it must match the current revision."""
         request = pb.SetLendingPolicyRequest(
             policy=LENDING.to_pb(policy), etag=etag, reason=reason, request_id=self._ids.uuid7()
         )
@@ -186,13 +194,13 @@ class PoolClient(ServiceClient):
     async def create_reclaim(
         self, quantity: Quantity, reason: str, *, deadline_ms: int, lasts_ms: int = 0
     ) -> Reclaim:
-        """Take an amount back from guests within the deadline.
+        """Reclaim resources from guest runs.
 
         Args:
-            quantity: how much.
-            reason: why; guests are told.
-            deadline_ms: how long guests may still hold it.
-            lasts_ms: after how long it is lent again by itself, 0 = never.
+            quantity: The resources to reclaim.
+            reason: Reported to the affected guests.
+            deadline_ms: How long guests may keep using the resources.
+            lasts_ms: Time after which the resources are lent again. 0 means until cancelled.
         """
         request = pb.CreateReclaimRequest(
             quantity=QUANTITY.to_pb(quantity), reason=reason, request_id=self._ids.uuid7()
@@ -203,32 +211,32 @@ class PoolClient(ServiceClient):
         return RECLAIM.from_pb(await self._unary("CreateReclaim", request))
 
     async def get_reclaim(self, name: str) -> Reclaim:
-        """A reclaim by its id or name."""
+        """Return a reclaim by its ID or full name."""
         return RECLAIM.from_pb(
             await self._unary("GetReclaim", pb.GetReclaimRequest(name=full_name("reclaims", name)))
         )
 
     async def list_reclaims(self) -> AsyncIterator[Reclaim]:
-        """All reclaims, the newest first."""
+        """Yield all reclaims, newest first."""
         request = pb.ListReclaimsRequest(page_size=PAGE)
         async for page in self.connection.pages(PoolServiceStub, "ListReclaims", request):
             for reclaim in page.reclaims:
                 yield RECLAIM.from_pb(reclaim)
 
     async def cancel_reclaim(self, name: str) -> Reclaim:
-        """Lend again what a reclaim took back."""
+        """Cancel a reclaim, so that its resources are lent again."""
         request = pb.CancelReclaimRequest(
             name=full_name("reclaims", name), request_id=self._ids.uuid7()
         )
         return RECLAIM.from_pb(await self._unary("CancelReclaim", request))
 
     async def create_adjustment(self, seq: int, quantity: int, reason: str) -> str:
-        """Correct the usage record `seq` by a signed quantity; the id of the new record."""
+        """Correct usage record `seq` by a signed quantity and return the new record's ID."""
         request = pb.CreateAdjustmentRequest(
             seq=seq, quantity=quantity, reason=reason, request_id=self._ids.uuid7()
         )
-        answer = await self._unary("CreateAdjustment", request)
-        return str(answer.rid)
+        response = await self._unary("CreateAdjustment", request)
+        return str(response.rid)
 
     async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - the method's answer
         return await self.connection.unary(PoolServiceStub, method, request)

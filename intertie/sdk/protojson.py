@@ -1,7 +1,7 @@
-"""Values as JSON: proto JSON with the names of the protocol, as api.md says.
+"""Convert resources to ProtoJSON with the protocol's field names.
 
-Instants are RFC 3339, durations `1.5s`, 64-bit integers strings, and fields that have their default
-are left out: what a client in any language prints for the same message.
+Timestamps are RFC 3339, durations look like `1.5s`, 64-bit integers are strings, and fields with
+default values are omitted. A client in any language prints the same JSON for the same message.
 """
 
 from collections.abc import Mapping
@@ -73,6 +73,6 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
 
 
 def json_of(value: object) -> dict[str, Any]:
-    """The JSON object of a resource."""
+    """Return the JSON object for a resource."""
     message = _MAPPERS[type(value)].to_pb(value)
     return MessageToDict(message, preserving_proto_field_name=True)

@@ -1,7 +1,7 @@
-"""Resources that only clients see as values: regions, nodes and runs of a pool, outputs.
+"""Values that the clients return: regions, nodes, regional runs, outputs and log chunks.
 
-Tasks, runs and plans are in `intertie.model`. Instants are UTC milliseconds, 0 = not known; sizes
-are bytes, `cpu` thousandths of a core.
+Tasks, runs and plans are in `intertie.model`. Timestamps are UTC milliseconds (0 means unknown),
+sizes are bytes, and `cpu` is in thousandths of a core.
 """
 
 from intertie.api.federation.v1 import region_service_pb2, task_service_pb2
@@ -18,7 +18,7 @@ from intertie.wire.mapping import mapper
 
 
 class Rtt(Value, frozen=True, kw_only=True):
-    """Round trips from one region to another, as the first measured them. Microseconds."""
+    """Round-trip times from `origin` to `region`, measured by `origin`."""
 
     origin: str
     region: str
@@ -31,9 +31,10 @@ class Rtt(Value, frozen=True, kw_only=True):
 
 
 class Region(Value, frozen=True, kw_only=True):
-    """A region as the federation sees it. `summary` is None before it has told one.
+    """A region as the federation sees it. `summary` is None until the region reports one.
 
-    `bandwidth` is in bytes a second from the federation, 0 = unknown; its age -1 = not measured.
+    `bandwidth` is in bytes per second from the federation; 0 means unknown. `bandwidth_age_ms` is
+    -1 if it was not measured.
     """
 
     name: str
@@ -53,12 +54,12 @@ class Region(Value, frozen=True, kw_only=True):
 
     @property
     def id(self) -> str:
-        """The id without the collection."""
+        """The name without the `regions/` prefix."""
         return self.name.removeprefix("regions/")
 
 
 class Quarantine(Value, frozen=True, kw_only=True):
-    """Why a node gets no work: since when, by whom, for what."""
+    """When, by whom and why a node was quarantined."""
 
     since_ms: int
     by: str
@@ -85,12 +86,12 @@ class Node(Value, frozen=True, kw_only=True):
 
     @property
     def id(self) -> str:
-        """The id without the collection."""
+        """The name without the `nodes/` prefix."""
         return self.name.removeprefix("nodes/")
 
 
 class PoolRun(Value, frozen=True, kw_only=True):
-    """A run as its region has it, native or a guest's; each rank of a gang by itself."""
+    """A native or guest run as its region sees it. Each rank of a gang is a separate entry."""
 
     task: str
     token: Token
@@ -132,14 +133,14 @@ class TaskOutput(Value, frozen=True, kw_only=True):
 
 
 class Created(Value, frozen=True, gc=True):
-    """What became of one item of a batch: the full name of a task, or why there is none."""
+    """The result for one spec of a batch: the task's full name or an error."""
 
     task: str = ""
     error: IntertieError | None = None
 
 
 class WatchBatch(Value, frozen=True):
-    """Some changes, the present states of the tasks that changed, and where to go on."""
+    """Task events, the current states of the changed tasks, and the token to resume from."""
 
     events: tuple[TaskEvent, ...]
     tasks: tuple[Task, ...]
@@ -147,9 +148,9 @@ class WatchBatch(Value, frozen=True):
 
 
 class LogChunk(Value, frozen=True):
-    """Bytes of a log as the task wrote them, from the absolute `offset` of run `run` on.
+    """Raw log bytes of one run, starting at the absolute `offset`.
 
-    If `omitted` is not 0, that many bytes are missing here, and `data` is a line that says so.
+    If `omitted` is not 0, that many bytes are missing here and `data` is a marker line.
     """
 
     run: int

@@ -1,9 +1,8 @@
-"""Task files: YAML (or the same as Python data) to TaskSpec.
+"""Parse task files (YAML, or equivalent Python data) into a TaskSpec.
 
-A walk over the type hints of the classes, so that the file format is the model: units are
-parsed where a field is marked with one, an unknown field names the nearest, and every fault names
-its path and line. All faults are collected. What fields mean together is judged by
-`intertie.model.validate`.
+The parser follows the type hints of the model, so the file format always matches it. It parses
+units, suggests the closest name for an unknown field, and collects every error with its field path
+and line. `intertie.model.validate` checks the rules that involve several fields.
 """
 
 import difflib
@@ -23,13 +22,13 @@ from intertie.model.spec import Budget, Bytes, Millis, TaskSpec, Unit
 from intertie.model.units import parse_bytes, parse_milli, parse_millis
 from intertie.model.validate import validate
 from intertie.model.validate.violations import Violations
-from intertie.sdk.strictyaml import MAX_BYTES, Node, parse, plain
+from intertie.sdk.strictyaml import MAX_BYTES, Node, from_python, parse
 from intertie.values import fields, is_value
 
 RESERVED = frozenset(
     {"run.secrets", "run.network", "data.credentials", "model_weights.credentials"}
 )
-"""Fields that the contract names and no version serves yet."""
+"""Field names reserved for features that are not supported yet."""
 
 _UNITS: Mapping[Unit, Callable[..., int]] = {
     Unit.BYTES: parse_bytes,
@@ -47,29 +46,33 @@ _RETRY_LIMITS: Mapping[str, object] = {
 T = TypeVar("T")
 
 _INVALID = object()
-"""Stands for a value whose fault was noted."""
+"""Placeholder for a value whose error has been recorded."""
 
 
 def load_spec(path: Path | str, changes: Mapping[str, str] | None = None) -> TaskSpec:
-    """Read and check a task file. `run.workdir` and `run.files` are as written, not yet packed.
+    """Read and validate a task file. `run.workdir` and `run.files` are not packed yet.
 
     Args:
-        path: the file.
-        changes: YAML values by field path (`resources.cpu`, `run.command[1]`) that replace or add
-            to what is written.
+        path: The task file.
+        changes: YAML values by field path (`resources.cpu`, `run.command[1]`) that override or add
+            to the file.
+
+    Raises:
+        IntertieError: NOT_FOUND if the file cannot be read.
+        CallerError: The spec is invalid. Lists every error with its line and field path.
     """
     return parse_spec(_read(Path(path)), str(path), changes)
 
 
 def load_value(path: Path, model: type[T]) -> T:
-    """A value of any other class of the model, from a YAML file of the same form."""
-    root, found = parse(_read(path), str(path)), Violations()
-    value = _Walk(found).value(model, root, "")
+    """Read a YAML file into any model class, with the same rules and errors as `load_spec`."""
+    root, violations = parse(_read(path), str(path)), Violations()
+    value = _Converter(violations).value(model, root, "")
     try:
-        found.raise_if_any()
-    except CallerError as fault:
-        raise located(fault, root, str(path)) from None
-    assert isinstance(value, model), "a walk without a fault made it"
+        violations.raise_if_any()
+    except CallerError as exc:
+        raise with_line_numbers(exc, root, str(path)) from None
+    assert isinstance(value, model), "a conversion without errors returns the model"
     return value
 
 
@@ -84,17 +87,17 @@ def _read(path: Path) -> bytes:
 def parse_spec(
     data: bytes, source: str = "task.yaml", changes: Mapping[str, str] | None = None
 ) -> TaskSpec:
-    """The spec of a YAML text; CallerError with all faults, each with its path and line."""
+    """Parse and validate YAML bytes, as `load_spec` does. `source` names the file in errors."""
     root = parse(data, source)
     for path, text in (changes or {}).items():
         value = parse(text.encode() or b'""', f"--set {path}")
-        root = _changed(root, path, replace(value, typed=text))
+        root = _with_override(root, path, replace(value, typed=text))
     return _spec(root, source)
 
 
 def parse_retry_limits(changes: Mapping[str, str]) -> RetryLimits:
     """Parse values by task file path, such as `{"run.timeout": "2h"}`. Raises CallerError."""
-    found = Violations()
+    violations = Violations()
     values: dict[str, Any] = {}
     for path, text in changes.items():
         if path not in _RETRY_LIMITS:
@@ -104,10 +107,10 @@ def parse_retry_limits(changes: Mapping[str, str]) -> RetryLimits:
                 remedy="For other changes, use submit --resume-from.",
             )
         node = replace(parse(text.encode() or b'""', f"--set {path}"), typed=text)
-        values[path] = _Walk(found).value(_RETRY_LIMITS[path], node, path)
+        values[path] = _Converter(violations).value(_RETRY_LIMITS[path], node, path)
         if values[path] in (0, None):
-            found.add(path, "must be above 0: a retry cannot remove a limit")
-    found.raise_if_any()
+            violations.add(path, "must be greater than 0: a retry cannot remove a limit")
+    violations.raise_if_any()
     budget = Budget(total=values.get("budget.total"), per_hour=values.get("budget.per_hour"))
     return RetryLimits(
         timeout_ms=values.get("run.timeout", 0),
@@ -118,27 +121,27 @@ def parse_retry_limits(changes: Mapping[str, str]) -> RetryLimits:
     )
 
 
-def spec_of(data: Mapping[str, Any], source: str = "spec") -> TaskSpec:
-    """The spec of Python data of the same form as a file."""
-    return _spec(plain(dict(data)), source)
+def spec_from_dict(data: Mapping[str, Any], source: str = "spec") -> TaskSpec:
+    """Build and validate a spec from Python data that has the structure of a task file."""
+    return _spec(from_python(dict(data)), source)
 
 
 def _spec(root: Node, source: str) -> TaskSpec:
-    found = Violations()
+    violations = Violations()
     if isinstance(root.value, dict):
-        _one_string_for_a_shell(root.value.get("run"))
-    spec = _Walk(found).value(TaskSpec, root, "")
+        _wrap_shell_command(root.value.get("run"))
+    spec = _Converter(violations).value(TaskSpec, root, "")
     try:
-        found.raise_if_any()
+        violations.raise_if_any()
         assert isinstance(spec, TaskSpec)
         validate(spec, packed=False)
-    except CallerError as fault:
-        raise located(fault, root, source) from None
+    except CallerError as exc:
+        raise with_line_numbers(exc, root, source) from None
     return spec
 
 
-def _one_string_for_a_shell(run: Node | None) -> None:
-    """Let people write `command: one string` where `shell: true` says so."""
+def _wrap_shell_command(run: Node | None) -> None:
+    """Accept `command` as a single string if `shell` is true."""
     if run is None or not isinstance(run.value, dict):
         return
     command, shell = run.value.get("command"), run.value.get("shell")
@@ -146,12 +149,12 @@ def _one_string_for_a_shell(run: Node | None) -> None:
         run.value["command"] = Node([command], command.line)
 
 
-def _changed(root: Node, path: str, value: Node) -> Node:
-    """The tree with a value put where a path points; groups on the way are made."""
+def _with_override(root: Node, path: str, value: Node) -> Node:
+    """Return the tree with `value` set at `path`, creating missing parents."""
     steps = re.findall(r"([^.\[\]]+)|\[(\d+)\]", path)
     spelled = "".join(f".{name}" if name else f"[{index}]" for name, index in steps)
     if not steps or spelled.removeprefix(".") != path:
-        raise invalid(path, "is no path of a field", remedy="Write resources.cpu, for instance.")
+        raise invalid(path, "is not a valid field path", remedy="Use a path such as resources.cpu.")
     return _put(root, steps, value, path)
 
 
@@ -167,29 +170,30 @@ def _put(node: Node, steps: Sequence[tuple[str, str]], value: Node, path: str) -
         at = int(index)
         below = _put(inside[at], rest, value, path)
         return Node([*inside[:at], below, *inside[at + 1 :]], node.line)
-    raise invalid(path, "there is nothing to set at this path")
+    raise invalid(path, "this path does not exist in the task")
 
 
 # --- lines ---------------------------------------------------------------------------------------
 
 
-def located(fault: CallerError, root: Node, source: str) -> CallerError:
-    """The same fault with lines, those of the nearest value that is written in the file."""
-    told = []
+def with_line_numbers(exc: CallerError, root: Node, source: str) -> CallerError:
+    """Return the error with line numbers. A missing field gets the line of its closest parent."""
+    messages = []
     lines = []
-    for violation in fault.fields:
+    for violation in exc.fields:
         line = _line(root, violation.field)
         place = f"{source}:{line}" if line else source
-        told.append(f"{place}: {violation.field}: {violation.description}")
+        messages.append(f"{place}: {violation.field}: {violation.description}")
         lines.append(line)
     fields = [
         FieldViolation(v.field, f"line {line}: {v.description}" if line else v.description)
-        for v, line in zip(fault.fields, lines, strict=True)
+        for v, line in zip(exc.fields, lines, strict=True)
     ]
     return CallerError(
-        fault.reason,
-        "; ".join(told[:5]) + (f"; and {len(told) - 5} more." if len(told) > 5 else "."),
-        remedy=fault.remedy,
+        exc.reason,
+        "; ".join(messages[:5])
+        + (f"; and {len(messages) - 5} more." if len(messages) > 5 else "."),
+        remedy=exc.remedy,
         fields=fields,
         metadata={"line": str(lines[0])},
     )
@@ -217,11 +221,11 @@ def _hints(model: type[Any]) -> Mapping[str, Any]:
     return get_type_hints(model, include_extras=True)
 
 
-class _Walk:
-    """Turns nodes into values of the hinted types and notes what does not fit."""
+class _Converter:
+    """Converts nodes to values of the hinted types and records the violations."""
 
-    def __init__(self, found: Violations) -> None:
-        self._found = found
+    def __init__(self, violations: Violations) -> None:
+        self._violations = violations
 
     def value(self, hint: Any, node: Node, path: str) -> Any:  # noqa: ANN401 - as the hint says
         origin = get_origin(hint)
@@ -230,7 +234,7 @@ class _Walk:
                 return None
             return self.value(get_args(hint)[0], node, path)
         if node.value is None:
-            return self._fault(path, "has no value: give one or leave the field out")
+            return self._reject(path, "has no value: set one or remove the field")
         if origin is Annotated:
             return self._unit(get_args(hint)[1], node, path)
         if origin is tuple:
@@ -245,97 +249,97 @@ class _Walk:
             return self._enum(hint, node, path)
         return self._scalar(hint, node, path)
 
-    def _fault(self, path: str, text: str, reason: Reason = Reason.INVALID_FIELD) -> object:
-        self._found.add(path or "spec", text, reason)
+    def _reject(self, path: str, text: str, reason: Reason = Reason.INVALID_FIELD) -> object:
+        self._violations.add(path or "spec", text, reason)
         return _INVALID
 
     def _unit(self, unit: Unit, node: Node, path: str) -> object:
         if isinstance(node.value, list | dict):
-            return self._fault(path, "must be one value")
-        given = node.value if isinstance(node.value, bool | int) else str(node.value)
+            return self._reject(path, "must be a single value")
+        raw = node.value if isinstance(node.value, bool | int) else str(node.value)
         try:
-            return _UNITS[unit](given, path)
-        except CallerError as fault:
-            self._found.add(path, fault.fields[0].description, remedy=fault.remedy)
+            return _UNITS[unit](raw, path)
+        except CallerError as exc:
+            self._violations.add(path, exc.fields[0].description, remedy=exc.remedy)
             return _INVALID
 
     def _money(self, node: Node, path: str) -> object:
-        match = money.TEXT.fullmatch(_shown(node))
+        match = money.TEXT.fullmatch(_describe(node))
         if match is None:
             remedy = "write a number with up to 9 decimals and a currency, such as 200 EUR"
-            return self._fault(path, f"{_shown(node)} is not an amount of money: {remedy}")
+            return self._reject(path, f"{_describe(node)} is not an amount of money: {remedy}")
         return money.Money.parse(match[2], match[1])
 
     def _tuple(self, item: Any, node: Node, path: str) -> object:  # noqa: ANN401 - a type hint
         if not isinstance(node.value, list):
             if path.endswith("run.command"):
-                return self._fault(path, "must be a list: [python, train.py]; or set shell: true")
-            return self._fault(path, f"must be a list: [{_shown(node)}]")
+                return self._reject(path, "must be a list: [python, train.py]; or set shell: true")
+            return self._reject(path, f"must be a list: [{_describe(node)}]")
         values = [self.value(item, inner, f"{path}[{i}]") for i, inner in enumerate(node.value)]
         return tuple(values)
 
     def _mapping(self, item: Any, node: Node, path: str) -> object:  # noqa: ANN401 - a type hint
         if not isinstance(node.value, dict):
-            return self._fault(path, "must be names with values")
+            return self._reject(path, "must be a mapping of names to values")
         return {key: self.value(item, v, f"{path}.{key[:80]}") for key, v in node.value.items()}
 
     def _group(self, model: Any, node: Node, path: str) -> object:  # noqa: ANN401 - a class
         if not isinstance(node.value, dict):
-            return self._fault(path, "must have fields, one a line")
+            return self._reject(path, "must be a mapping of fields")
         hints = _hints(model)
-        given = {}
+        values = {}
         for name, inner in node.value.items():
             below = f"{path}.{name[:80]}" if path else name[:80]
             if name in hints:
-                given[name] = self.value(hints[name], inner, below)
+                values[name] = self.value(hints[name], inner, below)
             else:
                 self._unknown(below, name, hints)
         for field in fields(model):
-            if field.name not in given and field.required:
+            if field.name not in values and field.required:
                 below = f"{path}.{field.name}" if path else field.name
-                given[field.name] = self._fault(below, "must be given")
-        if any(value is _INVALID for value in given.values()):
+                values[field.name] = self._reject(below, "is required")
+        if any(value is _INVALID for value in values.values()):
             return _INVALID
         try:
-            return model(**given)
-        except CallerError as fault:
-            first = fault.fields[0]
-            return self._fault(f"{path}.{first.field}", first.description)
+            return model(**values)
+        except CallerError as exc:
+            first = exc.fields[0]
+            return self._reject(f"{path}.{first.field}", first.description)
 
     def _unknown(self, path: str, name: str, known: Iterable[str]) -> None:
         if re.sub(r"\[\d+\]", "", path) in RESERVED:
-            self._fault(path, "is reserved and not served by this version")
+            self._reject(path, "is reserved and not supported in this version")
             return
-        near = difflib.get_close_matches(name, list(known), n=1)
-        hint = f"did you mean {near[0]}?" if near else f"fields are {', '.join(known)}"
-        self._fault(path, f"there is no such field; {hint}", Reason.UNKNOWN_FIELD)
+        matches = difflib.get_close_matches(name, list(known), n=1)
+        hint = f"did you mean {matches[0]}?" if matches else f"valid fields are {', '.join(known)}"
+        self._reject(path, f"unknown field; {hint}", Reason.UNKNOWN_FIELD)
 
     def _enum(self, enum: type[StrEnum], node: Node, path: str) -> object:
         values = [member.value for member in enum]
         if isinstance(node.value, str) and node.value in values:
             return enum(node.value)
-        near = difflib.get_close_matches(str(node.value).lower(), values, n=1)
-        hint = f"did you mean {near[0]}?" if near else f"it is one of {', '.join(values)}"
-        return self._fault(path, f"{_shown(node)} is not allowed; {hint}")
+        matches = difflib.get_close_matches(str(node.value).lower(), values, n=1)
+        hint = f"did you mean {matches[0]}?" if matches else f"valid values are {', '.join(values)}"
+        return self._reject(path, f"{_describe(node)} is not allowed; {hint}")
 
     def _scalar(self, hint: type[Any], node: Node, path: str) -> object:
         if type(node.value) is hint:
             return node.value
         if hint is str:
             if isinstance(node.value, list | dict):
-                return self._fault(path, "must be text")
+                return self._reject(path, "must be a string")
             if node.typed is not None:
                 return node.typed
-            return self._fault(path, f'must be text: write "{_shown(node)}" in quotes')
-        wanted = {bool: "true or false", int: "a whole number"}[hint]
-        return self._fault(path, f"{_shown(node)} is not {wanted}")
+            return self._reject(path, f'must be a string: write "{_describe(node)}" in quotes')
+        expected = {bool: "true or false", int: "an integer"}[hint]
+        return self._reject(path, f"{_describe(node)} is not {expected}")
 
 
-def _shown(node: Node) -> str:
+def _describe(node: Node) -> str:
     if isinstance(node.value, list):
         return "a list"
     if isinstance(node.value, dict):
-        return "a group of fields"
+        return "a mapping"
     if isinstance(node.value, bool):
         return str(node.value).lower()
     return str(node.value)[:80]

@@ -1,8 +1,12 @@
-"""A small, strict part of YAML 1.2: one document, no tags, no duplicate keys, bounded, with lines.
+"""Parse a strict subset of YAML 1.2 into nodes with line numbers.
 
-`NO`, `on`, `1:30` and dates stay text (YAML 1.1 made them false, true, 90 and dates); numbers with
-a point stay exact. Aliases are allowed and counted as what they expand to. Makes no object of a
-file's choosing.
+The subset has one document, no tags, no duplicate keys, and limits on size and depth. `NO`, `on`,
+`1:30` and dates stay strings (YAML 1.1 converts them to false, true, 90 and dates). Decimal numbers
+stay exact. An alias counts toward the limit with its expanded size. The input can never construct
+arbitrary objects.
+
+The nodes are built from PyYAML's parser events, because YAML loaders enforce none of these limits
+while they parse.
 """
 
 import re
@@ -22,7 +26,7 @@ _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _INT = re.compile(r"[-+]?(0|[1-9][0-9]{0,18})")
 _OCTAL = re.compile(r"0o[0-7]{1,20}")
 _DECIMAL = re.compile(r"[-+]?[0-9]{1,19}\.[0-9]{1,19}")
-_WORDS = {
+_KEYWORDS = {
     word: value
     for text, value in (("null", None), ("true", True), ("false", False))
     for word in (text, text.title(), text.upper())
@@ -36,9 +40,10 @@ Scalar = str | int | bool | Decimal | None
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A value with the line (from 1) where it begins; `weight` counts all nodes in it.
+    """A value and the 1-based line where it starts. `weight` is the number of nodes in it.
 
-    `typed` is the text of a value that came from a command line, where quotes belong to the shell.
+    `typed` is the raw text of a value from the command line, where the shell has removed any
+    quotes.
     """
 
     value: "Scalar | list[Node] | dict[str, Node]"
@@ -48,16 +53,14 @@ class Node:
 
 
 def parse(data: bytes, source: str) -> Node:
-    """Read one document; INVALID_FIELD or TOO_LARGE names `source` and the line."""
+    """Parse one document. Raise INVALID_FIELD or TOO_LARGE, naming `source` and the line."""
     if len(data) > MAX_BYTES:
-        raise error(
-            Reason.TOO_LARGE, f"{source}: {len(data)} bytes; the limit of a spec is {MAX_BYTES}."
-        )
+        raise error(Reason.TOO_LARGE, f"{source} has {len(data)} bytes; the limit is {MAX_BYTES}.")
     try:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as problem:
         line = data.count(b"\n", 0, problem.start) + 1
-        raise _fault(source, line, f"byte {problem.start} is not valid UTF-8") from None
+        raise _syntax_error(source, line, f"byte {problem.start} is not valid UTF-8") from None
     loader = _LOADER(text)
     try:
         return _Reader(loader, source).document()
@@ -65,21 +68,21 @@ def parse(data: bytes, source: str) -> Node:
         mark = problem.problem_mark or problem.context_mark
         last = text.count("\n") + 1
         line = min(mark.line + 1, last) if mark else 1
-        raise _fault(source, line, problem.problem or "is no YAML") from None
+        raise _syntax_error(source, line, problem.problem or "invalid YAML") from None
     except yaml.YAMLError as problem:
-        raise _fault(source, 1, str(problem).replace("\n", " ")) from None
+        raise _syntax_error(source, 1, str(problem).replace("\n", " ")) from None
     finally:
         loader.dispose()
 
 
-def plain(value: object, path: str = "spec") -> Node:
-    """Python data, as a caller or a JSON file gives it, as nodes without lines (0)."""
+def from_python(value: object, path: str = "spec") -> Node:
+    """Convert plain Python data to nodes with line number 0."""
     match value:
         case dict():
-            inner = {str(key): plain(item, f"{path}.{key}") for key, item in value.items()}
+            inner = {str(key): from_python(item, f"{path}.{key}") for key, item in value.items()}
             return Node(inner, 0)
         case list() | tuple():
-            return Node([plain(item, f"{path}[{i}]") for i, item in enumerate(value)], 0)
+            return Node([from_python(item, f"{path}[{i}]") for i, item in enumerate(value)], 0)
         case float():
             text = repr(value)
             return Node(Decimal(text) if _DECIMAL.fullmatch(text) else text, 0)
@@ -88,12 +91,12 @@ def plain(value: object, path: str = "spec") -> Node:
     raise invalid(path, f"is a {type(value).__name__}, not plain data")
 
 
-def _fault(source: str, line: int, text: str) -> IntertieError:
+def _syntax_error(source: str, line: int, text: str) -> IntertieError:
     return error(Reason.INVALID_FIELD, f"{source}:{line}: {text}.", metadata={"line": str(line)})
 
 
 class _Reader:
-    """Builds nodes from parser events, by its own bounded recursion."""
+    """Builds nodes from parser events, enforcing the depth and size limits."""
 
     def __init__(self, loader: Any, source: str) -> None:  # noqa: ANN401 - PyYAML's C or Python loader
         self._loader = loader
@@ -105,23 +108,25 @@ class _Reader:
         self._loader.get_event()
         event = self._loader.get_event()
         if isinstance(event, yaml.StreamEndEvent):
-            raise _fault(self._source, 1, "the file is empty")
+            raise _syntax_error(self._source, 1, "the file is empty")
         root = self._node(self._loader.get_event(), 0)
         self._loader.get_event()
         event = self._loader.get_event()
         if not isinstance(event, yaml.StreamEndEvent):
             line = event.start_mark.line + 1
-            raise _fault(self._source, line, "a second document begins; one spec is one document")
+            raise _syntax_error(
+                self._source, line, "found a second document; a file may contain only one"
+            )
         return root
 
     def _node(self, event: _Event, depth: int) -> Node:
         line = event.start_mark.line + 1
         if depth > MAX_DEPTH:
-            raise _fault(self._source, line, f"is nested more than {MAX_DEPTH} deep")
+            raise _syntax_error(self._source, line, f"is nested more than {MAX_DEPTH} levels deep")
         if isinstance(event, yaml.AliasEvent):
             node = self._anchors.get(event.anchor)
             if node is None:
-                raise _fault(self._source, line, f"there is no anchor {event.anchor!r} before")
+                raise _syntax_error(self._source, line, f"undefined anchor {event.anchor!r}")
             self._add(node.weight, line)
             return Node(node.value, line, node.weight)
         self._add(1, line)
@@ -150,11 +155,13 @@ class _Reader:
         while not isinstance(event := self._loader.get_event(), yaml.MappingEndEvent):
             line = event.start_mark.line + 1
             if not isinstance(event, yaml.ScalarEvent):
-                raise _fault(self._source, line, "a key must be plain text")
+                raise _syntax_error(self._source, line, "a key must be a string")
             if event.value in items:
                 first = items[event.value].line
-                raise _fault(
-                    self._source, line, f"{event.value[:80]!r} was given before, in line {first}"
+                raise _syntax_error(
+                    self._source,
+                    line,
+                    f"duplicate key {event.value[:80]!r}, first set on line {first}",
                 )
             items[event.value] = self._node(self._loader.get_event(), depth + 1)
         return items
@@ -164,8 +171,8 @@ class _Reader:
         if not event.implicit[0] or event.tag is not None:
             self._plain_tag(event, line)
             return text
-        if text in _WORDS:
-            return _WORDS[text]
+        if text in _KEYWORDS:
+            return _KEYWORDS[text]
         if _INT.fullmatch(text):
             return int(text)
         if _OCTAL.fullmatch(text):
@@ -175,9 +182,11 @@ class _Reader:
     def _plain_tag(self, event: _Tagged, line: int) -> None:
         allowed = _STR_TAGS if isinstance(event, yaml.ScalarEvent) else (None, "!")
         if event.tag not in allowed:
-            raise _fault(self._source, line, f"the tag {event.tag!r} is not allowed")
+            raise _syntax_error(self._source, line, f"the tag {event.tag!r} is not allowed")
 
     def _add(self, weight: int, line: int) -> None:
         self._count += weight
         if self._count > MAX_NODES:
-            raise _fault(self._source, line, f"has more than {MAX_NODES} values, aliases counted")
+            raise _syntax_error(
+                self._source, line, f"has more than {MAX_NODES} values after expanding aliases"
+            )

@@ -1,9 +1,7 @@
-"""The client without asyncio: the same methods, run on an event loop in a thread of its own.
+"""A blocking wrapper that runs `Client` on an event loop in a background thread.
 
-    with SyncClient.from_context() as client:
-        task = client.create_task(load_spec(path), base=path.parent)
-
-Coroutines return their result, async iterators become iterators. Must not add anything else.
+with SyncClient.from_context() as client:
+    task = client.create_task(load_spec(path), base=path.parent)
 """
 
 import asyncio
@@ -24,57 +22,57 @@ _END = object()
 
 
 class SyncClient:
-    """See the module's text; `Client` documents the methods.
+    """Offers the methods of `Client`. Coroutines block, and async iterators become iterators.
 
     Args:
-        endpoint: where the federation is and who we are.
-        make: makes the client on the loop, instead.
-        options: as of `Client`.
+        endpoint: Federation address and client identity.
+        factory: Creates the `Client` on the background loop. An alternative to `endpoint`.
+        options: Keyword arguments for `Client`.
     """
 
     def __init__(
         self,
         endpoint: Endpoint | None = None,
         *,
-        make: Callable[[], Client] | None = None,
+        factory: Callable[[], Client] | None = None,
         **options: Any,  # noqa: ANN401 - as of Client
     ) -> None:
-        assert (endpoint is None) is not (make is None), "either an endpoint or a client"
-        self._start(make or (lambda: Client(cast(Endpoint, endpoint), **options)))
+        assert (endpoint is None) is not (factory is None), "pass either endpoint or factory"
+        self._start(factory or (lambda: Client(cast(Endpoint, endpoint), **options)))
 
     @classmethod
     def from_context(cls, name: str = "", *, config: Path | None = None, **options: Any) -> Self:  # noqa: ANN401 - as of Client
-        """A client of a context of the configuration file."""
-        return cls(make=lambda: Client.from_context(name, config=config, **options))
+        """Create a client from a context. See `Client.from_context`."""
+        return cls(factory=lambda: Client.from_context(name, config=config, **options))
 
-    def _start(self, make: Callable[[], Client]) -> None:
+    def _start(self, factory: Callable[[], Client]) -> None:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(
             target=self._loop.run_forever, name="intertie-client", daemon=True
         )
         self._thread.start()
 
-        async def made() -> Client:
-            return make()
+        async def create_client() -> Client:
+            return factory()
 
         try:
-            self._client = self._run(made())
+            self._client = self._run(create_client())
         except BaseException:
             self._stop()
             raise
         atexit.register(self.close)  # an open channel delays the exit by two seconds
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - the method of Client, made synchronous
-        """A method of `Client`."""
+        """Return an attribute of `Client`, wrapping methods so that they block."""
         if name.startswith("_"):
             raise AttributeError(name)
-        found = getattr(self._client, name)
-        if not callable(found):
-            return found
+        attribute = getattr(self._client, name)
+        if not callable(attribute):
+            return attribute
 
-        @wraps(found)
+        @wraps(attribute)
         def call(*arguments: Any, **options: Any) -> Any:  # noqa: ANN401 - as of the method
-            result = found(*arguments, **options)
+            result = attribute(*arguments, **options)
             if iscoroutine(result):
                 return self._run(result)
             if isasyncgen(result):
@@ -90,7 +88,7 @@ class SyncClient:
         self.close()
 
     def close(self) -> None:
-        """Close the connection and end the thread; idempotent."""
+        """Close the connection and stop the thread. Idempotent."""
         atexit.unregister(self.close)
         if self._thread.is_alive():
             self._run(self._client.close())
@@ -102,11 +100,11 @@ class SyncClient:
         self._loop.close()
 
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        waiting = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:
-            return waiting.result()
+            return future.result()
         except BaseException:
-            waiting.cancel()
+            future.cancel()
             raise
 
     def _iterate(self, items: AsyncIterator[T]) -> Iterator[T]:

@@ -1,4 +1,8 @@
-"""JSON Schema of task files, from the same type hints that `intertie.sdk.specfile` walks over."""
+"""Generate the JSON Schema of task files from the type hints that `intertie.sdk.specfile` uses.
+
+`msgspec.json.schema` would describe the in-memory types. A task file differs from them: it has
+sizes, durations and money as strings with units, and it rejects unknown fields.
+"""
 
 import inspect
 import types
@@ -11,7 +15,7 @@ from msgspec import NODEFAULT
 from intertie.model import money
 from intertie.model.spec import TaskSpec, Unit
 from intertie.model.units import SIZES, TIMES, format_bytes, format_milli, format_millis
-from intertie.sdk.fieldtexts import FIELDS
+from intertie.sdk.field_descriptions import FIELDS
 from intertie.values import fields, is_value
 
 DRAFT = "https://json-schema.org/draft/2020-12/schema"
@@ -45,7 +49,7 @@ _SCALARS: Mapping[type, str] = {str: "string", bool: "boolean", int: "integer"}
 
 
 def task_schema() -> dict[str, Any]:
-    """The schema; `intertie schema task` prints it, editors complete task files with it."""
+    """Return the schema that `intertie schema task` prints and editors use for completion."""
     definitions: dict[str, Any] = {}
     root = _schema(TaskSpec, definitions)
     return {

@@ -80,4 +80,6 @@ def file_ref(path: str, file: Path) -> FileRef:
 
 
 def _too_large(why: str) -> IntertieError:
-    return error(Reason.TOO_LARGE, f"{_FIELD} {why}.", remedy=f"Exclude some in {IGNORE_FILE}.")
+    return error(
+        Reason.TOO_LARGE, f"{_FIELD} {why}.", remedy=f"Exclude some files in {IGNORE_FILE}."
+    )

@@ -31,14 +31,14 @@ from intertie.pki.ca_files import load_authority
 from intertie.pki.issue import issue
 from intertie.pki.load import write_identity
 from intertie.pki.spiffe import federation_dns_name, parse
-from intertie.sdk.connection import Connection, Endpoint, Patience
+from intertie.sdk.connection import Connection, Endpoint, Timeouts
 from intertie.sdk.pool import PoolClient
 from intertie.store.open import open_store
 from tests.support.cluster import RealCluster, User, count_metric
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 MODULES = {"federation": "federation", "region": "regional"}
-SHORT_TIMEOUTS = Patience(call_s=10.0, retry_s=1.0)
+SHORT_TIMEOUTS = Timeouts(call_s=10.0, retry_s=1.0)
 
 
 def service_command(cluster: RealCluster, name: str, *changes: str) -> list[str]:
@@ -214,7 +214,7 @@ def connect(cluster: RealCluster, directory: Path, offset_ms: int = 0) -> Connec
         identity=directory,
         trust_domain=TRUST_DOMAIN,
     )
-    return Connection(endpoint, clock=SystemClock(offset_ms), patience=SHORT_TIMEOUTS)
+    return Connection(endpoint, clock=SystemClock(offset_ms), timeouts=SHORT_TIMEOUTS)
 
 
 async def refusal(connection: Connection, name: str) -> Reason:

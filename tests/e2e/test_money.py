@@ -7,8 +7,8 @@ from typing import Any
 
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
-from intertie.sdk.metering.directory import logs_in
-from intertie.sdk.specfile import spec_of
+from intertie.sdk.metering.directory import list_logs
+from intertie.sdk.specfile import spec_from_dict
 from tests.support.cluster import RealCluster, User
 from tests.support.waiting import eventually_sync
 
@@ -26,7 +26,7 @@ def billable_records(cluster: RealCluster, task: Task, into: Path) -> list[dict[
 
     def pull() -> list[dict[str, Any]]:
         assert cluster.cli("--context", "dev-billing", "metering", "pull", into).returncode == 0
-        leaves = [leaf for log in logs_in(into) for leaf in log.leaves()]
+        leaves = [leaf for log in list_logs(into) for leaf in log.leaves()]
         records = [json.loads(x) for x in leaves if isinstance(x, bytes) and task.id.encode() in x]
         assert any(record["kind"] == "run_end" for record in records)
         return [record for record in records if record.get("meter") in EUR_PER_HOUR]
@@ -37,7 +37,7 @@ def billable_records(cluster: RealCluster, task: Task, into: Path) -> list[dict[
 async def test_a_task_is_stopped_within_its_budget_and_keeps_its_checkpoint(
     each_cluster: RealCluster, each_user: User, tmp_path: Path
 ) -> None:
-    spec = spec_of(
+    spec = spec_from_dict(
         {
             "run": {"command": ["/bin/sh", "-c", SAVES_ON_SIGTERM]},
             "checkpoint": {"interval": "1h"},

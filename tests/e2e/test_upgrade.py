@@ -15,7 +15,7 @@ from intertie.devcluster.identities import replica_id
 from intertie.devcluster.postgres import postgres_programs
 from intertie.model.states import TaskState
 from intertie.model.task import Task
-from intertie.sdk.connection import Patience
+from intertie.sdk.connection import Timeouts
 from tests.support.cluster import RealCluster, User, connect
 from tests.support.waiting import let_pass
 
@@ -76,7 +76,7 @@ def restart(own_cluster: RealCluster, name: str) -> None:
 
 async def test_rolling_restart_fails_no_call_and_stops_no_run(own_cluster: RealCluster) -> None:
     async with connect(own_cluster) as user:
-        user.client.connection.patience = Patience(call_s=5.0, retry_s=60.0)
+        user.client.connection.timeouts = Timeouts(call_s=5.0, retry_s=60.0)
         tasks = [await user.submit("sleep 1000", move=move) for move in (False, True)]
         before = [(await user.wait_running(task)).token for task in tasks]
         processes = [user.processes(task) for task in tasks]

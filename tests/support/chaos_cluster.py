@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from intertie.devcluster.delays import tell_delays
+from intertie.devcluster.delays import send_delay_command
 from intertie.devcluster.ports import free_ports
 from tests.support.chaos.veth import VirtualNetwork
 from tests.support.cluster import RealCluster
@@ -164,7 +164,7 @@ class ChaosCluster:
         for origin, place, expected in ((name, near, up), (near, name, down)):
             if expected:
                 command = {"from": origin, "to": place, "cut": is_cut}
-                tell_delays(self.cluster.layout, command)
+                send_delay_command(self.cluster.layout, command)
 
     def shift_clock(self, name: str, offset_ms: int) -> None:
         """Offset the wall clock of a process."""

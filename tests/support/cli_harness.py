@@ -39,7 +39,7 @@ from intertie.model.task import StoredFile
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import federation_dns_name
 from intertie.sdk.client import Client
-from intertie.sdk.connection import Patience
+from intertie.sdk.connection import Timeouts
 from intertie.sdk.contexts import Context, Contexts
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
@@ -261,7 +261,7 @@ class Place:
     # --- clients ---------------------------------------------------------------------------------
 
     def client(self, identity: str = "project/demo/ann", **options: Any) -> Client:
-        options.setdefault("patience", Patience(retry_s=10.0, stream_s=20.0))
+        options.setdefault("timeouts", Timeouts(retry_s=10.0, stream_s=20.0))
         context = self.contexts(identity).get("test")
         return Client(context.federation(), project=context.project, **options)
 

@@ -1,7 +1,7 @@
-"""Prints docs/safety.md with its generated parts made again: the tables of checkers and mutants.
+"""Regenerate the tables of checkers and mutants in docs/safety.md.
 
-The page is written by hand; what stands between `<!-- begin NAME -->` and `<!-- end NAME -->` is
-not.
+Only the text between `<!-- begin NAME -->` and `<!-- end NAME -->` is generated. The rest of the
+page is written by hand.
 """
 
 import re
@@ -24,32 +24,32 @@ def main() -> None:
 
 
 def checkers() -> Iterator[str]:
-    """Which file checks which invariant, and which missing guard it is known to notice."""
-    yield "| invariants | checker | missing guards that it notices |"
+    """Yield the table of checkers, their invariants and the mutants that they detect."""
+    yield "| invariants | checker | mutants that it detects |"
     yield "|---|---|---|"
     for checker in all_checkers("federation", 1):
         path = type(checker).__module__.replace(".", "/") + ".py"
         mutants = sorted(
             name for name, known in DETECTIONS.items() if known.invariant in checker.invariants
         )
-        told = ", ".join(f"`{name}`" for name in mutants) or "none is recorded yet"
-        yield f"| {', '.join(checker.invariants)} | `{path}` | {told} |"
+        text = ", ".join(f"`{name}`" for name in mutants) or "none recorded yet"
+        yield f"| {', '.join(checker.invariants)} | `{path}` | {text} |"
 
 
 def mutants() -> Iterator[str]:
-    """Every guard that can be taken away, the play that notices, and what a search found."""
-    yield "| mutant | the guard that is gone | where | noticed by | found by seed |"
+    """Yield the table of mutants, with the scenario or seed that detects each one."""
+    yield "| mutant | removed safety check | where | detected by | found by seed |"
     yield "|---|---|---|---|---|"
     for mutant in MUTANTS:
         where = ", ".join(sorted({f"`{cut.where.rpartition(':')[0]}`" for cut in mutant.cuts}))
         known = DETECTIONS.get(mutant.name)
-        noticed = (
+        detected = (
             f"{known.invariant}, {known.scenario or 'seed'}"
             if known is not None
             else "by search only"
         )
         seed = SEEDS.get(mutant.name, "none yet")
-        yield f"| `{mutant.name}` | {mutant.safety_check} | {where} | {noticed} | {seed} |"
+        yield f"| `{mutant.name}` | {mutant.safety_check} | {where} | {detected} | {seed} |"
 
 
 PARTS: Mapping[str, Callable[[], Iterator[str]]] = {"checkers": checkers, "mutants": mutants}

@@ -1,4 +1,4 @@
-"""Prints docs/states.md: the state tables of `intertie.model.states` as diagrams."""
+"""Generate docs/states.md, with diagrams of the state tables in `intertie.model.states`."""
 
 import inspect
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,7 @@
-"""`intertie audit list|export|verify`: who did what, and whether the logs are as they were written.
+"""`intertie audit list|export|verify`: read audit logs and check their integrity.
 
-Each works on the federation's logs, or with --region on those of the context's region. `verify`
-needs no service if it is given an export.
+The commands use the federation's logs, or with --region the logs of the context's region. `verify`
+works offline on an export.
 """
 
 from collections.abc import Iterator
@@ -21,10 +21,18 @@ from intertie.audit.export import (
     read_header,
 )
 from intertie.audit.verify import Report, Verifier
-from intertie.cli.calling import open_audit, run
+from intertie.cli.clients import open_audit, run
+from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output, is_given, reject_options
-from intertie.cli.printing import Column, View, facts, lines, notice, structured, table
-from intertie.cli.shown import instant
+from intertie.cli.printing import (
+    Column,
+    View,
+    print_fields,
+    print_lines,
+    print_notice,
+    print_structured,
+    print_table,
+)
 from intertie.clock import SystemClock
 from intertie.errors import Exit, Reason, error, invalid
 from intertie.model.units import parse_millis
@@ -32,23 +40,23 @@ from intertie.pki.files import write_private
 from intertie.ports import StoredEvent
 from intertie.sdk.protojson import json_of
 
-app = typer.Typer(no_args_is_help=True, help="See who did what; verify the chained logs.")
+app = typer.Typer(no_args_is_help=True, help="List, export and verify audit logs.")
 
 Region = Annotated[
-    bool, typer.Option("--region", help="Of the context's region, not of the federation.")
+    bool, typer.Option("--region", help="Use the context's region, not the federation.")
 ]
 
 _ENTRIES: View[AuditEntry] = View(
     "entries",
     (
         Column("SEQ", lambda entry: str(entry.seq)),
-        Column("TIME", lambda entry: instant(entry.at_ms)),
+        Column("TIME", lambda entry: format_time(entry.at_ms)),
         Column("KIND", lambda entry: entry.kind.value),
         Column("ACTOR", lambda entry: entry.actor),
-        Column("ACT", lambda entry: entry.action),
+        Column("ACTION", lambda entry: entry.action),
         Column("SUBJECT", lambda entry: entry.subject),
         Column("OUTCOME", lambda entry: _outcome(entry)),
-        Column("WHY", lambda entry: entry.reason),
+        Column("REASON", lambda entry: entry.reason),
         Column("DETAILS", lambda entry: entry.details, wide=True),
         Column("VIA", lambda entry: entry.via, wide=True),
         Column("HEADS", lambda entry: ", ".join(map(str, entry.heads)), wide=True),
@@ -62,23 +70,31 @@ _ENTRIES: View[AuditEntry] = View(
 def list_(
     ctx: typer.Context,
     region: Region = False,
-    since: Annotated[str, typer.Option("--since", help="How far back to look: 2h, 30d.")] = "1d",
-    until: Annotated[str, typer.Option("--until", help="Not what is newer than: 1h.")] = "",
+    since: Annotated[
+        str, typer.Option("--since", help="How far back to look, such as 2h or 30d.")
+    ] = "1d",
+    until: Annotated[
+        str, typer.Option("--until", help="Omit entries newer than this, such as 1h.")
+    ] = "",
     kind: Annotated[
-        list[Kind] | None, typer.Option("--kind", help="act, refused and others; may be repeated.")
+        list[Kind] | None, typer.Option("--kind", help="Only this kind of entry. Repeatable.")
     ] = None,
-    actor: Annotated[str, typer.Option("--actor", help="Part of who acted.")] = "",
-    subject: Annotated[str, typer.Option("--subject", help="Part of what was acted on.")] = "",
-    act: Annotated[str, typer.Option("--act", help="Part of what was done.")] = "",
+    actor: Annotated[str, typer.Option("--actor", help="Only actors that contain this text.")] = "",
+    subject: Annotated[
+        str, typer.Option("--subject", help="Only subjects that contain this text.")
+    ] = "",
+    act: Annotated[str, typer.Option("--act", help="Only actions that contain this text.")] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List who did what and who was refused, oldest first.
+    """List actions and refused requests, oldest first.
 
-    Left out are entries about the logs themselves, unless --kind asks for them.
+    Entries about the logs themselves are omitted unless you select them with --kind.
+
+    Example: intertie audit list --since 7d --actor admin
     """
     now_ms = SystemClock().now().utc_ms
     kinds = frozenset(kind or (Kind.ACTION, Kind.REFUSED))
-    wanted = AuditFilter(
+    entry_filter = AuditFilter(
         since_ms=max(0, now_ms - parse_millis(since, "--since")),
         before_ms=now_ms - parse_millis(until, "--until") if until else 0,
         kinds=kinds | {Kind.OUTCOME} if Kind.ACTION in kinds else kinds,
@@ -86,51 +102,54 @@ def list_(
         subject=subject,
         action=act,
     )
-    if until and wanted.before_ms <= wanted.since_ms:
+    if until and entry_filter.before_ms <= entry_filter.since_ms:
         problem = f"{until} ago is not after --since, {since} ago"
-        raise invalid("--until", problem, remedy="Give a longer --since.")
+        raise invalid("--until", problem, remedy="Use a longer --since.")
 
-    async def ask() -> list[AuditEntry]:
+    async def call() -> list[AuditEntry]:
         async with open_audit(ctx, region=region) as client:
-            return [entry async for entry in client.list_entries(wanted)]
+            return [entry async for entry in client.list_entries(entry_filter)]
 
-    entries = [e for e in merge_outcomes(run(ask())) if e.kind in kinds]
-    _ENTRIES.many(entries, output)
+    entries = [e for e in merge_outcomes(run(call())) if e.kind in kinds]
+    _ENTRIES.print_list(entries, output)
     if not entries:
-        notice(f"No entry of the last {since} matches.")
+        print_notice(f"No matching entries in the last {since}.")
     elif not is_given(ctx, "since"):
-        notice(f"Showing the last {since}. Use --since 30d to look further back.")
+        print_notice(f"Showing the last {since}. Use --since 30d to look further back.")
 
 
 @app.command()
 def export(
     ctx: typer.Context,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="Where to; must not exist.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="Output file. Must not exist.")],
     region: Region = False,
     audit_only: Annotated[
-        bool, typer.Option("--audit-only", help="Only the audit log, not those of changes.")
+        bool,
+        typer.Option("--audit-only", help="Export only the audit log, without the event logs."),
     ] = False,
 ) -> None:
-    """Write the chained logs into a file that `audit verify` reads; readable by you alone."""
+    """Export the hash-chained logs to a file for `audit verify`. Only you can read the file."""
     if file.exists():
-        raise invalid("FILE", f"{file} exists", remedy="Name another file, or move it away.")
+        raise invalid(
+            "FILE", f"{file} already exists", remedy="Choose another path, or move the file."
+        )
     part = file.with_name(f"{file.name}.part")
 
-    async def ask() -> int:
+    async def call() -> int:
         count = 0
         write_private(part, b"")
-        with part.open("a", encoding="utf-8") as to:
+        with part.open("a", encoding="utf-8") as stream:
             async with open_audit(ctx, region=region) as client:
-                async for each in client.export(audit_only=audit_only):
-                    if isinstance(each, ExportHeader):
-                        to.write(f"{header_line(each)}\n")
+                async for item in client.export(audit_only=audit_only):
+                    if isinstance(item, ExportHeader):
+                        stream.write(f"{header_line(item)}\n")
                     else:
-                        to.write(f"{event_line(each)}\n")
+                        stream.write(f"{event_line(item)}\n")
                         count += 1
         part.replace(file)
         return count
 
-    lines([f"{run(ask())} entries in {file}"])
+    print_lines([f"wrote {run(call())} entries to {file}"])
 
 
 @app.command()
@@ -138,27 +157,29 @@ def verify(
     ctx: typer.Context,
     file: Annotated[
         Path | None,
-        typer.Argument(metavar="FILE", help="An export; else asks the service."),
+        typer.Argument(metavar="FILE", help="An export. If omitted, reads from the server."),
     ] = None,
     region: Region = False,
     against: Annotated[
         list[Path] | None,
-        typer.Option("--against", metavar="EXPORT", help="Of another side, which was told heads."),
+        typer.Option(
+            "--against", metavar="EXPORT", help="A peer's export to compare with. Repeatable."
+        ),
     ] = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Say whether the logs are as they were written; name the first entry of each that is not.
+    """Check that the logs are unmodified, and report the first invalid entry of each log.
 
-    The federation and its regions tell each other where their audit logs stand: with an export of
-    the other side, --against finds out also whoever wrote all of a log again. Exit code 1 if
-    anything is wrong.
+    The federation and its regions record the heads of each other's audit logs. With the peer's
+    export, --against also detects a log that was rewritten completely. Exits with 1 if verification
+    fails.
     """
     if file is not None:
         reject_options(ctx, "--region", why="with FILE")
-        header, report, told = _verify_file(file, against or [])
+        header, report, peer_heads = _verify_file(file, against or [])
     else:
-        header, report, told = run(_verify_service(ctx, region, against or []))
-    _tell(header, report, told, output)
+        header, report, peer_heads = run(_verify_service(ctx, region, against or []))
+    _print_report(header, report, peer_heads, output)
     raise typer.Exit(Exit.ERROR if report.findings else Exit.OK)
 
 
@@ -166,13 +187,13 @@ Verified = tuple[ExportHeader, Report, int]
 
 
 def _verify_file(file: Path, against: list[Path]) -> Verified:
-    with _opened(file) as text:
+    with _open_export(file) as text:
         header = read_header(next(text, ""))
-        told = _told(header, against)
-        verifier = Verifier(header.heads, told)
+        peer_heads = _read_peer_heads(header, against)
+        verifier = Verifier(header.heads, peer_heads)
         for event in _events(text):
             verifier.add(event)
-    return header, verifier.finish(), len(told)
+    return header, verifier.finish(), len(peer_heads)
 
 
 async def _verify_service(ctx: typer.Context, region: bool, against: list[Path]) -> Verified:
@@ -180,27 +201,27 @@ async def _verify_service(ctx: typer.Context, region: bool, against: list[Path])
         parts = aiter(client.export())
         header = await anext(parts)
         assert isinstance(header, ExportHeader), "an export begins with its header"
-        told = _told(header, against)
-        verifier = Verifier(header.heads, told)
+        peer_heads = _read_peer_heads(header, against)
+        verifier = Verifier(header.heads, peer_heads)
         async for event in parts:
             assert isinstance(event, StoredEvent), "there is one header"
             verifier.add(event)
-    return header, verifier.finish(), len(told)
+    return header, verifier.finish(), len(peer_heads)
 
 
-def _told(header: ExportHeader, against: list[Path]) -> list[Head]:
-    """What the other sides were told of this audit log."""
-    told: list[Head] = []
+def _read_peer_heads(header: ExportHeader, against: list[Path]) -> list[Head]:
+    """Return the heads of this audit log that the peers' exports recorded."""
+    peer_heads: list[Head] = []
     for file in against:
-        with _opened(file) as text:
+        with _open_export(file) as text:
             read_header(next(text, ""))
-            told += peer_heads_of(_events(text), header.subject)
-    return told
+            peer_heads += peer_heads_of(_events(text), header.subject)
+    return peer_heads
 
 
 @contextmanager
-def _opened(file: Path) -> Iterator[Iterator[str]]:
-    """The lines of an export. Raises NOT_FOUND or INVALID_FIELD naming the file."""
+def _open_export(file: Path) -> Iterator[Iterator[str]]:
+    """Open an export as lines. Raise NOT_FOUND or INVALID_FIELD with the file name."""
     try:
         with file.open(encoding="utf-8") as text:
             yield iter(text)
@@ -209,51 +230,55 @@ def _opened(file: Path) -> Iterator[Iterator[str]]:
             Reason.NOT_FOUND, f"{file}: {problem.strerror}.", remedy="Check the path."
         ) from None
     except UnicodeDecodeError:
-        raise invalid("FILE", f"{file} is no text") from None
+        raise invalid("FILE", f"{file} is not a UTF-8 text file") from None
 
 
 def _events(text: Iterator[str]) -> Iterator[StoredEvent]:
-    """The entries behind the header."""
+    """Parse the entries that follow the header."""
     for number, line in enumerate(text, start=2):
         yield read_event(line, number)
 
 
-def _tell(header: ExportHeader, report: Report, told: int, output: Format) -> None:
-    found = [{"log": _log(f.shard), "seq": f.seq, "problem": f.problem} for f in report.findings]
+def _print_report(header: ExportHeader, report: Report, peer_heads: int, output: Format) -> None:
+    findings = [{"log": _log(f.shard), "seq": f.seq, "problem": f.problem} for f in report.findings]
     if output in (Format.JSON, Format.YAML):
-        said: dict[str, Any] = {
-            "ok": not found,
+        result: dict[str, Any] = {
+            "ok": not findings,
             "service": header.service,
             "id": header.id,
             "logs": report.logs,
             "entries": report.entries,
-            "older_than_the_chain": report.unchained,
-            "forgotten": report.purged,
-            "told_heads": told,
-            "findings": found,
+            "unchained": report.unchained,
+            "purged": report.purged,
+            "peer_heads": peer_heads,
+            "findings": findings,
         }
-        structured(said, output)
+        print_structured(result, output)
         return
-    facts(
+    print_fields(
         [
-            ("of", f"{header.service} {header.id}, {instant(header.at_ms)}"),
+            ("source", f"{header.service} {header.id}, {format_time(header.at_ms)}"),
             ("logs", str(report.logs)),
             ("entries", str(report.entries)),
-            ("forgotten", f"{report.purged}, their time was over" if report.purged else ""),
+            ("purged", f"{report.purged}, past retention" if report.purged else ""),
             (
                 "unprotected",
-                f"{report.unchained} from before the chain" if report.unchained else "",
+                f"{report.unchained} written before hash chaining began"
+                if report.unchained
+                else "",
             ),
-            ("compared", f"{told} heads that others were told" if told else ""),
+            ("compared", f"{peer_heads} heads recorded by peers" if peer_heads else ""),
         ]
     )
-    if found:
-        table(["LOG", "SEQ", "PROBLEM"], [[str(cell) for cell in row.values()] for row in found])
-    lines(["", "NOT OK" if found else "OK: every log is as it was written"])
+    if findings:
+        print_table(
+            ["LOG", "SEQ", "PROBLEM"], [[str(cell) for cell in row.values()] for row in findings]
+        )
+    print_lines(["", "NOT OK" if findings else "OK: all logs are unmodified"])
 
 
 def _log(shard: int) -> str:
-    return "audit" if shard == AUDIT else f"changes {shard}"
+    return "audit" if shard == AUDIT else f"events {shard}"
 
 
 def _outcome(entry: AuditEntry) -> str:

@@ -1,1 +1,1 @@
-"""Commands about joining: tokens, `join`, `whoami`, identities."""
+"""Commands for joining a federation and managing tokens and identities."""

@@ -1,23 +1,23 @@
-"""`intertie join --check`: everything that could stand in the way, without redeeming the token."""
+"""`intertie join --check`: run the checks of a join without redeeming the token."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from intertie.cli.printing import lines
+from intertie.cli.printing import print_lines
 from intertie.enrollment.join_string import Purpose
 from intertie.enrollment.pending_key import load_or_create_key
 from intertie.pki.ca_files import CA_KEY
 from intertie.pki.issue import create_csr
 from intertie.pki.load import KEY
-from intertie.sdk.membership.joiner import Joiner
+from intertie.sdk.membership.join_client import JoinClient
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wish:
-    """What would be asked for: the first two of a region, `node` of a node.
+class JoinOptions:
+    """The join to check. `jurisdiction` and `hosts` apply to a region, `node` to a node.
 
-    `directory` may hold the key of an earlier join, to which a name may belong already.
+    `directory` may contain the key from an earlier join, which may already own the name.
     """
 
     jurisdiction: str
@@ -26,33 +26,39 @@ class Wish:
     directory: Path | None = None
 
     def csr_pem(self, *directories: str) -> bytes:
-        """A request with the key that is there, if there is one."""
+        """Return a signing request for the existing key, or empty bytes if there is none."""
         path = self.directory.joinpath(*directories) if self.directory is not None else None
         if path is None or not path.exists():
             return b""
         return create_csr(load_or_create_key(path)[0])
 
 
-async def check_join(joiner: Joiner, endpoint: str, wish: Wish) -> None:
-    """Say line by line what is in order; the first thing that is not ends the command.
+async def check_join(joiner: JoinClient, endpoint: str, join_options: JoinOptions) -> None:
+    """Print each check that passes. The first failed check raises.
 
-    The server compares clocks and versions before it looks at the name, so an answer settles them.
+    The server checks clocks and versions before the name, so one successful response covers all
+    three.
     """
     trust_domain = joiner.pinned.trust_domain
-    lines([f"ok  {endpoint} can be reached, and is {trust_domain} (the root is the token's)"])
+    print_lines(
+        [f"ok  {endpoint} is reachable and serves {trust_domain} (its root matches the token)"]
+    )
     if joiner.token.purpose is Purpose.NODE:
-        csr_pem = wish.csr_pem("identity", KEY)
-        subject = (await joiner.enroll(wish.node, csr_pem, check=True)).subject
+        csr_pem = join_options.csr_pem("identity", KEY)
+        subject = (await joiner.enroll(join_options.node, csr_pem, check=True)).subject
     else:
         join = await joiner.request_join(
-            wish.csr_pem("ca", CA_KEY), jurisdiction=wish.jurisdiction, hosts=wish.hosts, check=True
+            join_options.csr_pem("ca", CA_KEY),
+            jurisdiction=join_options.jurisdiction,
+            hosts=join_options.hosts,
+            check=True,
         )
         subject = join.subject
-    lines(
+    print_lines(
         [
-            "ok  both clocks are within 10 minutes of each other",
-            f"ok  version {joiner.software} interoperates",
-            f"ok  the token is good, and gives {subject}, which is free",
-            "nothing was changed; run the same command without --check",
+            "ok  the clocks differ by less than 10 minutes",
+            f"ok  version {joiner.software} is compatible",
+            f"ok  the token is valid for {subject}, and that name is available",
+            "nothing was changed; to join, run the same command without --check",
         ]
     )

@@ -1,29 +1,29 @@
-"""`intertie identity ...`: what was issued, and the end of it."""
+"""`intertie identity ...`: list and revoke identities."""
 
 from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_admin, run
+from intertie.cli.clients import open_admin, run
+from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, notice
-from intertie.cli.shown import instant
+from intertie.cli.printing import Column, View, print_notice
 from intertie.sdk.membership.values import Ban, IssuedIdentity
 from intertie.sdk.protojson import json_of
 
-app = typer.Typer(no_args_is_help=True, help="See the identities that were issued, and ban them.")
+app = typer.Typer(no_args_is_help=True, help="List and revoke identities.")
 
 IDENTITIES: View[IssuedIdentity] = View(
     "identities",
     (
-        Column("ID", lambda found: found.subject),
-        Column("SERIAL", lambda found: found.serial),
-        Column("ISSUED", lambda found: instant(found.issued_ms)),
-        Column("ENDS", lambda found: instant(found.expires_ms)),
-        Column("BANNED", lambda found: "yes" if found.banned else "no"),
-        Column("KEY", lambda found: found.key_sha256, wide=True),
+        Column("ID", lambda identity: identity.subject),
+        Column("SERIAL", lambda identity: identity.serial),
+        Column("ISSUED", lambda identity: format_time(identity.issued_ms)),
+        Column("EXPIRES", lambda identity: format_time(identity.expires_ms)),
+        Column("BANNED", lambda identity: "yes" if identity.banned else "no"),
+        Column("KEY", lambda identity: identity.key_sha256, wide=True),
     ),
-    lambda found: found.subject,
+    lambda identity: identity.subject,
     json_of,
 )
 
@@ -31,9 +31,9 @@ BANS: View[Ban] = View(
     "bans",
     (
         Column("BANNED", lambda ban: ban.subject or f"serial {ban.serial}"),
-        Column("SINCE", lambda ban: instant(ban.created_ms)),
+        Column("SINCE", lambda ban: format_time(ban.created_ms)),
         Column("BY", lambda ban: ban.banned_by),
-        Column("WHY", lambda ban: ban.reason),
+        Column("REASON", lambda ban: ban.reason),
     ),
     lambda ban: ban.subject or ban.serial,
     json_of,
@@ -42,43 +42,46 @@ BANS: View[Ban] = View(
 
 @app.callback()
 def root() -> None:
-    """See the identities that were issued, and ban them."""
+    """List and revoke identities."""
 
 
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the identities that joined, with their newest certificates."""
+    """List the identities that have joined, with their newest certificates."""
 
-    async def ask() -> list[IssuedIdentity]:
+    async def call() -> list[IssuedIdentity]:
         async with open_admin(ctx) as client:
-            return [found async for found in client.list_identities()]
+            return [identity async for identity in client.list_identities()]
 
-    IDENTITIES.many(run(ask()), output)
+    IDENTITIES.print_list(run(call()), output)
 
 
 @app.command()
 def revoke(
     ctx: typer.Context,
-    what: Annotated[
+    target: Annotated[
         str,
         typer.Argument(
-            metavar="ID|SERIAL", help="A SPIFFE ID, for good; or one certificate's serial in hex."
+            metavar="ID|SERIAL",
+            help="A SPIFFE ID to ban permanently, or a certificate serial in hex.",
         ),
     ],
-    reason: Annotated[str, typer.Option("--reason", help="Why, for the record.")],
+    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
     output: Output = Format.TABLE,
 ) -> None:
-    """Ban an identity: open streams are cut within seconds, new calls refused at once."""
-    is_id = what.startswith("spiffe://")
+    """Ban an identity. New calls are refused at once, and open streams close within seconds."""
+    is_id = target.startswith("spiffe://")
 
-    async def ask() -> Ban:
+    async def call() -> Ban:
         async with open_admin(ctx) as client:
-            subject, serial = (what, "") if is_id else ("", what)
+            subject, serial = (target, "") if is_id else ("", target)
             ban = await client.revoke(subject=subject, serial=serial, reason=reason)
             # Not an error: `intertie ca issue` and regions issue certificates that are not listed.
-            issued = [found async for found in client.list_identities()]
+            issued = [identity async for identity in client.list_identities()]
             if not any(ban.subject == i.subject or ban.serial == i.serial for i in issued):
-                notice(f"warning: {what} is not in `intertie identity list`; check the spelling.")
+                print_notice(
+                    f"warning: {target} is not in `intertie identity list`; check the spelling."
+                )
             return ban
 
-    BANS.one(run(ask()), output)
+    BANS.print_one(run(call()), output)

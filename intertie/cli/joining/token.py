@@ -1,14 +1,21 @@
-"""`intertie token ...`: join tokens, for regions, people and nodes."""
+"""`intertie token ...`: manage join tokens for regions, users and nodes."""
 
 from enum import StrEnum
 from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_admin, open_operator, region_of, run
+from intertie.cli.clients import open_admin, open_operator, region_of, run
+from intertie.cli.formatting import format_age, format_time
 from intertie.cli.options import Format, Output, reject_options
-from intertie.cli.printing import Column, View, facts, lines, notice, structured
-from intertie.cli.shown import age, instant
+from intertie.cli.printing import (
+    Column,
+    View,
+    print_fields,
+    print_lines,
+    print_notice,
+    print_structured,
+)
 from intertie.clock import SystemClock
 from intertie.enrollment.join_string import Purpose
 from intertie.errors import invalid
@@ -16,11 +23,11 @@ from intertie.model.units import parse_millis
 from intertie.sdk.membership.values import JoinToken
 from intertie.sdk.protojson import json_of
 
-app = typer.Typer(no_args_is_help=True, help="Make the tokens by which regions and people join.")
+app = typer.Typer(no_args_is_help=True, help="Create and manage join tokens.")
 
 
 class TokenRole(StrEnum):
-    """What a token is for."""
+    """The role that a token grants."""
 
     REGION = "region"
     NODE = "node"
@@ -33,13 +40,13 @@ TOKENS: View[JoinToken] = View(
     "tokens",
     (
         Column("TOKEN", lambda token: token.id),
-        Column("FOR", lambda token: token.subject or "any node"),
+        Column("SUBJECT", lambda token: token.subject or "any node"),
         Column("USES", lambda token: f"{token.uses}/{token.max_uses}"),
-        Column("ENDS", lambda token: instant(token.expires_ms)),
+        Column("EXPIRES", lambda token: format_time(token.expires_ms)),
         Column("STATE", lambda token: _state(token)),
         Column("NETWORKS", lambda token: ", ".join(token.networks)),
         Column("CREATOR", lambda token: token.creator, wide=True),
-        Column("AGE", lambda token: age(token.created_ms), wide=True),
+        Column("AGE", lambda token: format_age(token.created_ms), wide=True),
     ),
     lambda token: token.id,
     json_of,
@@ -51,30 +58,32 @@ def _state(token: JoinToken) -> str:
         return "revoked"
     if token.expires_ms <= SystemClock().now().utc_ms:
         return "expired"
-    return "used" if token.uses >= token.max_uses else "good"
+    return "used" if token.uses >= token.max_uses else "valid"
 
 
 @app.callback()
 def root() -> None:
-    """Make the tokens by which regions, nodes and people join."""
+    """Create and manage join tokens."""
 
 
 @app.command()
 def create(
     ctx: typer.Context,
-    role: Annotated[TokenRole, typer.Option("--role", help="What whoever has it becomes.")],
-    region: Annotated[str, typer.Option("--region", help="Id of the region that joins.")] = "",
-    project: Annotated[str, typer.Option("--project", help="Project of a client.")] = "",
+    role: Annotated[TokenRole, typer.Option("--role", help="Role that the token grants.")],
+    region: Annotated[str, typer.Option("--region", help="ID of the region that will join.")] = "",
+    project: Annotated[str, typer.Option("--project", help="Project, for a client token.")] = "",
     name: Annotated[
         str,
-        typer.Option("--name", help="Of the client, admin or billing system; of the only node."),
+        typer.Option(
+            "--name", help="Name of the client, admin or billing system, or the only node allowed."
+        ),
     ] = "",
-    ttl: Annotated[str, typer.Option("--ttl", help="How long it lives: 15m, 1h.")] = "1h",
+    ttl: Annotated[str, typer.Option("--ttl", help="Token lifetime, such as 15m or 1h.")] = "1h",
     pre_approved: Annotated[
-        bool, typer.Option("--pre-approved", help="A region needs no further approval.")
+        bool, typer.Option("--pre-approved", help="Let the region join without approval.")
     ] = False,
     max_uses: Annotated[
-        int, typer.Option("--max-uses", help="How many nodes may join by a node token.")
+        int, typer.Option("--max-uses", help="Number of nodes that may use a node token.")
     ] = 1,
     networks: Annotated[
         list[str] | None,
@@ -82,23 +91,29 @@ def create(
     ] = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Make a token and print it, once: only a hash of it is kept.
+    """Create a join token. It is printed only once, because the server stores only its hash.
 
-    Tokens of nodes are made by their region, under its operator's context.
+    Node tokens are issued by the region, so they need the operator's context.
+
+    Example: intertie token create --role region --region eu --ttl 1h
     """
     ttl_ms = parse_millis(ttl, "--ttl")
     if pre_approved and role is not TokenRole.REGION:
-        raise invalid("--pre-approved", "is for regions; nobody else waits for approval.")
+        raise invalid(
+            "--pre-approved", "applies only to region tokens; other roles need no approval."
+        )
     if (max_uses != 1 or networks) and role is not TokenRole.NODE:
-        raise invalid("--max-uses", "and --network are for node tokens.")
+        raise invalid("--max-uses", "and --network apply only to node tokens.")
     if role is TokenRole.NODE:
         reject_options(ctx, "--project", why="for a node token")
         if region != region_of(ctx):
             reject_options(ctx, "--region", why="for a node token: --context selects the region")
-        show(run(_of_node(ctx, max_uses, networks or [], ttl_ms, name)), output)
+        print_new_token(
+            run(_create_node_token(ctx, max_uses, networks or [], ttl_ms, name)), output
+        )
         return
 
-    async def ask() -> JoinToken:
+    async def call() -> JoinToken:
         async with open_admin(ctx) as client:
             return await client.create_token(
                 Purpose(role.value),
@@ -109,10 +124,10 @@ def create(
                 pre_approved=pre_approved,
             )
 
-    show(run(ask()), output)
+    print_new_token(run(call()), output)
 
 
-async def _of_node(
+async def _create_node_token(
     ctx: typer.Context, max_uses: int, networks: list[str], ttl_ms: int, node: str
 ) -> JoinToken:
     async with open_operator(ctx) as client:
@@ -125,52 +140,54 @@ async def _of_node(
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """List the node tokens of the context's region."""
 
-    async def ask() -> list[JoinToken]:
+    async def call() -> list[JoinToken]:
         async with open_operator(ctx) as client:
             return [token async for token in client.list_node_tokens()]
 
-    TOKENS.many(run(ask()), output)
+    TOKENS.print_list(run(call()), output)
 
 
 @app.command()
 def revoke(
     ctx: typer.Context,
-    token: Annotated[str, typer.Argument(metavar="ID", help="Id or full name of the node token.")],
-    reason: Annotated[str, typer.Option("--reason", help="Why, for the record.")],
+    token: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node token.")],
+    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
     output: Output = Format.TABLE,
 ) -> None:
-    """Take a node token back; nodes that joined by it stay."""
+    """Revoke a node token. Nodes that already joined with it are not affected."""
 
-    async def ask() -> JoinToken:
+    async def call() -> JoinToken:
         async with open_operator(ctx) as client:
             return await client.revoke_node_token(token, reason)
 
-    TOKENS.one(run(ask()), output)
+    TOKENS.print_one(run(call()), output)
 
 
-def show(token: JoinToken, output: Format) -> None:
-    """Print a new token with what its bearer is to do."""
+def print_new_token(token: JoinToken, output: Format) -> None:
+    """Print a new token and the command that redeems it."""
     match output:
         case Format.JSON | Format.YAML:
-            structured(json_of(token), output)
+            print_structured(json_of(token), output)
         case Format.NAME:
-            lines([token.token])
+            print_lines([token.token])
         case _:
-            facts(
+            print_fields(
                 [
                     ("TOKEN", token.token),
-                    ("FOR", token.subject or f"any node, up to {token.max_uses}"),
-                    ("ENDS", instant(token.expires_ms)),
+                    ("SUBJECT", token.subject or f"any node, up to {token.max_uses}"),
+                    ("EXPIRES", format_time(token.expires_ms)),
                 ]
             )
-            notice(f"It is shown once. On the other machine: {command(token)}")
+            print_notice(
+                f"The token is shown only once. On the joining machine, run: {join_command(token)}"
+            )
 
 
-def command(token: JoinToken) -> str:
-    """What whoever has the token types."""
-    at = token.endpoints[0] if token.endpoints else "HOST:PORT"
-    more = {
+def join_command(token: JoinToken) -> str:
+    """Return the `intertie join` command for a token."""
+    endpoint = token.endpoints[0] if token.endpoints else "HOST:PORT"
+    extra_options = {
         Purpose.REGION: " --dir DIR --jurisdiction CC/CC-XX/site",
         Purpose.NODE: " --dir DIR --node ID",
     }.get(token.purpose, "")
-    return f"intertie join {token.token} --endpoint {at}{more}"
+    return f"intertie join {token.token} --endpoint {endpoint}{extra_options}"

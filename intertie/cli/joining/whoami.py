@@ -1,11 +1,11 @@
-"""`intertie whoami`: who the federation takes us for."""
+"""`intertie whoami`: show the caller's identity."""
 
 import typer
 
-from intertie.cli.calling import open_admin, run
+from intertie.cli.clients import open_admin, run
+from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View
-from intertie.cli.shown import instant
 from intertie.sdk.membership.values import WhoAmI
 from intertie.sdk.protojson import json_of
 
@@ -17,7 +17,7 @@ _VIEW: View[WhoAmI] = View(
         Column("PROJECT", lambda who: who.project),
         Column("REGION", lambda who: who.region),
         Column("SERIAL", lambda who: who.serial),
-        Column("ENDS", lambda who: instant(who.expires_ms)),
+        Column("EXPIRES", lambda who: format_time(who.expires_ms)),
     ),
     lambda who: who.subject,
     json_of,
@@ -25,10 +25,10 @@ _VIEW: View[WhoAmI] = View(
 
 
 def whoami(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Ask the federation who we are to it."""
+    """Show your identity, role and certificate as the federation sees them."""
 
-    async def ask() -> WhoAmI:
+    async def call() -> WhoAmI:
         async with open_admin(ctx) as client:
             return await client.who_am_i()
 
-    _VIEW.one(run(ask()), output)
+    _VIEW.print_one(run(call()), output)

@@ -1,1 +1,1 @@
-"""Commands about the federation's residency policy, and where tasks were."""
+"""Commands for the residency policy and for proof of where tasks ran."""

@@ -5,39 +5,52 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_policy, run
+from intertie.cli.clients import open_policy, run
+from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, document, lines, notice, structured
-from intertie.cli.shown import instant
+from intertie.cli.printing import (
+    Column,
+    View,
+    print_document,
+    print_lines,
+    print_notice,
+    print_structured,
+)
 from intertie.clock import SystemClock
 from intertie.residency import OnDeny, day_of
 from intertie.sdk.policy.client import PolicyChange, PolicyClient, PolicyVersion
-from intertie.sdk.policy.file import Judged, dump_policy, judge, load_cases, load_policy
+from intertie.sdk.policy.file import (
+    CaseResult,
+    dump_policy,
+    evaluate_cases,
+    load_cases,
+    load_policy,
+)
 from intertie.sdk.protojson import json_of
 
-app = typer.Typer(no_args_is_help=True, help="See, set and test the residency policy.")
+app = typer.Typer(no_args_is_help=True, help="Show, set and test the residency policy.")
 
-_JUDGED: View[Judged] = View(
+_CASE_RESULTS: View[CaseResult] = View(
     "cases",
     (
-        Column("CASE", lambda judged: str(judged.number)),
-        Column("NAME", lambda judged: judged.case.name),
-        Column("PLACE OR MOVE", lambda judged: _where(judged)),
-        Column("EXPECTED", lambda judged: judged.case.expect),
-        Column("VERDICT", lambda judged: _verdict(judged)),
-        Column("HOLDS", lambda judged: "yes" if judged.holds else "no"),
-        Column("RULE", lambda judged: judged.ruling.rule),
-        Column("WHY", lambda judged: judged.ruling.reason, wide=True),
+        Column("CASE", lambda result: str(result.number)),
+        Column("NAME", lambda result: result.case.name),
+        Column("PLACEMENT OR TRANSFER", lambda result: _where(result)),
+        Column("EXPECTED", lambda result: result.case.expect),
+        Column("VERDICT", lambda result: _verdict(result)),
+        Column("PASSED", lambda result: "yes" if result.passed else "no"),
+        Column("RULE", lambda result: result.ruling.rule),
+        Column("REASON", lambda result: result.ruling.reason, wide=True),
     ),
-    lambda judged: str(judged.number),
-    lambda judged: {
-        "case": judged.number,
-        "name": judged.case.name,
-        "expected": judged.case.expect,
-        "verdict": _verdict(judged),
-        "holds": judged.holds,
-        "rule": judged.ruling.rule,
-        "reason": judged.ruling.reason,
+    lambda result: str(result.number),
+    lambda result: {
+        "case": result.number,
+        "name": result.case.name,
+        "expected": result.case.expect,
+        "verdict": _verdict(result),
+        "passed": result.passed,
+        "rule": result.ruling.rule,
+        "reason": result.ruling.reason,
     },
 )
 
@@ -47,9 +60,9 @@ _VERSIONS: View[PolicyVersion] = View(
     (
         Column("REVISION", lambda version: str(version.revision)),
         Column("SHA256", lambda version: version.sha256),
-        Column("SET", lambda version: instant(version.created_ms)),
+        Column("SET", lambda version: format_time(version.created_ms)),
         Column("BY", lambda version: version.creator),
-        Column("WHY", lambda version: version.reason),
+        Column("REASON", lambda version: version.reason),
     ),
     lambda version: version.sha256,
     json_of,
@@ -59,36 +72,36 @@ _CHANGES: View[PolicyChange] = View(
     (
         Column("TASK", lambda change: change.task),
         Column("REGION", lambda change: change.region),
-        Column("IS THERE", lambda change: "yes" if change.assigned else "no"),
-        Column("NOW", lambda change: _said(change.allowed_now)),
-        Column("THEN", lambda change: _said(change.allowed_then)),
+        Column("ASSIGNED", lambda change: "yes" if change.assigned else "no"),
+        Column("CURRENT", lambda change: _format_verdict(change.allowed_now)),
+        Column("PROPOSED", lambda change: _format_verdict(change.allowed_then)),
         Column("RULE", lambda change: change.rule),
-        Column("WHY", lambda change: change.reason, wide=True),
+        Column("REASON", lambda change: change.reason, wide=True),
     ),
     lambda change: change.task,
     json_of,
 )
 
 
-_RUNS = {
-    OnDeny.KEEP: "goes on to its end",
-    OnDeny.MOVE: "is stopped with notice and routed again",
-    OnDeny.STOP: "is stopped at once and routed again",
+_ON_DENY_TEXT = {
+    OnDeny.KEEP: "run to completion",
+    OnDeny.MOVE: "are stopped after a notice period and rerouted",
+    OnDeny.STOP: "are stopped immediately and rerouted",
 }
 
 
-def _where(judged: Judged) -> str:
-    case = judged.case
+def _where(result: CaseResult) -> str:
+    case = result.case
     if not case.place:
         return f"{case.source} -> {case.to}"
     return f"{case.source} => {case.place}" if case.source else case.place
 
 
-def _verdict(judged: Judged) -> str:
-    return _said(judged.ruling.allowed)
+def _verdict(result: CaseResult) -> str:
+    return _format_verdict(result.ruling.allowed)
 
 
-def _said(allowed: bool) -> str:
+def _format_verdict(allowed: bool) -> str:
     return "allowed" if allowed else "refused"
 
 
@@ -96,56 +109,65 @@ def _said(allowed: bool) -> str:
 def get(
     ctx: typer.Context,
     sha256: Annotated[
-        str, typer.Argument(metavar="[SHA256]", help="A version; else the one that holds.")
+        str,
+        typer.Argument(
+            metavar="[SHA256]", help="Digest of a version. Default: the current version."
+        ),
     ] = "",
     output: Output = Format.YAML,
 ) -> None:
-    """Print the policy as a file that can be set again; -o json adds who set it and its etag."""
+    """Print the policy in the format of `policy set`. -o json adds its author and etag."""
 
-    async def ask(client: PolicyClient) -> PolicyVersion:
+    async def call(client: PolicyClient) -> PolicyVersion:
         async with client:
             return await client.get(sha256)
 
-    version = run(ask(open_policy(ctx)))
+    version = run(call(open_policy(ctx)))
     if output is Format.JSON:
-        shown = json_of(version)
-        shown.pop("body", None)
-        structured(shown | {"policy": version.policy.to_fields()}, output)
+        fields = json_of(version)
+        fields.pop("body", None)
+        print_structured(fields | {"policy": version.policy.to_fields()}, output)
     elif output is Format.NAME:
-        lines([version.sha256])
+        print_lines([version.sha256])
     else:
-        notice(f"revision {version.revision}, sha256 {version.sha256}")
-        document(dump_policy(version.policy))
+        print_notice(f"revision {version.revision}, sha256 {version.sha256}")
+        print_document(dump_policy(version.policy))
 
 
 @app.command("set")
 def replace(
     ctx: typer.Context,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A policy file.")],
-    reason: Annotated[str, typer.Option("--reason", help="Why, for the record.")],
+    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
     etag: Annotated[
-        str, typer.Option("--etag", help="The version that you edited; else the one of now.")
+        str, typer.Option("--etag", help="Fail unless the current version has this etag.")
     ] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Make a policy hold; administrators only. Says which live tasks it treats otherwise."""
+    """Replace the residency policy and report the effect on active tasks. For administrators.
+
+    Example: intertie policy set policy.yaml --reason "new transfer rule"
+    """
     policy = load_policy(file)
 
     async def change(client: PolicyClient) -> PolicyVersion:
         async with client:
-            standing = etag or (await client.get()).etag
+            current_etag = etag or (await client.get()).etag
             rehearsal = await client.rehearse(policy)
-            here = sum(each.assigned and not each.allowed_then for each in rehearsal.changes)
-            count = f"at least {here}" if rehearsal.total > len(rehearsal.changes) else here
+            disallowed = sum(item.assigned and not item.allowed_then for item in rehearsal.changes)
+            count = (
+                f"at least {disallowed}" if rehearsal.total > len(rehearsal.changes) else disallowed
+            )
             if rehearsal.total:
-                notice(
-                    f"{rehearsal.total} verdicts about {rehearsal.tasks} live tasks change; {count}"
-                    " tasks are where they may not be any more: what waits there is sent back, what"
-                    f" runs there {_RUNS[policy.on_deny]} (intertie policy rehearse)."
+                print_notice(
+                    f"{rehearsal.total} verdicts about {rehearsal.tasks} active tasks change; "
+                    f"{count} tasks are in a region that is no longer allowed. Those that are "
+                    f"queued are rerouted, and those that are running {_ON_DENY_TEXT[policy.on_deny]} "
+                    "(intertie policy rehearse)."
                 )
-            return await client.set(policy, etag=standing, reason=reason)
+            return await client.set(policy, etag=current_etag, reason=reason)
 
-    _VERSIONS.one(run(change(open_policy(ctx))), output)
+    _VERSIONS.print_one(run(change(open_policy(ctx))), output)
 
 
 @app.command()
@@ -154,48 +176,53 @@ def rehearse(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A policy file.")],
     output: Output = Format.TABLE,
 ) -> None:
-    """Say which live tasks another policy would treat otherwise; changes nothing."""
+    """Show how a policy would affect active tasks, without applying it."""
     policy = load_policy(file)
 
-    async def ask(client: PolicyClient) -> None:
+    async def call(client: PolicyClient) -> None:
         async with client:
             rehearsal = await client.rehearse(policy)
-        _CHANGES.many(rehearsal.changes, output)
+        _CHANGES.print_list(rehearsal.changes, output)
         if rehearsal.total > len(rehearsal.changes):
-            notice(f"Showing {len(rehearsal.changes)} of {rehearsal.total} changes, the maximum.")
-        notice(
-            f"{rehearsal.total} verdicts about {rehearsal.tasks} live tasks change; what runs "
-            f"where it may not be any more {_RUNS[policy.on_deny]}."
+            print_notice(
+                f"Showing {len(rehearsal.changes)} of {rehearsal.total} changes, the maximum."
+            )
+        print_notice(
+            f"{rehearsal.total} verdicts about {rehearsal.tasks} active tasks change; tasks "
+            f"running in a region that is no longer allowed {_ON_DENY_TEXT[policy.on_deny]}."
         )
 
-    run(ask(open_policy(ctx)))
+    run(call(open_policy(ctx)))
 
 
 @app.command()
 def history(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the versions of the policy, the newest first."""
+    """List the versions of the policy, newest first."""
 
-    async def ask(client: PolicyClient) -> list[PolicyVersion]:
+    async def call(client: PolicyClient) -> list[PolicyVersion]:
         async with client:
             return [version async for version in client.history()]
 
-    _VERSIONS.many(run(ask(open_policy(ctx))), output)
+    _VERSIONS.print_list(run(call(open_policy(ctx))), output)
 
 
 @app.command("test")
 def run_cases(
-    cases: Annotated[Path, typer.Argument(metavar="CASES", help="A file of cases.")],
+    cases: Annotated[Path, typer.Argument(metavar="CASES", help="A file of test cases.")],
     policy: Annotated[Path, typer.Option("--policy", metavar="FILE", help="A policy file.")],
     output: Output = Format.TABLE,
 ) -> None:
-    """Judge readable cases by a policy file; 1 if a verdict is not the expected one. Offline."""
+    """Run test cases against a policy file, offline. Exits with 1 if a case fails.
+
+    Example: intertie policy test examples/policy-cases.yaml --policy examples/policy.yaml
+    """
     today = day_of(SystemClock().now().utc_ms)
-    judged = judge(load_policy(policy), load_cases(cases), today)
-    _JUDGED.many(judged, output)
-    failed = sum(not each.holds for each in judged)
-    notice(f"{len(judged) - failed} of {len(judged)} cases hold.")
+    results = evaluate_cases(load_policy(policy), load_cases(cases), today)
+    _CASE_RESULTS.print_list(results, output)
+    failed = sum(not item.passed for item in results)
+    print_notice(f"{len(results) - failed} of {len(results)} cases passed.")
     if failed:
-        for each in judged:
-            if not each.holds:
-                notice(f"case {each.number}: {each.ruling.rule}: {each.ruling.reason}")
+        for item in results:
+            if not item.passed:
+                print_notice(f"case {item.number}: {item.ruling.rule}: {item.ruling.reason}")
         raise typer.Exit(1)

@@ -1,1 +1,1 @@
-"""Commands about regions, their nodes and runs."""
+"""Commands for regions and their nodes and runs."""

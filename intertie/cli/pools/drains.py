@@ -1,4 +1,4 @@
-"""`intertie region drain`: begin a drain and follow it; the drain goes on without us."""
+"""`intertie region drain|drains|cancel-drain`. A drain runs on the server, not in the CLI."""
 
 import asyncio
 from typing import Annotated
@@ -7,20 +7,20 @@ import typer
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn
 
-from intertie.cli.calling import open_admin, run
+from intertie.cli.clients import open_admin, run
+from intertie.cli.formatting import format_age, format_time
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, lines, notice
-from intertie.cli.shown import age, instant
+from intertie.cli.printing import Column, View, print_lines, print_notice
 from intertie.model.units import parse_millis
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.values import Drain, DrainState
 from intertie.sdk.protojson import json_of
 
-ASK_EVERY_S = 1.0
+POLL_INTERVAL_S = 1.0
 
 
-def _of_guests(drain: Drain, number: str) -> str:
-    """A number of guests; nothing of a cancelled drain, which counts no more while they run on."""
+def _unless_cancelled(drain: Drain, number: str) -> str:
+    """Hide the guest counts of a cancelled drain, because they are no longer updated."""
     return "" if drain.state is DrainState.CANCELLED else number
 
 
@@ -30,26 +30,26 @@ DRAINS: View[Drain] = View(
         Column("DRAIN", lambda drain: drain.name),
         Column("STATE", lambda drain: drain.state.value),
         Column(
-            "STILL THERE",
-            lambda drain: _of_guests(drain, f"{drain.guests_left} of {drain.guests}"),
+            "REMAINING",
+            lambda drain: _unless_cancelled(drain, f"{drain.guests_left} of {drain.guests}"),
         ),
-        Column("WAITED FOR", lambda drain: _of_guests(drain, str(drain.guests_waited_for))),
-        Column("DEADLINE", lambda drain: instant(drain.deadline_ms) or "none"),
+        Column("WAITING FOR", lambda drain: _unless_cancelled(drain, str(drain.guests_waited_for))),
+        Column("DEADLINE", lambda drain: format_time(drain.deadline_ms) or "none"),
         Column("LEAVE", lambda drain: "yes" if drain.leave else "no"),
-        Column("AGE", lambda drain: age(drain.created_ms)),
-        Column("WHY", lambda drain: drain.reason),
+        Column("AGE", lambda drain: format_age(drain.created_ms)),
+        Column("REASON", lambda drain: drain.reason),
         Column("BY", lambda drain: drain.creator, wide=True),
-        Column("ENDED", lambda drain: instant(drain.ended_ms), wide=True),
+        Column("ENDED", lambda drain: format_time(drain.ended_ms), wide=True),
     ),
     lambda drain: drain.name,
     json_of,
 )
 
-_Region = Annotated[str, typer.Argument(metavar="ID", help="Id or full name of the region.")]
+_Region = Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the region.")]
 _Drains = Annotated[
     str,
     typer.Argument(
-        metavar="ID", help="Id or full name of the region; or the full name of one drain."
+        metavar="ID", help="ID or full name of the region, or the full name of one drain."
     ),
 ]
 
@@ -57,110 +57,118 @@ _Drains = Annotated[
 def drain(
     ctx: typer.Context,
     region: _Region,
-    reason: Annotated[str, typer.Option("--reason", help="Why, for the record.")],
+    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
     deadline: Annotated[
         str,
         typer.Option(
-            "--deadline", help="After which runs that may not be interrupted move too: 2h."
+            "--deadline", help="Also move non-interruptible runs after this time, such as 2h."
         ),
     ] = "",
     leave: Annotated[
-        bool, typer.Option("--leave", help="Leave the federation once it is empty.")
+        bool,
+        typer.Option("--leave", help="Remove the region from the federation once it is empty."),
     ] = False,
-    detach: Annotated[bool, typer.Option("--detach", help="Return at once.")] = False,
+    detach: Annotated[bool, typer.Option("--detach", help="Return without waiting.")] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Send a region no new tasks, and move away or wait for what runs there.
+    """Stop routing tasks to a region, move its interruptible runs and wait for the others.
 
     Ctrl-C leaves the drain running; `intertie region drains ID` shows it.
+
+    Example: intertie region drain eu --deadline 2h --reason maintenance
     """
     wait_ms = parse_millis(deadline, "--deadline") if deadline else 0
 
-    async def go() -> Drain:
+    async def call() -> Drain:
         async with open_admin(ctx) as client:
-            begun = await client.create_drain(region, reason, deadline_ms=wait_ms, leave=leave)
-            return begun if detach else await _followed(client, begun)
+            created = await client.create_drain(region, reason, deadline_ms=wait_ms, leave=leave)
+            return created if detach else await _wait_with_progress(client, created)
 
-    ended = run(go(), lambda: f"The drain goes on: intertie region drains {region}")
-    DRAINS.one(ended, output)
+    ended = run(call(), lambda: f"The drain continues: intertie region drains {region}")
+    DRAINS.print_one(ended, output)
 
 
 def drains(
     ctx: typer.Context,
-    of: _Drains,
+    target: _Drains,
     wait: Annotated[
-        bool, typer.Option("--wait", help="Follow the one that runs to its end.")
+        bool, typer.Option("--wait", help="Wait until the running drain ends.")
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """List the drains of a region, the newest first. Ctrl-C leaves a drain running."""
+    """List the drains of a region, newest first. Ctrl-C leaves a drain running."""
 
-    async def ask() -> list[Drain]:
+    async def call() -> list[Drain]:
         async with open_admin(ctx) as client:
-            found = await _meant(client, of)
+            matches = await _resolve(client, target)
             if not wait:
-                return found
+                return matches
             return [
-                await _followed(client, each) if each.state is DrainState.RUNNING else each
-                for each in found
+                await _wait_with_progress(client, item)
+                if item.state is DrainState.RUNNING
+                else item
+                for item in matches
             ]
 
-    DRAINS.many(run(ask(), lambda: f"The drain goes on: intertie region drains {of}"), output)
+    DRAINS.print_list(
+        run(call(), lambda: f"The drain continues: intertie region drains {target}"), output
+    )
 
 
 def cancel_drain(
     ctx: typer.Context,
-    of: _Drains,
-    reason: Annotated[str, typer.Option("--reason", help="Why, for the record.")],
+    target: _Drains,
+    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
     output: Output = Format.TABLE,
 ) -> None:
-    """End the drain that runs; the region stays cordoned."""
+    """Cancel the running drain. The region stays cordoned."""
 
-    async def go() -> Drain | None:
+    async def call() -> Drain | None:
         async with open_admin(ctx) as client:
-            for found in await _meant(client, of):
-                if found.state is DrainState.RUNNING:
-                    return await client.cancel_drain(found.name, reason)
+            for candidate in await _resolve(client, target):
+                if candidate.state is DrainState.RUNNING:
+                    return await client.cancel_drain(candidate.name, reason)
             return None
 
-    ended = run(go())
+    ended = run(call())
     if ended is None:
-        lines([f"{of}: no drain runs"])
+        print_lines([f"{target}: no drain is running"])
     else:
-        DRAINS.one(ended, output)
-        notice(
-            f"{ended.region} stays cordoned: it gets no new tasks, and what still runs there goes"
-            " on."
+        DRAINS.print_one(ended, output)
+        print_notice(
+            f"{ended.region} stays cordoned: it gets no new tasks, and its current runs continue."
         )
-        notice(f"next: intertie region uncordon {ended.region} --reason WHY")
+        print_notice(f"next: intertie region uncordon {ended.region} --reason REASON")
 
 
-async def _meant(client: AdminClient, text: str) -> list[Drain]:
-    """The drain of that name, or all of that region, the newest first."""
+async def _resolve(client: AdminClient, text: str) -> list[Drain]:
+    """Return the named drain, or all drains of the named region, newest first."""
     if "/drains/" in text:
         return [await client.get_drain(text)]
-    return [each async for each in client.list_drains(text)]
+    return [item async for item in client.list_drains(text)]
 
 
-async def _followed(client: AdminClient, drain: Drain) -> Drain:
-    """The drain once it has ended; shows how far it is."""
+async def _wait_with_progress(client: AdminClient, drain: Drain) -> Drain:
+    """Show progress until the drain ends, then return it."""
     console = Console(stderr=True)
-    columns = (TextColumn("draining"), BarColumn(), TextColumn("{task.fields[told]}"))
+    columns = (TextColumn("draining"), BarColumn(), TextColumn("{task.fields[status]}"))
     with Progress(*columns, console=console, disable=not console.is_terminal) as progress:
-        bar = progress.add_task("", total=max(1, drain.guests), told="")
-        told = ""
+        bar = progress.add_task("", total=max(1, drain.guests), status="")
+        last_text = ""
         while drain.state is DrainState.RUNNING:
-            text = _told(drain)
+            text = _format_progress(drain)
             gone = max(0, drain.guests - drain.guests_left)
-            progress.update(bar, completed=gone, told=text)
-            if not console.is_terminal and text != told:
-                notice(f"draining {drain.region}: {text}")
-            told = text
-            await asyncio.sleep(ASK_EVERY_S)
+            progress.update(bar, completed=gone, status=text)
+            if not console.is_terminal and text != last_text:
+                print_notice(f"draining {drain.region}: {text}")
+            last_text = text
+            await asyncio.sleep(POLL_INTERVAL_S)
             drain = await client.get_drain(drain.name)
     return drain
 
 
-def _told(drain: Drain) -> str:
-    waiting = f", {drain.guests_waited_for} waited for" if drain.guests_waited_for else ""
+def _format_progress(drain: Drain) -> str:
+    waiting = (
+        f", waiting for {drain.guests_waited_for} to finish" if drain.guests_waited_for else ""
+    )
     return f"{drain.guests_left} of {drain.guests} left{waiting}"

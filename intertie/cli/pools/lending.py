@@ -1,4 +1,4 @@
-"""`intertie pool lending|lend|reclaim|reclaims|give-back`: what the owner lends and takes back."""
+"""`intertie pool lending|lend|reclaim|reclaims|give-back`: lend and reclaim capacity."""
 
 import asyncio
 from dataclasses import replace
@@ -9,10 +9,16 @@ import typer
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn
 
-from intertie.cli.calling import open_pool, region_of, run
+from intertie.cli.clients import open_pool, region_of, run
+from intertie.cli.formatting import (
+    format_age,
+    format_cores,
+    format_duration,
+    format_size,
+    format_time,
+)
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, notice, progress_is_shown
-from intertie.cli.shown import age, cores, duration, instant, size
+from intertie.cli.printing import Column, View, print_notice, should_show_progress
 from intertie.errors import invalid
 from intertie.model.lending import FULL_SHARE, Hours, Lending, Quantity, Reclaim, ReclaimState
 from intertie.model.tags import suggestion
@@ -21,25 +27,25 @@ from intertie.sdk.pool import PoolClient
 from intertie.sdk.protojson import json_of
 from intertie.sdk.specfile import load_value
 
-ASK_EVERY_S = 0.5
-MOST_INT32, MOST_INT64 = 2**31 - 1, 2**63 - 1
+POLL_INTERVAL_S = 0.5
+MAX_INT32, MAX_INT64 = 2**31 - 1, 2**63 - 1
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 T = TypeVar("T")
-_Why = Annotated[str, typer.Option("--reason", help="Why, for the record.")]
+_ReasonOption = Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")]
 
 
-def amount(quantity: Quantity) -> str:
-    """An amount of a pool, for people."""
+def format_quantity(quantity: Quantity) -> str:
+    """Format a resource quantity."""
     parts = (
         f"{quantity.devices} devices" if quantity.devices else "",
-        f"{cores(quantity.cpu)} cpu" if quantity.cpu else "",
-        f"{size(quantity.memory)} memory" if quantity.memory else "",
+        f"{format_cores(quantity.cpu)} cpu" if quantity.cpu else "",
+        f"{format_size(quantity.memory)} memory" if quantity.memory else "",
     )
     return ", ".join(part for part in parts if part) or "nothing"
 
 
-def _times(hours: tuple[Hours, ...]) -> str:
+def _format_hours(hours: tuple[Hours, ...]) -> str:
     def at(minute: int) -> str:
         return f"{minute // 60:02d}:{minute % 60:02d}"
 
@@ -55,17 +61,20 @@ LENDING: View[Lending] = View(
     (
         Column("LENDS", lambda policy: "yes" if policy.lends else "no"),
         Column("SHARE", lambda policy: format_milli(policy.share)),
-        Column("FLOOR", lambda policy: amount(policy.floor)),
+        Column("FLOOR", lambda policy: format_quantity(policy.floor)),
         Column("DEVICES", lambda policy: ", ".join(policy.models) or "all"),
         Column("PROJECTS", lambda policy: ", ".join(policy.projects) or "all"),
         Column(
-            "CAPS", lambda policy: "; ".join(f"{c.project}: {amount(c.limit)}" for c in policy.caps)
+            "CAPS",
+            lambda policy: "; ".join(
+                f"{c.project}: {format_quantity(c.limit)}" for c in policy.caps
+            ),
         ),
         Column("KINDS", lambda policy: ", ".join(policy.kinds) or "all"),
         Column("DATA", lambda policy: ", ".join(policy.data_classes) or "all"),
-        Column("HOURS", lambda policy: _times(policy.hours)),
-        Column("LONGEST RUN", lambda policy: duration(policy.longest_run) or "no bound"),
-        Column("NOTICE", lambda policy: duration(policy.notice) or "none"),
+        Column("HOURS", lambda policy: _format_hours(policy.hours)),
+        Column("MAX RUN TIME", lambda policy: format_duration(policy.longest_run) or "no limit"),
+        Column("NOTICE", lambda policy: format_duration(policy.notice) or "none"),
         Column("REVISION", lambda policy: str(policy.revision)),
     ),
     lambda policy: str(policy.revision),
@@ -76,22 +85,22 @@ RECLAIMS: View[Reclaim] = View(
     (
         Column("RECLAIM", lambda reclaim: reclaim.name),
         Column("STATE", lambda reclaim: reclaim.state.value),
-        Column("AMOUNT", lambda reclaim: amount(reclaim.quantity)),
-        Column("STILL THERE", lambda reclaim: f"{reclaim.guests_left} of {reclaim.guests}"),
-        Column("DEADLINE", lambda reclaim: duration(reclaim.deadline_ms)),
-        Column("AGE", lambda reclaim: age(reclaim.created_ms)),
-        Column("UNTIL", lambda reclaim: instant(reclaim.until_ms) or "given back"),
-        Column("WHY", lambda reclaim: reclaim.reason),
-        Column("RECLAIMED", lambda reclaim: instant(reclaim.reclaimed_ms), wide=True),
-        Column("RETURNED", lambda reclaim: instant(reclaim.returned_ms), wide=True),
+        Column("AMOUNT", lambda reclaim: format_quantity(reclaim.quantity)),
+        Column("REMAINING", lambda reclaim: f"{reclaim.guests_left} of {reclaim.guests}"),
+        Column("DEADLINE", lambda reclaim: format_duration(reclaim.deadline_ms)),
+        Column("AGE", lambda reclaim: format_age(reclaim.created_ms)),
+        Column("UNTIL", lambda reclaim: format_time(reclaim.until_ms) or "give-back"),
+        Column("REASON", lambda reclaim: reclaim.reason),
+        Column("RECLAIMED", lambda reclaim: format_time(reclaim.reclaimed_ms), wide=True),
+        Column("RETURNED", lambda reclaim: format_time(reclaim.returned_ms), wide=True),
     ),
     lambda reclaim: reclaim.name,
     json_of,
 )
 
 
-def add_to(app: typer.Typer) -> None:
-    """Put the commands into the group of the pool."""
+def register_commands(app: typer.Typer) -> None:
+    """Register the commands in the `pool` group."""
     app.command()(lending)
     app.command()(lend)
     app.command()(reclaim)
@@ -99,33 +108,37 @@ def add_to(app: typer.Typer) -> None:
     app.command("give-back")(give_back)
 
 
-def _here(ctx: typer.Context, view: View[T]) -> View[T]:
-    """The view with the region first: the current context may be another's than one thinks."""
+def _with_region_column(ctx: typer.Context, view: View[T]) -> View[T]:
+    """Add a leading REGION column, so that the user sees which region the context selects."""
     region = region_of(ctx)
     return replace(view, columns=(Column("REGION", lambda _: region), *view.columns))
 
 
 def lending(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show what the region lends."""
-    view = _here(ctx, LENDING)
+    """Show the region's lending policy."""
+    view = _with_region_column(ctx, LENDING)
 
-    async def ask() -> Lending:
+    async def call() -> Lending:
         async with open_pool(ctx) as client:
             return await client.get_lending_policy()
 
-    view.one(run(ask()), output)
+    view.print_one(run(call()), output)
 
 
 def lend(
     ctx: typer.Context,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The policy, as YAML.")],
-    reason: _Why,
-    etag: Annotated[str, typer.Option("--etag", help="Only if it is still at this revision.")] = "",
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="Lending policy file (YAML).")],
+    reason: _ReasonOption,
+    etag: Annotated[
+        str, typer.Option("--etag", help="Fail unless the policy is at this revision.")
+    ] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Set what the region lends; guests above it are given notice.
+    """Set the region's lending policy. Guests that exceed it receive notice to stop.
 
     docs/operators.md describes the file.
+
+    Example: intertie pool lend lending.yaml --reason "lend at night"
     """
     policy = load_value(file, Lending)
     if not 0 <= policy.share <= FULL_SHARE:
@@ -134,38 +147,42 @@ def lend(
             f"{format_milli(policy.share)} is not between 0 and 1",
             remedy="0.75 lends three quarters of the pool.",
         )
-    view = _here(ctx, LENDING)
+    view = _with_region_column(ctx, LENDING)
 
-    async def ask() -> Lending:
+    async def call() -> Lending:
         async with open_pool(ctx) as client:
             nodes = [node.capability async for node in client.list_nodes()]
             models = tuple({device.model for node in nodes if node for device in node.devices})
             for model in policy.models:
                 if model not in models:
-                    notice(f"warning: models: no node has {model!r}{suggestion(model, models)}")
+                    print_notice(
+                        f"warning: models: no node has {model!r}{suggestion(model, models)}"
+                    )
             return await client.set_lending_policy(policy, reason, etag)
 
-    view.one(run(ask()), output)
+    view.print_one(run(call()), output)
 
 
 def reclaim(
     ctx: typer.Context,
-    reason: Annotated[str, typer.Option("--reason", help="Why; guests are told.")],
-    devices: Annotated[int, typer.Option("--devices", min=0, help="How many devices.")] = 0,
-    cpu: Annotated[str, typer.Option("--cpu", help="How many cores: 4, 0.5.")] = "",
-    memory: Annotated[str, typer.Option("--memory", help="How much memory: 64GiB.")] = "",
+    reason: Annotated[str, typer.Option("--reason", help="Reason, reported to the guests.")],
+    devices: Annotated[int, typer.Option("--devices", min=0, help="Number of devices.")] = 0,
+    cpu: Annotated[str, typer.Option("--cpu", help="Number of cores, such as 4 or 0.5.")] = "",
+    memory: Annotated[str, typer.Option("--memory", help="Amount of memory, such as 64GiB.")] = "",
     deadline: Annotated[
-        str, typer.Option("--deadline", help="How long guests may still hold it.")
+        str, typer.Option("--deadline", help="How long guests may keep using the capacity.")
     ] = "2m",
     lasts: Annotated[
-        str, typer.Option("--for", help="Lend it again after this time; by give-back if absent.")
+        str, typer.Option("--for", help="Lend it again after this time. Default: until give-back.")
     ] = "",
-    detach: Annotated[bool, typer.Option("--detach", help="Return at once.")] = False,
+    detach: Annotated[bool, typer.Option("--detach", help="Return without waiting.")] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Take capacity back from guests: they get notice, save their work, and run elsewhere.
+    """Reclaim capacity from guests. They receive notice, checkpoint and move elsewhere.
 
     Ctrl-C leaves the reclaim running; `intertie pool reclaims` shows it.
+
+    Example: intertie pool reclaim --devices 4 --for 8h --reason "paper deadline"
     """
     quantity = Quantity(
         cpu=parse_milli(cpu, "--cpu") if cpu else 0,
@@ -175,70 +192,74 @@ def reclaim(
     _check(quantity)
     deadline_ms = parse_millis(deadline, "--deadline")
     lasts_ms = parse_millis(lasts, "--for") if lasts else 0
-    view = _here(ctx, RECLAIMS)
+    view = _with_region_column(ctx, RECLAIMS)
 
-    async def go() -> Reclaim:
+    async def call() -> Reclaim:
         async with open_pool(ctx) as client:
-            begun = await client.create_reclaim(
+            created = await client.create_reclaim(
                 quantity, reason, deadline_ms=deadline_ms, lasts_ms=lasts_ms
             )
-            return begun if detach else await _followed(client, begun)
+            return created if detach else await _wait_with_progress(client, created)
 
-    view.one(run(go(), lambda: "The reclaim goes on: intertie pool reclaims"), output)
+    view.print_one(run(call(), lambda: "The reclaim continues: intertie pool reclaims"), output)
 
 
 def _check(quantity: Quantity) -> None:
     if quantity == Quantity():
         raise invalid(
             "--devices, --cpu, --memory",
-            "none of them takes anything back",
-            remedy="Say how much, for example --devices 4.",
+            "at least one must be greater than 0",
+            remedy="Specify an amount, for example --devices 4.",
         )
-    for option, value, most in (
-        ("--devices", quantity.devices, MOST_INT32),
-        ("--cpu", quantity.cpu, MOST_INT32),
-        ("--memory", quantity.memory, MOST_INT64),
+    for option, value, maximum in (
+        ("--devices", quantity.devices, MAX_INT32),
+        ("--cpu", quantity.cpu, MAX_INT32),
+        ("--memory", quantity.memory, MAX_INT64),
     ):
-        if value > most:
-            raise invalid(option, "is more than any pool has")
+        if value > maximum:
+            raise invalid(option, "is too large")
 
 
-async def _followed(client: PoolClient, begun: Reclaim) -> Reclaim:
-    """Ask until the guests have gone, showing how many have."""
-    columns = (TextColumn("guests gone"), BarColumn(), TextColumn("{task.completed}/{task.total}"))
+async def _wait_with_progress(client: PoolClient, created: Reclaim) -> Reclaim:
+    """Show progress until the guests have stopped, then return the reclaim."""
+    columns = (
+        TextColumn("guests stopped"),
+        BarColumn(),
+        TextColumn("{task.completed}/{task.total}"),
+    )
     with Progress(
-        *columns, console=Console(stderr=True), transient=True, disable=not progress_is_shown()
+        *columns, console=Console(stderr=True), transient=True, disable=not should_show_progress()
     ) as progress:
-        bar = progress.add_task("", total=begun.guests)
-        now = begun
-        while now.state is ReclaimState.RECLAIMING:
-            progress.update(bar, completed=max(0, now.guests - now.guests_left))
-            await asyncio.sleep(ASK_EVERY_S)
-            now = await client.get_reclaim(begun.name)
-    return now
+        bar = progress.add_task("", total=created.guests)
+        current = created
+        while current.state is ReclaimState.RECLAIMING:
+            progress.update(bar, completed=max(0, current.guests - current.guests_left))
+            await asyncio.sleep(POLL_INTERVAL_S)
+            current = await client.get_reclaim(created.name)
+    return current
 
 
 def reclaims(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List reclaims, the newest first."""
-    view = _here(ctx, RECLAIMS)
+    """List reclaims, newest first."""
+    view = _with_region_column(ctx, RECLAIMS)
 
-    async def ask() -> list[Reclaim]:
+    async def call() -> list[Reclaim]:
         async with open_pool(ctx) as client:
-            return [found async for found in client.list_reclaims()]
+            return [item async for item in client.list_reclaims()]
 
-    view.many(run(ask()), output)
+    view.print_list(run(call()), output)
 
 
 def give_back(
     ctx: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="RECLAIM", help="Its id or full name.")],
+    name: Annotated[str, typer.Argument(metavar="RECLAIM", help="ID or full name of the reclaim.")],
     output: Output = Format.TABLE,
 ) -> None:
-    """Lend again what a reclaim took back."""
-    view = _here(ctx, RECLAIMS)
+    """End a reclaim and lend its capacity again."""
+    view = _with_region_column(ctx, RECLAIMS)
 
-    async def ask() -> Reclaim:
+    async def call() -> Reclaim:
         async with open_pool(ctx) as client:
             return await client.cancel_reclaim(name)
 
-    view.one(run(ask()), output)
+    view.print_one(run(call()), output)

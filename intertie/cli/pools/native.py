@@ -1,6 +1,6 @@
-"""`intertie pool submit-native`: a task of the region's own; and, if asked, wait to its end.
+"""`intertie pool submit-native`: submit a task directly to the operator's region.
 
-A region's server gives states and ends, no output: `--follow` is not offered here.
+There is no `--follow`, because the regional API does not serve logs.
 """
 
 from collections.abc import Mapping
@@ -10,11 +10,11 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_pool, run
+from intertie.cli.clients import open_pool, run
 from intertie.cli.options import Format, Output, reject_options
 from intertie.cli.pools.views import RUNS
-from intertie.cli.printing import lines, notice
-from intertie.cli.tasks.repeating import RequestId, new_request_id, repeatable
+from intertie.cli.printing import print_lines, print_notice
+from intertie.cli.tasks.request_ids import RequestId, new_request_id, retry_hint
 from intertie.cli.tasks.specs import Changes, TaskFile, read_task
 from intertie.cli.tasks.submit import upload_progress
 from intertie.errors import Exit
@@ -31,25 +31,25 @@ _CODES: Mapping[Outcome, int] = {
 
 
 @dataclass(slots=True)
-class _RunLines:
-    """Tells each change of a run on stderr, once."""
+class _RunStatePrinter:
+    """Prints each state change of a run to stderr, once."""
 
     quiet: bool
-    told: tuple[object, ...] = ()
+    last_state: tuple[object, ...] = ()
 
     def __call__(self, run: PoolRun) -> None:
-        now = (run.state, run.token, run.node)
-        if self.quiet or now == self.told:
+        state_key = (run.state, run.token, run.node)
+        if self.quiet or state_key == self.last_state:
             return
-        self.told = now
+        self.last_state = state_key
         ended = run.outcome.value if run.outcome is not None else run.state.value
         where = f" on {run.node}" if run.node and run.outcome is None else ""
         why = f" ({run.message})" if run.message else ""
-        notice(f"{run.task.rpartition('/')[2]}: {ended}{where}{why}")
+        print_notice(f"{run.task.rpartition('/')[2]}: {ended}{where}{why}")
 
 
 def exit_code(ended: PoolRun, *, propagate: bool) -> int:
-    """The exit code of an ended run; with `propagate` its program's own."""
+    """Return the exit code for an ended run. With `propagate`, use the program's exit code."""
     if propagate and ended.exit_code:
         return ended.exit_code
     if ended.outcome is None:
@@ -61,59 +61,67 @@ def submit_native(
     ctx: typer.Context,
     file: TaskFile,
     changes: Changes = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait until it has ended.")] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until the task ends.")] = False,
     timeout: Annotated[
-        float | None, typer.Option("--timeout", min=0, help="Give up waiting after SECONDS.")
+        float | None, typer.Option("--timeout", min=0, help="Stop waiting after this many seconds.")
     ] = None,
     propagate: Annotated[
-        bool, typer.Option("--propagate-exit-code", help="Exit as the task's program did.")
+        bool,
+        typer.Option(
+            "--propagate-exit-code", help="Exit with the exit code of the task's program."
+        ),
     ] = False,
     quiet: Annotated[bool, typer.Option("-q", "--quiet", help="Print names only.")] = False,
     request_id: RequestId = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Submit a task of the region's own, which no federation sees or bills.
+    """Submit a task directly to your region. The federation neither sees nor bills it.
 
-    Its files go to the region alone. With --wait the exit code is 0 if it succeeded, 10 failed,
-    11 cancelled or evicted, 13 over its time. Ctrl-C leaves it running.
+    Files are uploaded only to the region. With --wait, the exit code is 0 (succeeded), 10 (failed),
+    11 (cancelled or evicted) or 13 (timed out). Ctrl-C leaves the task running.
     """
     if not wait:
         reject_options(ctx, "--timeout", "--propagate-exit-code", why="without --wait")
     if quiet and output is not Format.NAME:
         reject_options(ctx, "--output", why="with --quiet")
-    given = read_task(file, changes)
+    task_file = read_task(file, changes)
     request_id = request_id or new_request_id()
     names: list[str] = []
 
-    async def all_of_it() -> PoolRun:
+    async def call() -> PoolRun:
         async with open_pool(ctx) as client:
-            with repeatable(request_id), ExitStack() as stack:
-                shown = upload_progress(stack)
-                made = await client.create_native_task(
-                    given.spec, base=given.base, request_id=str(request_id), on_progress=shown
+            with retry_hint(request_id), ExitStack() as stack:
+                on_progress = upload_progress(stack)
+                created = await client.create_native_task(
+                    task_file.spec,
+                    base=task_file.base,
+                    request_id=str(request_id),
+                    on_progress=on_progress,
                 )
-            names.append(made.task)
+            names.append(created.task)
             if not wait:
-                return made
+                return created
             if not quiet:
-                notice(f"submitted {made.task}")
-            return await client.wait_run(made.task, timeout_s=timeout, on_run=_RunLines(quiet))
+                print_notice(f"submitted {created.task}")
+            return await client.wait_run(
+                created.task, timeout_s=timeout, on_run=_RunStatePrinter(quiet)
+            )
 
-    last = run(all_of_it(), lambda: _goes_on(names))
+    last = run(call(), lambda: _interrupted_message(names))
     if quiet:
-        lines([last.task])
+        print_lines([last.task])
     else:
-        RUNS.one(last, output)
+        RUNS.print_one(last, output)
     raise typer.Exit(exit_code(last, propagate=propagate) if wait else Exit.OK)
 
 
-def _goes_on(names: list[str]) -> str:
+def _interrupted_message(names: list[str]) -> str:
     if not names:
         return "interrupted"
     task = names[0].rpartition("/")[2]
-    return f"interrupted; the task goes on. Stop it: intertie run evict {task} --reason WHY"
+    return f"interrupted; the task continues. To stop it: intertie run evict {task} --reason REASON"
 
 
-def add_to(pool: typer.Typer) -> None:
-    """Add the command."""
+def register_commands(pool: typer.Typer) -> None:
+    """Register the command in the `pool` group."""
     pool.command("submit-native")(submit_native)

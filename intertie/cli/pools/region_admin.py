@@ -1,4 +1,4 @@
-"""`intertie region requests|approve|reject|cordon|uncordon|remove`: what administrators decide."""
+"""`intertie region requests|approve|reject|cordon|uncordon|remove`: administrator commands."""
 
 import sys
 from collections.abc import Awaitable, Callable
@@ -6,12 +6,12 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_admin, run
+from intertie.cli.clients import open_admin, run
+from intertie.cli.formatting import format_age, format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.pools.drains import cancel_drain, drain, drains
 from intertie.cli.pools.views import REGIONS
 from intertie.cli.printing import Column, View
-from intertie.cli.shown import age, instant
 from intertie.enrollment.requests import JoinState
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.units import parse_millis
@@ -20,14 +20,12 @@ from intertie.sdk.membership.values import Join
 from intertie.sdk.protojson import json_of
 from intertie.sdk.resources import Region
 
-RegionId = Annotated[str, typer.Argument(metavar="ID", help="Id or full name of the region.")]
+RegionId = Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the region.")]
 RequestId = Annotated[
     str,
-    typer.Argument(
-        metavar="ID", help="Id or full name of the request, or of the region that asks."
-    ),
+    typer.Argument(metavar="ID", help="ID or full name of the join request or of its region."),
 ]
-Why = Annotated[str, typer.Option("--reason", help="Why, for the record.")]
+ReasonOption = Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")]
 
 JOINS: View[Join] = View(
     "joins",
@@ -37,7 +35,7 @@ JOINS: View[Join] = View(
         Column("STATE", lambda join: join.state.value if join.state else ""),
         Column("JURISDICTION", lambda join: join.jurisdiction),
         Column("FROM", lambda join: join.address),
-        Column("AGE", lambda join: age(join.created_ms)),
+        Column("AGE", lambda join: format_age(join.created_ms)),
         Column("INVITED BY", lambda join: join.inviter),
         Column("HOSTS", lambda join: ", ".join(join.hosts), wide=True),
         Column("KEY", lambda join: join.key_sha256, wide=True),
@@ -50,8 +48,8 @@ JOINS: View[Join] = View(
 )
 
 
-def add_to(app: typer.Typer) -> None:
-    """Put the commands into the group of regions."""
+def register_commands(app: typer.Typer) -> None:
+    """Register the commands in the `region` group."""
     app.command()(requests)
     app.command()(approve)
     app.command()(reject)
@@ -65,101 +63,103 @@ def add_to(app: typer.Typer) -> None:
 
 def requests(
     ctx: typer.Context,
-    decided: Annotated[bool, typer.Option("--all", help="Those decided, too.")] = False,
+    decided: Annotated[
+        bool, typer.Option("--all", help="Include approved and rejected requests.")
+    ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """List the regions that ask to join."""
+    """List pending join requests."""
 
-    async def ask() -> list[Join]:
+    async def call() -> list[Join]:
         async with open_admin(ctx) as client:
             return [join async for join in client.list_joins(decided=decided)]
 
-    JOINS.many(run(ask()), output)
+    JOINS.print_list(run(call()), output)
 
 
 def approve(
     ctx: typer.Context,
     request: RequestId,
-    reason: Annotated[str, typer.Option("--reason", help="Why, for the record.")] = "",
+    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Let a region in: its CA is certified, and it may attach."""
+    """Approve a join request. The region gets its CA certificate and can connect."""
 
-    async def ask() -> Join:
+    async def call() -> Join:
         async with open_admin(ctx) as client:
-            return await client.approve(await _meant(client, request), reason)
+            return await client.approve(await _resolve(client, request), reason)
 
-    JOINS.one(run(ask()), output)
+    JOINS.print_one(run(call()), output)
 
 
 def reject(
-    ctx: typer.Context, request: RequestId, reason: Why, output: Output = Format.TABLE
+    ctx: typer.Context, request: RequestId, reason: ReasonOption, output: Output = Format.TABLE
 ) -> None:
-    """Refuse a region; its name is free again."""
+    """Reject a join request. The region's name becomes available again."""
 
-    async def ask() -> Join:
+    async def call() -> Join:
         async with open_admin(ctx) as client:
-            return await client.reject(await _meant(client, request), reason)
+            return await client.reject(await _resolve(client, request), reason)
 
-    JOINS.one(run(ask()), output)
+    JOINS.print_one(run(call()), output)
 
 
 def cordon(
     ctx: typer.Context,
     region: RegionId,
-    reason: Why,
+    reason: ReasonOption,
     until: Annotated[
-        str, typer.Option("--until", help="After which it gets tasks again by itself: 2h.")
+        str, typer.Option("--until", help="Uncordon automatically after this time, such as 2h.")
     ] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Send a region no new tasks; what runs there goes on."""
+    """Stop routing new tasks to a region. Its current runs continue."""
     for_ms = parse_millis(until, "--until") if until else 0
-    _decide(ctx, output, lambda client: client.cordon(region, reason, for_ms=for_ms))
+    _update_region(ctx, output, lambda client: client.cordon(region, reason, for_ms=for_ms))
 
 
 def uncordon(
-    ctx: typer.Context, region: RegionId, reason: Why, output: Output = Format.TABLE
+    ctx: typer.Context, region: RegionId, reason: ReasonOption, output: Output = Format.TABLE
 ) -> None:
-    """Send a region tasks again."""
-    _decide(ctx, output, lambda client: client.uncordon(region, reason))
+    """Resume routing tasks to a region."""
+    _update_region(ctx, output, lambda client: client.uncordon(region, reason))
 
 
 def remove(
     ctx: typer.Context,
     region: RegionId,
-    reason: Why,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    reason: ReasonOption,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Forget a region for ever: its link is cut, and its name is never given again.
+    """Remove a region permanently. Its session is closed and its name cannot be reused.
 
-    Tasks that may move run elsewhere once every lease is over; for the others somebody has to vouch
-    that they ended there (task fence). Drain the region first, and nothing is left behind.
+    Tasks that allow moving are rescheduled after all leases have expired. The others must be
+    force-fenced with `intertie task fence`. To avoid this, drain the region first.
     """
     if not yes and not sys.stdin.isatty():
         raise invalid(
             "--yes",
-            f"must be given where nobody can be asked: {region} would be removed for good",
+            f"is required without a terminal, because {region} would be removed permanently",
             remedy="Add --yes; the name can never be used again.",
         )
     if not yes:
-        typer.confirm(f"Remove {region} for good? Its name can never be used again", abort=True)
-    _decide(ctx, output, lambda client: client.remove(region, reason))
+        typer.confirm(f"Remove {region} permanently? Its name can never be used again", abort=True)
+    _update_region(ctx, output, lambda client: client.remove(region, reason))
 
 
-def _decide(
-    ctx: typer.Context, output: Format, decide: Callable[[AdminClient], Awaitable[Region]]
+def _update_region(
+    ctx: typer.Context, output: Format, update: Callable[[AdminClient], Awaitable[Region]]
 ) -> None:
-    async def ask() -> Region:
+    async def call() -> Region:
         async with open_admin(ctx) as client:
-            return await decide(client)
+            return await update(client)
 
-    REGIONS.one(run(ask()), output)
+    REGIONS.print_one(run(call()), output)
 
 
-async def _meant(client: AdminClient, text: str) -> str:
-    """The id of the request that is meant: its own, or that of the region that waits."""
+async def _resolve(client: AdminClient, text: str) -> str:
+    """Return the ID of a join request, given that ID or the ID of its region."""
     text = text.rpartition("/")[2]
     known = [join async for join in client.list_joins(decided=True)]
     if any(join.id == text for join in known):
@@ -168,24 +168,24 @@ async def _meant(client: AdminClient, text: str) -> str:
         join.id for join in known if join.region == text and join.state is JoinState.REQUESTED
     ]
     if not waiting:
-        raise _decided(text, [join for join in known if join.region == text])
+        raise _no_pending_request_error(text, [join for join in known if join.region == text])
     if len(waiting) > 1:
-        raise invalid("ID", f"{text!r} asks more than once: {', '.join(waiting)}.")
+        raise invalid("ID", f"{text!r} has several pending requests: {', '.join(waiting)}.")
     return waiting[0]
 
 
-def _decided(text: str, before: list[Join]) -> IntertieError:
-    """Why there is nothing to decide: nobody asked, or it was decided, when and by whom."""
-    if not before:
+def _no_pending_request_error(text: str, history: list[Join]) -> IntertieError:
+    """Return the error for a region that has no pending join request."""
+    if not history:
         return error(
             Reason.NOT_FOUND,
-            f"No region {text!r} waits for a decision.",
+            f"There is no pending join request for {text!r}.",
             remedy="List them: intertie region requests.",
         )
-    last = max(before, key=lambda join: join.decided_ms)
+    last = max(history, key=lambda join: join.decided_ms)
     state = last.state.lower() if last.state else "decided"
     return error(
         Reason.WRONG_STATE,
-        f"{text} was {state} already, at {instant(last.decided_ms)} by {last.decider}.",
-        remedy="Nothing is left to decide, unless it asks again with a new token.",
+        f"{text} was already {state} at {format_time(last.decided_ms)} by {last.decider}.",
+        remedy="To make a new request, the region needs a new token.",
     )

@@ -1,4 +1,4 @@
-"""Round trips between regions as a matrix for people, and pair by pair for programs."""
+"""Print round-trip times between regions as a matrix or as a list of pairs."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from intertie.cli.options import Format
-from intertie.cli.printing import Column, View, table
+from intertie.cli.printing import Column, View, print_table
 from intertie.latency import Stats
 from intertie.model.spec import HERE
 from intertie.sdk.resources import Rtt
@@ -42,28 +42,28 @@ PAIRS: View[Rtt] = View(
 )
 
 
-def from_here(region: str, found: Stats | None) -> Rtt:
-    """What this machine measured; None = its beacon did not answer."""
-    if found is None:
+def from_here(region: str, stats: Stats | None) -> Rtt:
+    """Convert a local measurement to an Rtt. None means that the beacon did not respond."""
+    if stats is None:
         return Rtt(origin=HERE, region=region)
     return Rtt(
         origin=HERE,
         region=region,
         measured=True,
-        p50_us=found.p50_us,
-        p95_us=found.p95_us,
-        samples=found.samples,
-        lost=found.lost,
-        age_ms=found.age_ms,
+        p50_us=stats.p50_us,
+        p95_us=stats.p95_us,
+        samples=stats.samples,
+        lost=stats.lost,
+        age_ms=stats.age_ms,
     )
 
 
 def show_rtts(pairs: Sequence[Rtt], output: Format, *, is_list: bool = False) -> None:
-    """Print them: a matrix of 95th percentiles as a table, pair by pair otherwise."""
+    """Print a matrix of 95th percentiles in table format, and a list of pairs otherwise."""
     if output is not Format.TABLE or is_list:
-        PAIRS.many(pairs, output)
+        PAIRS.print_list(pairs, output)
         return
     ids = sorted({pair.origin for pair in pairs})
-    found = {(pair.origin, pair.region): _ms(pair.p95_us, pair) for pair in pairs}
-    rows = [[origin, *(found.get((origin, to), UNMEASURED) for to in ids)] for origin in ids]
-    table(["FROM", *(to.upper() for to in ids)], rows)
+    p95_by_pair = {(pair.origin, pair.region): _ms(pair.p95_us, pair) for pair in pairs}
+    rows = [[origin, *(p95_by_pair.get((origin, to), UNMEASURED) for to in ids)] for origin in ids]
+    print_table(["FROM", *(to.upper() for to in ids)], rows)

@@ -1,13 +1,13 @@
-"""`intertie status`: how a federation or a region is, condition by condition."""
+"""`intertie status`: show the health conditions of a federation or region."""
 
 from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_client, open_pool, run
+from intertie.cli.clients import open_client, open_pool, run
+from intertie.cli.formatting import format_age
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import lines, structured, table
-from intertie.cli.shown import age
+from intertie.cli.printing import print_lines, print_structured, print_table
 from intertie.errors import Exit
 from intertie.model.condition import Condition, ServiceStatus
 from intertie.sdk.protojson import json_of
@@ -16,51 +16,61 @@ from intertie.sdk.protojson import json_of
 def status(
     ctx: typer.Context,
     region: Annotated[
-        bool, typer.Option("--region", help="Of the context's region, not of the federation.")
+        bool, typer.Option("--region", help="Query the context's region, not the federation.")
     ] = False,
     check: Annotated[
-        bool, typer.Option("--check", help="Exit with 1 unless every condition holds.")
+        bool, typer.Option("--check", help="Exit with 1 if any condition fails.")
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Say what is well and what is not, with the page that says what to do.
+    """Show the health of the federation or a region, with a runbook for each failing condition.
 
-    Asks the process itself: the replica that answers, or the region's scheduler.
+    The result comes from the responding federation replica or from the regional scheduler.
+
+    Example: intertie status --check
     """
 
-    async def ask() -> ServiceStatus:
+    async def call() -> ServiceStatus:
         if region:
             async with open_pool(ctx) as pool:
                 return await pool.status()
         async with open_client(ctx) as client:
             return await client.status()
 
-    found = run(ask())
-    _show(found, output)
-    if check and not found.is_healthy:
+    result = run(call())
+    _show(result, output)
+    if check and not result.is_healthy:
         raise typer.Exit(Exit.ERROR)
 
 
-def _show(found: ServiceStatus, output: Format) -> None:
+def _show(result: ServiceStatus, output: Format) -> None:
     match output:
         case Format.JSON | Format.YAML:
-            structured(json_of(found), output)
+            print_structured(json_of(result), output)
             return
         case Format.NAME:
-            lines(f"{c.subject} {c.name}" for c in found.conditions if not c.passed)
+            print_lines(f"{c.subject} {c.name}" for c in result.conditions if not c.passed)
             return
-    wrong = [condition for condition in found.conditions if not condition.passed]
-    told = f"{len(wrong)} of {len(found.conditions)} conditions do not hold" if wrong else "well"
-    lines(
-        [f"{found.service} {found.id}: {told} ({found.software}, up {age(found.started_ms)})", ""]
+    failing = [condition for condition in result.conditions if not condition.passed]
+    summary = (
+        f"{len(failing)} of {len(result.conditions)} conditions failing" if failing else "healthy"
     )
-    right = [condition for condition in found.conditions if condition.passed]
-    table(["SUBJECT", "CONDITION", "HOLDS", "HAVE", "NEED"], [_row(c) for c in (*wrong, *right)])
-    pages = dict.fromkeys(condition.runbook for condition in wrong if condition.runbook)
+    print_lines(
+        [
+            f"{result.service} {result.id}: {summary} ({result.software}, up {format_age(result.started_ms)})",
+            "",
+        ]
+    )
+    passing = [condition for condition in result.conditions if condition.passed]
+    print_table(
+        ["SUBJECT", "CONDITION", "PASSED", "ACTUAL", "REQUIRED"],
+        [_row(c) for c in (*failing, *passing)],
+    )
+    pages = dict.fromkeys(condition.runbook for condition in failing if condition.runbook)
     if pages:
-        lines(["", *(f"what to do: docs/operations.md, {page}" for page in pages)])
+        print_lines(["", *(f"runbook: docs/operations.md, {page}" for page in pages)])
 
 
 def _row(condition: Condition) -> list[str]:
-    holds = "yes" if condition.passed else "no"
-    return [condition.subject, condition.name, holds, condition.have, condition.need]
+    passed = "yes" if condition.passed else "no"
+    return [condition.subject, condition.name, passed, condition.have, condition.need]

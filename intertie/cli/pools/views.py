@@ -1,10 +1,18 @@
-"""Regions, nodes and runs of a pool as columns."""
+"""Table columns for regions, nodes and regional runs."""
 
 from collections.abc import Callable
 from typing import TypeVar
 
+from intertie.cli.formatting import (
+    format_age,
+    format_cores,
+    format_number,
+    format_size,
+    format_time,
+    format_time_left,
+    with_due_time,
+)
 from intertie.cli.printing import Column, View
-from intertie.cli.shown import age, cores, instant, left, number, scheduled, size
 from intertie.model.pool import NodeClass
 from intertie.model.states import Reachability
 from intertie.model.units import format_millis
@@ -15,7 +23,7 @@ T = TypeVar("T", Region, Node)
 
 
 def _if_reachable(text: Callable[[T], str]) -> Callable[[T], str]:
-    """Hide a figure that is only the last report of an unreachable region or node."""
+    """Hide a value while the region or node is unreachable, because it is stale."""
     return lambda value: text(value) if value.reachability is Reachability.REACHABLE else "-"
 
 
@@ -24,19 +32,19 @@ def _classes(region: Region) -> tuple[NodeClass, ...]:
 
 
 def _nodes(region: Region) -> str:
-    return str(sum(found.nodes for found in _classes(region)))
+    return str(sum(node_class.nodes for node_class in _classes(region)))
 
 
 def _free_cpu(region: Region) -> str:
-    return cores(sum(found.free_cpu for found in _classes(region)))
+    return format_cores(sum(node_class.free_cpu for node_class in _classes(region)))
 
 
 def _free_memory(region: Region) -> str:
-    return size(sum(found.free_memory for found in _classes(region)))
+    return format_size(sum(node_class.free_memory for node_class in _classes(region)))
 
 
 def _free_devices(region: Region) -> str:
-    blocks = [found.free_blocks for found in _classes(region)]
+    blocks = [node_class.free_blocks for node_class in _classes(region)]
     return str(sum(devices * nodes for block in blocks for devices, nodes in block.items()))
 
 
@@ -47,21 +55,25 @@ def _queue(region: Region) -> str:
 
 def _kinds(region: Region) -> str:
     kinds = [
-        f"{found.nodes} x {found.model or found.architecture} (up to {found.max_devices} devices)"
-        if found.max_devices
-        else f"{found.nodes} x {found.architecture}"
-        for found in _classes(region)
+        f"{node_class.nodes} x {node_class.model or node_class.architecture} (up to {node_class.max_devices} devices)"
+        if node_class.max_devices
+        else f"{node_class.nodes} x {node_class.architecture}"
+        for node_class in _classes(region)
     ]
     return ", ".join(kinds)
 
 
 def _state(region: Region) -> str:
-    """What was decided, and for how long."""
-    return f"{region.state} for {left(region.until_ms)}" if region.until_ms else region.state
+    """Format the region's state and, if it is temporary, the time remaining."""
+    return (
+        f"{region.state} for {format_time_left(region.until_ms)}"
+        if region.until_ms
+        else region.state
+    )
 
 
 def _bandwidth(region: Region) -> str:
-    """From the federation, in Mbit/s; nothing where it is only assumed."""
+    """Format the bandwidth from the federation in Mbit/s. Empty if it is unknown."""
     if not region.bandwidth:
         return ""
     age_ms = region.bandwidth_age_ms
@@ -80,9 +92,9 @@ REGIONS: View[Region] = View(
         Column("FREE CPU", _if_reachable(_free_cpu)),
         Column("FREE MEMORY", _if_reachable(_free_memory)),
         Column("FREE DEVICES", _if_reachable(_free_devices)),
-        Column("SEEN", lambda region: age(region.seen_ms)),
+        Column("LAST SEEN", lambda region: format_age(region.seen_ms)),
         Column("ASSIGNED", lambda region: str(region.assigned_runs), wide=True),
-        Column("WHY", lambda region: region.state_reason, wide=True),
+        Column("REASON", lambda region: region.state_reason, wide=True),
         Column("BY", lambda region: region.state_actor, wide=True),
         Column("RUNS", _if_reachable(_queue), wide=True),
         Column("KINDS", _kinds, wide=True),
@@ -95,9 +107,9 @@ REGIONS: View[Region] = View(
 
 
 def _devices(node: Node) -> str:
-    found = node.capability.devices if node.capability is not None else ()
-    models = sorted({device.model for device in found})
-    return f"{node.free_devices}/{len(found)} {', '.join(models)}" if found else "0"
+    devices = node.capability.devices if node.capability is not None else ()
+    models = sorted({device.model for device in devices})
+    return f"{node.free_devices}/{len(devices)} {', '.join(models)}" if devices else "0"
 
 
 def _of(free: str, total: str) -> str:
@@ -106,22 +118,22 @@ def _of(free: str, total: str) -> str:
 
 def _cpu(node: Node) -> str:
     total = node.capability.cpu if node.capability is not None else 0
-    return _of(cores(node.free_cpu), cores(total))
+    return _of(format_cores(node.free_cpu), format_cores(total))
 
 
 def _memory(node: Node) -> str:
     total = node.capability.memory if node.capability is not None else 0
-    return _of(size(node.free_memory), size(total))
+    return _of(format_size(node.free_memory), format_size(total))
 
 
 def _disk(node: Node) -> str:
     total = node.capability.disk if node.capability is not None else 0
-    return _of(size(node.free_disk), size(total))
+    return _of(format_size(node.free_disk), format_size(total))
 
 
 def _software(node: Node) -> str:
-    found = node.capability.software if node.capability is not None else {}
-    return ", ".join(f"{name} {version}" for name, version in sorted(found.items()))
+    software = node.capability.software if node.capability is not None else {}
+    return ", ".join(f"{name} {version}" for name, version in sorted(software.items()))
 
 
 def _architecture(node: Node) -> str:
@@ -133,13 +145,19 @@ def _runs(node: Node) -> str:
 
 
 def _note(node: Node) -> str:
-    """Why it gets no work, and what happens next."""
-    aside = node.quarantine
-    kept = f"set aside {age(aside.since_ms)} ago by {aside.by}: {aside.reason}" if aside else ""
+    """Describe why the node gets no new runs and what happens next."""
+    quarantine = node.quarantine
+    quarantined = (
+        f"quarantined {format_age(quarantine.since_ms)} ago by {quarantine.by}: {quarantine.reason}"
+        if quarantine
+        else ""
+    )
     is_reachable = node.reachability is Reachability.REACHABLE
-    since = f"for {age(node.seen_ms)}" if node.seen_ms else "since the scheduler started"
-    lost = "" if is_reachable else f"unreachable {since}"
-    return "; ".join(filter(None, (lost, kept, scheduled(node.next, node.next_ms))))
+    since = f"for {format_age(node.seen_ms)}" if node.seen_ms else "since the scheduler started"
+    unreachable = "" if is_reachable else f"unreachable {since}"
+    return "; ".join(
+        filter(None, (unreachable, quarantined, with_due_time(node.next, node.next_ms)))
+    )
 
 
 NODES: View[Node] = View(
@@ -152,7 +170,7 @@ NODES: View[Node] = View(
         Column("FREE DISK", _if_reachable(_disk)),
         Column("FREE DEVICES", _if_reachable(_devices)),
         Column("RUNS", _runs),
-        Column("SEEN", lambda node: age(node.seen_ms)),
+        Column("LAST SEEN", lambda node: format_age(node.seen_ms)),
         Column("NOTE", _note),
         Column("ARCHITECTURE", _architecture, wide=True),
         Column("SOFTWARE", _software, wide=True),
@@ -163,10 +181,10 @@ NODES: View[Node] = View(
 )
 
 
-def _why(run: PoolRun) -> str:
+def _run_reason(run: PoolRun) -> str:
     if run.wait is not None:
         wait = run.wait
-        return "; ".join(filter(None, (wait.detail, scheduled(wait.next, wait.next_ms))))
+        return "; ".join(filter(None, (wait.detail, with_due_time(wait.next, wait.next_ms))))
     return run.message
 
 
@@ -180,11 +198,11 @@ RUNS: View[PoolRun] = View(
         Column("NATIVE", lambda run: "yes" if run.native else "no"),
         Column("NODE", lambda run: run.node),
         Column("RANK", lambda run: str(run.rank), wide=True),
-        Column("EXIT", lambda run: number(run.exit_code)),
-        Column("AGE", lambda run: age(run.queued_ms)),
-        Column("WHY", _why, brief=True),
-        Column("STARTED", lambda run: instant(run.started_ms), wide=True),
-        Column("ENDED", lambda run: instant(run.ended_ms), wide=True),
+        Column("EXIT", lambda run: format_number(run.exit_code)),
+        Column("AGE", lambda run: format_age(run.queued_ms)),
+        Column("REASON", _run_reason, brief=True),
+        Column("STARTED", lambda run: format_time(run.started_ms), wide=True),
+        Column("ENDED", lambda run: format_time(run.ended_ms), wide=True),
     ),
     lambda run: run.task,
     json_of,

@@ -1,1 +1,1 @@
-"""Commands about this machine: contexts, certificates, services."""
+"""Commands that set up this machine: contexts, certificates and services."""

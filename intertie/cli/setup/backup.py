@@ -1,7 +1,7 @@
-"""`intertie backup ...`: copies of the state of a federation or region, made and brought back.
+"""`intertie backup ...`: back up and restore the state of a federation or region.
 
-Works on files alone: the service may run or not when a copy is made, and must not run from the
-directory that is made by `restore`.
+The commands work directly on files. The service may be running during `save`, but must not use the
+target directory during `restore`.
 """
 
 from importlib import metadata
@@ -10,15 +10,15 @@ from typing import Annotated
 
 import typer
 
+from intertie.cli.formatting import format_size, format_time
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, notice
-from intertie.cli.shown import instant, size
+from intertie.cli.printing import Column, View, print_notice
 from intertie.clock import SystemClock
 from intertie.store.backup.archive import STORE, Manifest, read_backup
 from intertie.store.backup.restore import restore as restore_files
 from intertie.store.backup.save import save as save_files
 
-app = typer.Typer(no_args_is_help=True, help="Save and restore a service's state and keys.")
+app = typer.Typer(no_args_is_help=True, help="Back up and restore a service's state and keys.")
 
 State = Annotated[
     Path,
@@ -26,46 +26,53 @@ State = Annotated[
 ]
 Backup = Annotated[Path, typer.Argument(metavar="FILE", show_default=False)]
 
-_NEXT = {
-    "federation": "Tasks that were acknowledged after the copy are not in it. Before you start "
-    "it, run `intertie federation restore`: docs/operations.md, Restore.",
-    "regional": "Start it, in whatever order with its nodes and the federation. It begins no "
-    "guest's run before the federation has told what became of them since the copy: "
-    "docs/operations.md, A restored region.",
+_NEXT_STEPS = {
+    "federation": (
+        "Tasks acknowledged after the backup are not included. Before you start the federation, run "
+        "`intertie federation restore` (docs/operations.md, Restore)."
+    ),
+    "regional": (
+        "Start the region, its nodes and the federation in any order. The region starts no guest "
+        "runs until it has resynced with the federation (docs/operations.md, A restored region)."
+    ),
 }
 
 
 @app.command()
 def save(target: Backup, state: State, output: Output = Format.TABLE) -> None:
-    """Write the store and the keys of a service to FILE; it may run meanwhile.
+    """Write a service's store and keys to FILE. The service may keep running.
 
-    FILE holds private keys: keep it as you keep them. Blobs are not in it.
+    FILE contains private keys, so protect it accordingly. Blobs are not included.
+
+    Example: intertie backup save federation.backup --state /var/lib/intertie
     """
     software, now = metadata.version("intertie"), SystemClock().now()
     manifest = save_files(state, target, software=software, now=now)
-    _VIEW.one(manifest, output)
-    notice(f"{target} holds private keys; check it with: intertie backup inspect {target}")
+    _VIEW.print_one(manifest, output)
+    print_notice(
+        f"{target} contains private keys; verify it with: intertie backup inspect {target}"
+    )
 
 
 @app.command()
 def inspect(backup: Backup, output: Output = Format.TABLE) -> None:
-    """Check every file of a backup and say what it holds."""
-    _VIEW.one(read_backup(backup), output)
+    """Verify every file in a backup and show a summary."""
+    _VIEW.print_one(read_backup(backup), output)
 
 
 @app.command()
 def restore(backup: Backup, state: State, output: Output = Format.TABLE) -> None:
-    """Make a new state directory from a backup."""
+    """Create a new state directory from a backup."""
     manifest = restore_files(backup, state)
-    _VIEW.one(manifest, output)
-    notice(_NEXT[manifest.service])
+    _VIEW.print_one(manifest, output)
+    print_notice(_NEXT_STEPS[manifest.service])
 
 
 def _fields(manifest: Manifest) -> dict[str, object]:
     return {
         "service": manifest.service,
         "software": manifest.software,
-        "made_time": instant(manifest.created_ms),
+        "create_time": format_time(manifest.created_ms),
         "schema": manifest.schema,
         "changes": sum(shard.last_seq for shard in manifest.shards),
         "shards": [
@@ -86,10 +93,10 @@ _VIEW: View[Manifest] = View(
     "backups",
     (
         Column("SERVICE", lambda manifest: manifest.service),
-        Column("MADE", lambda manifest: instant(manifest.created_ms)),
+        Column("CREATED", lambda manifest: format_time(manifest.created_ms)),
         Column("SOFTWARE", lambda manifest: manifest.software),
         Column("SCHEMA", lambda manifest: str(manifest.schema)),
-        Column("STORE", lambda manifest: size(manifest.by_path[STORE].size)),
+        Column("STORE", lambda manifest: format_size(manifest.by_path[STORE].size)),
         Column("CHANGES", lambda manifest: str(sum(s.last_seq for s in manifest.shards))),
         Column("KEYS", _keys),
         Column("FILES", lambda manifest: str(len(manifest.files)), wide=True),

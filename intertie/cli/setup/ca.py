@@ -1,6 +1,7 @@
-"""`intertie ca ...`: certificate authorities and identities made by hand, over `intertie.pki`.
+"""`intertie ca ...`: create certificate authorities and identities manually.
 
-For a first setup; running processes renew by themselves. Must never print a key.
+These commands are for the initial setup; running processes renew their own certificates. They never
+print a private key.
 """
 
 from pathlib import Path
@@ -8,8 +9,8 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.printing import lines
-from intertie.cli.shown import instant
+from intertie.cli.formatting import format_time
+from intertie.cli.printing import print_lines
 from intertie.clock import SystemClock
 from intertie.model.units import parse_millis
 from intertie.pki.authority import (
@@ -25,11 +26,12 @@ from intertie.pki.load import write_identity
 from intertie.pki.spiffe import parse
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN
 
-app = typer.Typer(no_args_is_help=True, help="Make certificate authorities and identities.")
+app = typer.Typer(no_args_is_help=True, help="Create certificate authorities and issue identities.")
 
-Domain = Annotated[str, typer.Option("--trust-domain", help="Of the federation.")]
+Domain = Annotated[str, typer.Option("--trust-domain", help="The federation's trust domain.")]
 Hosts = Annotated[
-    list[str] | None, typer.Option("--host", help="Host name or address dialled. Repeatable.")
+    list[str] | None,
+    typer.Option("--host", help="Host name or address that clients connect to. Repeatable."),
 ]
 CaDirectory = Annotated[Path, typer.Argument(metavar="CA", help="Directory of the CA.")]
 
@@ -38,7 +40,7 @@ CaDirectory = Annotated[Path, typer.Argument(metavar="CA", help="Directory of th
 def init(
     ca: CaDirectory,
     region: Annotated[
-        str, typer.Option("--region", help="Make the CA of this region, below --root.")
+        str, typer.Option("--region", help="Create this region's CA, signed by --root.")
     ] = "",
     root: Annotated[
         Path | None, typer.Option("--root", metavar="DIR", help="The federation's root CA.")
@@ -46,45 +48,54 @@ def init(
     intermediate: Annotated[
         bool,
         typer.Option(
-            "--intermediate", help="Make a CA below --root that replicas hold, the root offline."
+            "--intermediate",
+            help="Create an intermediate CA for replicas, so that --root can stay offline.",
         ),
     ] = False,
     hosts: Hosts = None,
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
 ) -> None:
-    """Make the root CA of a federation, or below it one of a region or an intermediate."""
+    """Create a federation's root CA, a region's CA or an intermediate CA.
+
+    Example: intertie ca init ./ca --trust-domain example.org
+    """
     now = SystemClock().now()
     if (bool(region) != (root is not None)) != intermediate or (region and intermediate):
-        raise typer.BadParameter("--root goes with --region or with --intermediate")
+        raise typer.BadParameter(
+            "use --root together with exactly one of --region and --intermediate"
+        )
     if intermediate and root is not None:
         signer = create_intermediate(load_authority(root, trust_domain), now)
         write_authority(ca, signer)
-        lines([f"wrote an intermediate CA of {trust_domain} to {ca}"])
+        print_lines([f"wrote an intermediate CA of {trust_domain} to {ca}"])
         return
     if root is None:
         authority = create_root(trust_domain, now)
         write_authority(ca, authority)
         pin = root_pin(authority.cert)
-        lines([f"wrote the root CA of {trust_domain} to {ca}; pin sha256:{pin}"])
+        print_lines([f"wrote the root CA of {trust_domain} to {ca}; pin sha256:{pin}"])
         return
-    above = load_authority(root, trust_domain)
-    regional = create_regional(above, region, now, hosts=tuple(hosts or ()))
+    root_ca = load_authority(root, trust_domain)
+    regional = create_regional(root_ca, region, now, hosts=tuple(hosts or ()))
     write_authority(ca, regional)
-    lines([f"wrote the CA of {regional.trust_domain} to {ca}"])
+    print_lines([f"wrote the CA of {regional.trust_domain} to {ca}"])
 
 
 @app.command()
 def issue(
     ca: CaDirectory,
-    out: Annotated[Path, typer.Argument(metavar="DIR", help="Where the identity is written.")],
+    out: Annotated[Path, typer.Argument(metavar="DIR", help="Output directory for the identity.")],
     spiffe_id: Annotated[
-        str, typer.Argument(metavar="ID", help="spiffe://intertie.example/project/vision/ann")
+        str,
+        typer.Argument(metavar="ID", help="SPIFFE ID, such as spiffe://DOMAIN/project/vision/ann."),
     ],
     region: Annotated[
-        str, typer.Option("--region", help="The region whose CA it is; the root if left out.")
+        str, typer.Option("--region", help="The CA's region. Omit for a federation CA.")
     ] = "",
     hosts: Hosts = None,
-    life: Annotated[str, typer.Option("--life", help="A shorter life: 1h, for instance.")] = "",
+    life: Annotated[
+        str, typer.Option("--life", help="A shorter certificate lifetime, such as 1h.")
+    ] = "",
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
 ) -> None:
     """Issue an identity: key.pem, cert.pem and trust.pem in one directory."""
@@ -100,4 +111,4 @@ def issue(
         ttl_ms=parse_millis(life, "--life") if life else None,
     )
     write_identity(out, key, issued)
-    lines([f"wrote {identity} to {out}; it ends at {instant(issued.not_after_ms)}"])
+    print_lines([f"wrote {identity} to {out}; it expires at {format_time(issued.not_after_ms)}"])

@@ -1,4 +1,4 @@
-"""`intertie context ...`: which federation to talk to, and as whom."""
+"""`intertie context ...`: select the federation and identity to use."""
 
 from pathlib import Path
 from typing import Annotated
@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, lines
+from intertie.cli.printing import Column, View, print_lines
 from intertie.errors import invalid
 from intertie.pki.load import load
 from intertie.sdk.contexts import (
@@ -17,11 +17,11 @@ from intertie.sdk.contexts import (
     load_contexts,
 )
 
-app = typer.Typer(no_args_is_help=True, help="Choose the federation and identity to use.")
+app = typer.Typer(no_args_is_help=True, help="Select the federation and identity to use.")
 
 
 def _fields(context: Context) -> dict[str, object]:
-    told: dict[str, object] = {
+    fields: dict[str, object] = {
         "name": context.name,
         "endpoint": context.endpoint,
         "trust_domain": context.trust_domain,
@@ -30,12 +30,12 @@ def _fields(context: Context) -> dict[str, object]:
         "project": context.project,
     }
     if context.region is not None:
-        told["region"] = {
+        fields["region"] = {
             "id": context.region.id,
             "endpoint": context.region.endpoint,
             "identity": context.region.identity,
         }
-    return told
+    return fields
 
 
 def _view(current: str) -> View[Context]:
@@ -60,35 +60,45 @@ def list_(output: Output = Format.TABLE) -> None:
     """List the contexts; * marks the current one."""
     contexts = load_contexts()
     listed = [contexts.by_name[name] for name in sorted(contexts.by_name)]
-    _view(contexts.current).many(listed, output)
+    _view(contexts.current).print_list(listed, output)
 
 
 @app.command()
 def use(name: Annotated[str, typer.Argument(metavar="NAME")]) -> None:
-    """Make a context the current one."""
+    """Switch the current context."""
     contexts = load_contexts()
     contexts.with_context(contexts.get(name), use=True).save()
-    lines([f"now using {name}"])
+    print_lines([f"now using {name}"])
 
 
 @app.command()
 def add(
     name: Annotated[str, typer.Argument(metavar="NAME")],
-    endpoint: Annotated[str, typer.Option(metavar="HOST:PORT", help="The federation.")],
-    identity: Annotated[Path, typer.Option(metavar="DIR", help="key.pem, cert.pem, trust.pem.")],
-    trust_domain: Annotated[str, typer.Option(help="Of the federation.")] = DEFAULT_TRUST_DOMAIN,
+    endpoint: Annotated[str, typer.Option(metavar="HOST:PORT", help="Address of the federation.")],
+    identity: Annotated[
+        Path, typer.Option(metavar="DIR", help="Directory with key.pem, cert.pem and trust.pem.")
+    ],
+    trust_domain: Annotated[
+        str, typer.Option(help="The federation's trust domain.")
+    ] = DEFAULT_TRUST_DOMAIN,
     server_name: Annotated[
-        str, typer.Option(help="In the server's certificate, if not federation.<trust domain>.")
+        str,
+        typer.Option(help="Name in the server's certificate. Default: federation.<trust domain>."),
     ] = "",
-    project: Annotated[str, typer.Option(help="If the identity does not say one.")] = "",
-    region: Annotated[str, typer.Option(help="The region that we operate.")] = "",
-    region_endpoint: Annotated[str, typer.Option(metavar="HOST:PORT", help="Its server.")] = "",
+    project: Annotated[str, typer.Option(help="Project, if the certificate names none.")] = "",
+    region: Annotated[str, typer.Option(help="ID of the region that you operate.")] = "",
+    region_endpoint: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="Address of that region.")
+    ] = "",
     region_identity: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="The operator's identity there.")
+        Path | None, typer.Option(metavar="DIR", help="Operator identity for that region.")
     ] = None,
-    no_use: Annotated[bool, typer.Option("--no-use", help="Leave the current one.")] = False,
+    no_use: Annotated[bool, typer.Option("--no-use", help="Keep the current context.")] = False,
 ) -> None:
-    """Add or replace a context and make it the current one. Its files are checked first."""
+    """Add or replace a context and switch to it. The identity files are validated first.
+
+    Example: intertie context add prod --endpoint fed.example.org:7400 --identity ./identity
+    """
     access = _access(region, region_endpoint, region_identity, trust_domain)
     load(identity, trust_domain)
     context = Context(
@@ -101,7 +111,7 @@ def add(
         region=access,
     )
     load_contexts(missing_ok=True).with_context(context, use=not no_use).save()
-    lines([f"wrote context {name} to {config_path()}"])
+    print_lines([f"wrote context {name} to {config_path()}"])
 
 
 def _access(
@@ -110,6 +120,8 @@ def _access(
     if not (region or endpoint or identity):
         return None
     if not (region and endpoint and identity):
-        raise invalid("--region", "needs --region, --region-endpoint and --region-identity")
+        raise invalid(
+            "--region", "must be used together with --region-endpoint and --region-identity"
+        )
     load(identity, trust_domain)
     return RegionAccess(id=region, endpoint=endpoint, identity=str(identity.absolute()))

@@ -1,4 +1,4 @@
-"""The commands of `intertie dev`: up, status, kill, start, down."""
+"""`intertie dev ...`: control a development cluster (`intertie.devcluster`)."""
 
 from pathlib import Path
 from typing import Annotated
@@ -7,10 +7,10 @@ import typer
 from rich.console import Console
 
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import lines, structured, table
+from intertie.cli.printing import print_lines, print_structured, print_table
 from intertie.devcluster.cluster import AGENTS, Cluster, Store
-from intertie.devcluster.configs import isolation
-from intertie.devcluster.delays import tell_delays
+from intertie.devcluster.configs import isolation_warning
+from intertie.devcluster.delays import send_delay_command
 from intertie.devcluster.plan import read_plan
 from intertie.devcluster.readiness import wait_connected
 from intertie.errors import Reason, error
@@ -18,7 +18,7 @@ from intertie.errors import Reason, error
 app = typer.Typer(
     name="dev",
     no_args_is_help=True,
-    help="A whole federation on this machine: etcd, a replica, regions, agents.",
+    help="Run a development federation on this machine: etcd, replicas, regions and agents.",
 )
 
 State = Annotated[
@@ -26,7 +26,7 @@ State = Annotated[
     typer.Option(
         "--state",
         envvar="INTERTIE_DEV_STATE",
-        help="Directory that holds everything; delete it when all is down to begin again.",
+        help="State directory. To start over, run `dev down` and delete it.",
     ),
 ]
 DEFAULT_STATE = Path(".dev")
@@ -38,18 +38,24 @@ def up(
     state: State = DEFAULT_STATE,
     agents: Annotated[
         int | None,
-        typer.Option(min=1, max=50, help=f"Agents of a new federation; {AGENTS} if left out."),
+        typer.Option(
+            min=1, max=50, help=f"Number of agents in a new federation. Default: {AGENTS}."
+        ),
     ] = None,
     regions: Annotated[
         Path | None,
         typer.Option(
             "--regions",
-            help="Plan of several regions, their places and round trips, for a new federation.",
+            help="Plan file with the regions, locations and round-trip times of a new federation.",
         ),
     ] = None,
     replicas: Annotated[
         int | None,
-        typer.Option(min=1, max=5, help="Replicas of a new federation; several use three etcds."),
+        typer.Option(
+            min=1,
+            max=5,
+            help="Number of replicas in a new federation. More than one uses three etcd members.",
+        ),
     ] = None,
     store: Annotated[
         str | None,
@@ -58,13 +64,16 @@ def up(
         ),
     ] = None,
 ) -> None:
-    """Start everything that does not run yet, and say how to use it."""
+    """Create the development federation if needed, and start all stopped processes.
+
+    Example: intertie dev up --regions examples/regions.toml
+    """
     shared = _store(replicas, store)
     if regions is not None and agents is not None:
         raise error(
             Reason.CONFIG_INVALID,
-            "--agents and --regions exclude each other.",
-            remedy="Say `agents` of each region in the plan.",
+            "--agents cannot be used with --regions.",
+            remedy="Set `agents` for each region in the plan file.",
         )
     plan = read_plan(regions) if regions is not None else None
     with _err.status("starting") as status:
@@ -73,12 +82,14 @@ def up(
         status.update("waiting for regions and nodes to connect")
         wait_connected(cluster)
     context = cluster.layout.context_file
-    lines([f"The federation runs: {len(cluster.names)} processes below {cluster.layout.root}."])
-    if note := isolation():
-        lines([f"Note:     {note}"])
-    lines([f"Use it:   export INTERTIE_CONFIG={context}"])
-    lines(["Try:      intertie plan examples/numerical/task.yaml"])
-    lines([f"Stop it:  intertie dev down --state {state}"])
+    print_lines(
+        [f"The federation is running: {len(cluster.names)} processes in {cluster.layout.root}."]
+    )
+    if note := isolation_warning():
+        print_lines([f"Note:     {note}"])
+    print_lines([f"Use it:   export INTERTIE_CONFIG={context}"])
+    print_lines(["Try:      intertie plan examples/numerical/task.yaml"])
+    print_lines([f"Stop it:  intertie dev down --state {state}"])
 
 
 @app.command()
@@ -86,7 +97,7 @@ def status(
     state: State = DEFAULT_STATE,
     output: Output = Format.TABLE,
 ) -> None:
-    """Say which processes run."""
+    """Show the state of each process."""
     cluster = Cluster(state)
     running, known = cluster.processes.alive(), cluster.processes.all()
     rows = [
@@ -99,35 +110,35 @@ def status(
         for name in cluster.names
     ]
     if output in (Format.JSON, Format.YAML):
-        structured({"processes": rows}, output)
+        print_structured({"processes": rows}, output)
         return
     if output is Format.NAME:
-        lines(cluster.names)
+        print_lines(cluster.names)
         return
     cells = [["" if value is None else str(value) for value in row.values()] for row in rows]
-    table(["NAME", "STATE", "PID", "LOG"], cells)
+    print_table(["NAME", "STATE", "PID", "LOG"], cells)
 
 
 @app.command()
 def join(
-    region: Annotated[str, typer.Argument(help="A region that the plan keeps for later.")],
+    region: Annotated[str, typer.Argument(help="A region that the plan marks as joining later.")],
     state: State = DEFAULT_STATE,
     approve: Annotated[
-        bool, typer.Option("--approve", help="Be the administrator too, and let it in at once.")
+        bool, typer.Option("--approve", help="Also approve the request as the administrator.")
     ] = False,
 ) -> None:
-    """Let a region join by a token while the others run, and start it once it is approved."""
+    """Join a region to the running federation with a token, and start it once approved."""
     cluster = Cluster(state)
     joined = cluster.join_region(region)
     if not joined and approve:
         cluster.approve_region(region, "intertie dev join --approve")
         joined = cluster.join_region(region)
     if not joined:
-        lines([f"Approve:  intertie --context dev-admin region approve {region}"])
-        lines([f"Then:     intertie dev join {region} --state {state}"])
+        print_lines([f"Approve:  intertie --context dev-admin region approve {region}"])
+        print_lines([f"Then:     intertie dev join {region} --state {state}"])
         return
     cluster.start_region(region)
-    lines([f"{region} runs."])
+    print_lines([f"{region} is running."])
 
 
 @app.command()
@@ -135,96 +146,98 @@ def kill(
     name: str,
     state: State = DEFAULT_STATE,
     whole: Annotated[
-        bool, typer.Option("--whole", help="Of a region: its agents and their tasks too.")
+        bool, typer.Option("--whole", help="For a region: also kill its agents and their tasks.")
     ] = False,
 ) -> None:
-    """End one process as a crash does; of an agent its supervisor and its tasks too."""
+    """Kill a process to simulate a crash. For an agent, also kill its supervisor and tasks."""
     cluster = Cluster(state)
     if whole:
         cluster.stop_region(name, kill=True)
-        lines([f"{name} is dead, with all its agents."])
+        print_lines([f"Killed {name} and all its agents."])
         return
     _check(cluster, name)
     cluster.kill(name)
-    lines([f"{name} is dead."])
+    print_lines([f"Killed {name}."])
 
 
 @app.command()
 def start(
     name: str,
     state: State = DEFAULT_STATE,
-    whole: Annotated[bool, typer.Option("--whole", help="Of a region: its agents too.")] = False,
+    whole: Annotated[
+        bool, typer.Option("--whole", help="For a region: also start its agents.")
+    ] = False,
 ) -> None:
-    """Start one process again."""
+    """Start a stopped process."""
     cluster = Cluster(state)
     if whole:
         cluster.start_region(name)
-        lines([f"{name} runs, with all its agents."])
+        print_lines([f"{name} and all its agents are running."])
         return
     _check(cluster, name)
     process = cluster.start(name)
-    lines([f"{name} runs as {process.pid}."])
+    print_lines([f"{name} is running with PID {process.pid}."])
 
 
 @app.command()
 def rtt(
     first: Annotated[str | None, typer.Argument(help="A region.")] = None,
     second: Annotated[str | None, typer.Argument(help="Another region.")] = None,
-    ms: Annotated[float | None, typer.Argument(help="The round trip from now on.")] = None,
+    ms: Annotated[float | None, typer.Argument(help="New round-trip time in milliseconds.")] = None,
     state: State = DEFAULT_STATE,
     output: Output = Format.TABLE,
 ) -> None:
-    """Show how long the delay proxy takes between regions, or change one round trip.
+    """Show the simulated delays between regions, or change one round-trip time.
 
-    The link changes at once; what regions measure, and with it plans, within seconds.
+    The delay changes immediately. Measurements and routing follow within seconds.
     """
     cluster = Cluster(state)
     if first is None:
-        paths = tell_delays(cluster.layout, {})
+        paths = send_delay_command(cluster.layout, {})
     else:
         if ms is None:
             raise error(
                 Reason.INVALID_FIELD,
-                "How long?",
+                "The round-trip time is missing.",
                 remedy="intertie dev rtt REGION REGION MILLISECONDS",
             )
         paths = cluster.change_delay(_region(cluster, first), _region(cluster, second), ms)
     if output in (Format.JSON, Format.YAML):
-        structured({"paths": paths}, output)
+        print_structured({"paths": paths}, output)
         return
     if output is Format.NAME:
-        lines(f"{path['from']}/{path['to']}" for path in paths)
+        print_lines(f"{path['from']}/{path['to']}" for path in paths)
         return
     cells = [[str(value) for value in path.values()] for path in paths]
-    table(["FROM", "TO", "DELAY ms", "JITTER ms", "CUT"], cells)
+    print_table(["FROM", "TO", "DELAY ms", "JITTER ms", "CUT"], cells)
 
 
 @app.command()
 def down(state: State = DEFAULT_STATE) -> None:
-    """Stop everything in good order; the state stays."""
+    """Stop all processes gracefully and keep their state."""
     with _err.status("stopping") as status:
         Cluster(state, lambda text: status.update(text)).down()
-    lines(["All processes are stopped; their state is kept."])
+    print_lines(["All processes are stopped; their state is kept."])
 
 
 def _store(replicas: int | None, kind: str | None) -> Store | None:
-    """What was asked for; None if nothing was."""
+    """Validate --replicas and --store. Return None if neither was given."""
     if replicas is None and kind is None:
         return None
-    asked = Store(replicas or 1, kind or ("postgres" if (replicas or 1) > 1 else "sqlite"))
-    if asked.kind not in {"sqlite", "postgres"}:
+    store = Store(replicas or 1, kind or ("postgres" if (replicas or 1) > 1 else "sqlite"))
+    if store.kind not in {"sqlite", "postgres"}:
         raise error(
             Reason.CONFIG_INVALID,
-            f"There is no store {asked.kind!r}.",
+            f"Unknown store {store.kind!r}.",
             remedy="--store sqlite or --store postgres",
         )
-    if asked.replicas > 1 and asked.kind == "sqlite":
+    if store.replicas > 1 and store.kind == "sqlite":
         raise error(
             Reason.CONFIG_INVALID,
             "Several replicas cannot share SQLite.",
-            remedy="Say --store postgres.",
+            remedy="Use --store postgres.",
         )
-    return asked
+    return store
 
 
 def _region(cluster: Cluster, region: str | None) -> str:
@@ -232,7 +245,7 @@ def _region(cluster: Cluster, region: str | None) -> str:
         raise error(
             Reason.NOT_FOUND,
             f"There is no region {region!r}.",
-            remedy="Two of: " + ", ".join(cluster.description.regions),
+            remedy="Choose two of: " + ", ".join(cluster.description.regions),
         )
     return region
 
@@ -242,5 +255,5 @@ def _check(cluster: Cluster, name: str) -> None:
         raise error(
             Reason.NOT_FOUND,
             f"There is no process {name!r}.",
-            remedy="One of: " + ", ".join(cluster.names),
+            remedy="Choose one of: " + ", ".join(cluster.names),
         )

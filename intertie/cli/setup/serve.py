@@ -1,7 +1,7 @@
-"""`intertie federation|regional|agent serve`: becomes the service; and `agent doctor`.
+"""`intertie federation|regional|agent serve` and `intertie agent doctor`.
 
-The command line never imports a service: it replaces itself by `python -m federation`, so signals
-and exit codes are the service's own.
+The CLI never imports a service. It calls exec to become, for example, `python -m federation`, so
+the service handles signals and sets the exit code itself.
 """
 
 import json
@@ -15,48 +15,50 @@ from typing import Annotated, Any
 import typer
 
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import facts, structured
+from intertie.cli.printing import print_fields, print_structured
 from intertie.errors import Reason, error
 
-federation = typer.Typer(no_args_is_help=True, help="Run a replica of the federation.")
+federation = typer.Typer(no_args_is_help=True, help="Run a federation replica.")
 regional = typer.Typer(no_args_is_help=True, help="Run a regional scheduler.")
-agent = typer.Typer(no_args_is_help=True, help="Run an edge agent, or look at this machine.")
+agent = typer.Typer(no_args_is_help=True, help="Run a node agent, or inspect this machine.")
 
 PROBE_S = 30
 
-Config = Annotated[Path, typer.Option("--config", metavar="FILE", help="TOML file.")]
+Config = Annotated[
+    Path, typer.Option("--config", metavar="FILE", help="Configuration file (TOML).")
+]
 Check = Annotated[bool, typer.Option("--check", help="Check the configuration and exit.")]
 Settings = Annotated[
     list[str] | None,
-    typer.Option("--set", metavar="KEY=VALUE", help="Overrides a setting. Repeatable."),
+    typer.Option("--set", metavar="KEY=VALUE", help="Override a setting. Repeatable."),
 ]
 
 
 @federation.callback()
-def of_federation() -> None:
-    """Run a replica of the federation."""
+def federation_group() -> None:
+    """Run a federation replica."""
 
 
 @regional.callback()
-def of_regional() -> None:
+def regional_group() -> None:
     """Run a regional scheduler."""
 
 
 @federation.command("serve")
 def serve_federation(config: Config, check: Check = False, settings: Settings = None) -> None:
-    """Serve until a signal; logs go to stderr as JSON."""
-    _become("federation", config, settings or [], check=check)
+    """Run a federation replica in the foreground, logging JSON to stderr."""
+    _exec_service("federation", config, settings or [], check=check)
 
 
 @federation.command()
 def restore(
     config: Config,
-    reason: Annotated[str, typer.Option("--reason", help="What was restored, for the record.")],
+    reason: Annotated[str, typer.Option("--reason", help="What was restored, for the audit log.")],
 ) -> None:
-    """Begin the next generation of a store that was restored from an older copy.
+    """Start a new generation of a store that was restored from a backup.
 
-    No replica may run. Tasks that were acknowledged after the copy was made are gone; runs of them
-    are stopped when their regions attach.
+    Stop all replicas first. Tasks acknowledged after the backup are lost, and their runs are
+    stopped when their regions reconnect.
     """
     command = [sys.executable, "-m", "federation.adapters.restore"]
     command += ["--config", str(config), "--reason", reason]
@@ -67,17 +69,17 @@ def restore(
 
 @regional.command("serve")
 def serve_region(config: Config, check: Check = False, settings: Settings = None) -> None:
-    """Serve until a signal; logs go to stderr as JSON."""
-    _become("regional", config, settings or [], check=check)
+    """Run a regional scheduler in the foreground, logging JSON to stderr."""
+    _exec_service("regional", config, settings or [], check=check)
 
 
 @agent.command("serve")
 def serve_agent(config: Config, check: Check = False, settings: Settings = None) -> None:
-    """Serve until a signal; logs go to stderr as JSON."""
-    _become("edge_agent", config, settings or [], check=check)
+    """Run a node agent in the foreground, logging JSON to stderr."""
+    _exec_service("edge_agent", config, settings or [], check=check)
 
 
-def _become(module: str, config: Path, settings: Sequence[str], *, check: bool) -> None:
+def _exec_service(module: str, config: Path, settings: Sequence[str], *, check: bool) -> None:
     command = [sys.executable, "-m", module, "--config", str(config)]
     for setting in settings:
         command += ["--set", setting]
@@ -91,16 +93,21 @@ def _become(module: str, config: Path, settings: Sequence[str], *, check: bool) 
 @agent.command()
 def doctor(
     directory: Annotated[
-        Path, typer.Option("--dir", help="The disk that tasks would use.")
+        Path, typer.Option("--dir", help="A directory on the disk that tasks would use.")
     ] = Path(),
     output: Output = Format.TABLE,
 ) -> None:
-    """Probe this machine as an agent would, and say how each value was found."""
+    """Show the resources and capabilities that an agent would detect on this machine."""
     probes = _probe(directory)
     if output in (Format.JSON, Format.YAML):
-        structured(probes, output)
+        print_structured(probes, output)
     else:
-        facts([(name, _told(probe, wide=output is Format.WIDE)) for name, probe in probes.items()])
+        print_fields(
+            [
+                (name, _format_probe(probe, wide=output is Format.WIDE))
+                for name, probe in probes.items()
+            ]
+        )
 
 
 def _probe(directory: Path) -> dict[str, Any]:
@@ -110,17 +117,20 @@ def _probe(directory: Path) -> dict[str, Any]:
     except subprocess.TimeoutExpired:
         raise error(
             Reason.DEADLINE_EXCEEDED,
-            f"The probes did not end within {PROBE_S} s; a device driver may hang.",
-            remedy="Try nvidia-smi, and look at the kernel's log.",
+            f"The probes did not finish within {PROBE_S} s; a device driver may be hung.",
+            remedy="Run nvidia-smi and check the kernel log.",
         ) from None
     if done.returncode:
-        told = done.stderr.decode("utf-8", "replace").strip().splitlines()
-        raise error(Reason.INTERNAL, f"The probes failed: {told[-1] if told else 'no message'}.")
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+        error_lines = done.stderr.decode("utf-8", "replace").strip().splitlines()
+        raise error(
+            Reason.INTERNAL,
+            f"The probes failed: {error_lines[-1] if error_lines else 'no message'}.",
+        )
+    probes: dict[str, Any] = json.loads(done.stdout)
+    return probes
 
 
-def _told(probe: Any, *, wide: bool) -> str:  # noqa: ANN401 - whatever a probe tells
+def _format_probe(probe: Any, *, wide: bool) -> str:  # noqa: ANN401 - whatever a probe tells
     if not isinstance(probe, dict) or "value" not in probe:
         return json.dumps(probe, ensure_ascii=False)
     value = probe["value"]

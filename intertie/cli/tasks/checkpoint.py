@@ -5,10 +5,10 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_client, run
+from intertie.cli.clients import open_client, run
+from intertie.cli.formatting import format_size
 from intertie.cli.options import Format, Output, Project, TaskId
-from intertie.cli.printing import Column, View, notice
-from intertie.cli.shown import size
+from intertie.cli.printing import Column, View, print_notice
 from intertie.cli.tasks.resolve import resolve
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
@@ -19,7 +19,9 @@ FILES: View[FileRef] = View(
     "files",
     (
         Column("PATH", lambda file: f"{file.path}/" if file.directory else file.path),
-        Column("SIZE", lambda file: f"-> {file.symlink}" if file.symlink else size(file.size)),
+        Column(
+            "SIZE", lambda file: f"-> {file.symlink}" if file.symlink else format_size(file.size)
+        ),
         Column("SHA256", lambda file: file.sha256, wide=True),
     ),
     lambda file: file.path,
@@ -38,7 +40,8 @@ def checkpoint(
         bool, typer.Option("--previous", help="Use the snapshot before the newest.")
     ] = False,
     rank: Annotated[
-        int, typer.Option("--rank", min=0, help="Whose file to use where ranks share a path.")
+        int,
+        typer.Option("--rank", min=0, help="Rank to use when several ranks wrote the same path."),
     ] = 0,
     project: Project = "",
     output: Output = Format.TABLE,
@@ -51,13 +54,15 @@ def checkpoint(
     async def fetch() -> Checkpoint:
         async with open_client(ctx, project) as client:
             name = str((await resolve(client, task_id)).name)
-            found = await client.get_checkpoint(name, rank=rank, previous=previous)
+            snapshot = await client.get_checkpoint(name, rank=rank, previous=previous)
             if download is not None:
-                for warning in await client.download_checkpoint(found, download, force=force):
-                    notice(f"warning: {warning}")
-            return found
+                for warning in await client.download_checkpoint(snapshot, download, force=force):
+                    print_notice(f"warning: {warning}")
+            return snapshot
 
-    found = run(fetch())
-    FILES.many(found.files, output)
-    if found.shadowed:
-        notice(f"other ranks have their own {abbreviated(found.shadowed)}; select with --rank")
+    snapshot = run(fetch())
+    FILES.print_list(snapshot.files, output)
+    if snapshot.shadowed:
+        print_notice(
+            f"other ranks have their own {abbreviated(snapshot.shadowed)}; select with --rank"
+        )

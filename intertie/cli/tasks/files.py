@@ -1,4 +1,4 @@
-"""`intertie task logs` and `task outputs`: what a task wrote."""
+"""`intertie task logs` and `intertie task outputs`."""
 
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager
@@ -10,25 +10,25 @@ import typer
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn
 
-from intertie.cli.calling import open_client, run
+from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project, TaskId
-from intertie.cli.printing import lines, notice, progress_is_shown, write_log
+from intertie.cli.printing import print_lines, print_notice, should_show_progress, write_log
 from intertie.cli.tasks.log_tail import Chunks, last_lines
 from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.views import OUTPUTS
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.outputs import is_declared
 from intertie.model.texts import abbreviated
-from intertie.sdk.calls.reading import STREAMS
-from intertie.sdk.calls.together import together
-from intertie.sdk.calls.uploading import OnProgress
+from intertie.sdk.calls.concurrency import run_concurrently
+from intertie.sdk.calls.log_read import STREAMS
+from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.client import Client
 from intertie.sdk.resources import LogChunk, TaskOutput
 from intertie.values import changed
 
 
 def write_chunk(chunk: LogChunk) -> None:
-    """Write a piece of a log: stderr to stderr, the rest to stdout."""
+    """Write a log chunk to the stream that the task wrote it to."""
     write_log(chunk.data, err=chunk.stream == "stderr")
 
 
@@ -36,24 +36,27 @@ def logs(
     ctx: typer.Context,
     task_id: TaskId,
     follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Go on until the task has ended, over all runs.")
+        bool,
+        typer.Option("--follow", "-f", help="Stream the logs of all runs until the task ends."),
     ] = False,
     tail: Annotated[
-        int, typer.Option("--tail", min=0, help="The last N lines of each stream.")
+        int, typer.Option("--tail", min=0, help="Print only the last N lines of each stream.")
     ] = 0,
     stdout: Annotated[bool, typer.Option("--stdout", help="Only stdout.")] = False,
     stderr: Annotated[
         bool, typer.Option("--stderr", help="Only stderr, printed to stdout.")
     ] = False,
-    number: Annotated[int, typer.Option("--run", min=0, help="Run N; 0 is the newest.")] = 0,
+    number: Annotated[int, typer.Option("--run", min=0, help="Run number; 0 is the newest.")] = 0,
     rank: Annotated[
-        int, typer.Option("--rank", min=0, help="Of which node of a gang; 0 is the first.")
+        int, typer.Option("--rank", min=0, help="Rank within a gang; 0 is the first.")
     ] = 0,
     project: Project = "",
 ) -> None:
     """Print the logs of a task: its stdout to stdout, and its stderr to stderr.
 
-    A line with the number of omitted bytes marks where the middle of a long log was dropped.
+    If the middle of a long log was dropped, a marker line gives the number of omitted bytes.
+
+    Example: intertie task logs finetune --follow
     """
     streams = STREAMS if stdout == stderr else ["stderr" if stderr else "stdout"]
 
@@ -61,13 +64,13 @@ def logs(
         write_chunk(chunk if len(streams) > 1 else changed(chunk, stream="stdout"))
 
     async def copy(client: Client, name: str, stream: str) -> None:
-        chunks_of = partial(client.log_chunks, name, run=number, stream=stream, rank=rank)
+        read_chunks = partial(client.log_chunks, name, run=number, stream=stream, rank=rank)
         offset = 0
         if tail:
-            data, offset = await _tail(chunks_of, tail, may_wait=follow)
+            data, offset = await _tail(read_chunks, tail, may_wait=follow)
             write(LogChunk(number, stream, 0, data))
         if follow or not tail:
-            await _copy(chunks_of(offset=offset, follow=follow), write)
+            await _copy(read_chunks(offset=offset, follow=follow), write)
 
     async def read() -> None:
         async with open_client(ctx, project) as client:
@@ -75,12 +78,12 @@ def logs(
             if follow and not number and not tail and not rank:
                 await _copy(client.follow_logs(name, streams), write)
             elif follow:
-                await together(copy(client, name, stream) for stream in streams)
+                await run_concurrently(copy(client, name, stream) for stream in streams)
             else:
                 for stream in streams:
                     await copy(client, name, stream)
 
-    run(read(), lambda: "interrupted; the task goes on")
+    run(read(), lambda: "interrupted; the task continues")
 
 
 async def _copy(chunks: AsyncGenerator[LogChunk, None], write: Callable[[LogChunk], None]) -> None:
@@ -89,12 +92,12 @@ async def _copy(chunks: AsyncGenerator[LogChunk, None], write: Callable[[LogChun
             write(chunk)
 
 
-async def _tail(chunks_of: Chunks, count: int, *, may_wait: bool) -> tuple[bytes, int]:
-    """As `last_lines`. With `may_wait`, a task without a run has an empty log."""
+async def _tail(read_chunks: Chunks, count: int, *, may_wait: bool) -> tuple[bytes, int]:
+    """Call `last_lines`. With `may_wait`, treat a task without a run as having an empty log."""
     try:
-        return await last_lines(chunks_of, count)
-    except IntertieError as fault:
-        if not may_wait or fault.reason is not Reason.NOT_FOUND:
+        return await last_lines(read_chunks, count)
+    except IntertieError as exc:
+        if not may_wait or exc.reason is not Reason.NOT_FOUND:
             raise
         return b"", 0
 
@@ -103,7 +106,8 @@ def outputs(
     ctx: typer.Context,
     task_id: TaskId,
     download: Annotated[
-        Path | None, typer.Option("--download", metavar="DIR", help="Write them below DIR.")
+        Path | None,
+        typer.Option("--download", metavar="DIR", help="Download the outputs into DIR."),
     ] = None,
     only: Annotated[
         list[str] | None,
@@ -123,47 +127,49 @@ def outputs(
     if force and download is None:
         raise invalid("--force", "applies only to a download", remedy="Add --download DIR.")
 
-    async def work() -> list[TaskOutput]:
+    async def call() -> list[TaskOutput]:
         async with open_client(ctx, project) as client:
             task = await resolve(client, task_id)
             name = str(task.name)
-            chosen = _chosen([item async for item in client.list_outputs(name)], only or [])
+            selected = _select([item async for item in client.list_outputs(name)], only or [])
             if not task.is_final:
-                notice(f"notice: the task is {task.state}; a run's outputs appear when it ends")
+                print_notice(
+                    f"notice: the task is {task.state}; a run's outputs appear when it ends"
+                )
             elif task.run is not None and task.run.message:
-                notice(f"notice: run {task.run.n}: {task.run.message}")
-            elif not chosen:
-                notice("notice: the task wrote nothing to $INTERTIE_OUTPUT_DIR")
+                print_notice(f"notice: run {task.run.n}: {task.run.message}")
+            elif not selected:
+                print_notice("notice: the task wrote nothing to $INTERTIE_OUTPUT_DIR")
             if download is not None:
-                with _download_progress() as shown:
+                with _download_progress() as on_progress:
                     await client.download_outputs(
-                        name, download, chosen, force=force, on_progress=shown
+                        name, download, selected, force=force, on_progress=on_progress
                     )
-            return chosen
+            return selected
 
-    found = run(work())
+    items = run(call())
     if download is not None and output is Format.TABLE:
-        lines(str(download / item.path) for item in found)
+        print_lines(str(download / item.path) for item in items)
     else:
-        OUTPUTS.many(found, output)
+        OUTPUTS.print_list(items, output)
 
 
-def _chosen(found: list[TaskOutput], only: list[str]) -> list[TaskOutput]:
-    known = [item.path for item in found]
+def _select(items: list[TaskOutput], only: list[str]) -> list[TaskOutput]:
+    known = [item.path for item in items]
     patterns = [pattern.rstrip("/") for pattern in only]
     for pattern in patterns:
         if not any(is_declared([pattern], path) for path in known):
             raise error(
                 Reason.NOT_FOUND,
                 f"The task has no output {pattern!r}; it has: {abbreviated(known) or 'none'}.",
-                remedy="Give one of these.",
+                remedy="Use one of these paths.",
             )
-    return [item for item in found if is_declared(patterns, item.path)]
+    return [item for item in items if is_declared(patterns, item.path)]
 
 
 @contextmanager
 def _download_progress() -> Iterator[OnProgress | None]:
-    if not progress_is_shown():
+    if not should_show_progress():
         yield None
         return
     columns = (TextColumn("downloading"), BarColumn(), DownloadColumn())

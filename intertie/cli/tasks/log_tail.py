@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from functools import partial
 
-from intertie.cli.printing import notice
+from intertie.cli.printing import print_notice
 from intertie.errors import IntertieError
 from intertie.model.task import Run, Task
 from intertie.sdk.client import Client
@@ -52,15 +52,17 @@ async def show_stderr_tail(client: Client, task: Task) -> None:
     command = f"intertie task logs {task.id}" + (f" --rank {rank}" if rank else "")
     try:
         async with asyncio.timeout(_EXCERPT_TIMEOUT_S):
-            # Not `last_lines`: a progress bar makes one line of megabytes.
+            # `last_lines` has no size limit, and a progress bar can be one line of megabytes.
             data = b"".join([chunk.data async for chunk in read(tail_bytes=_EXCERPT_BYTES)])
     except (IntertieError, TimeoutError) as problem:
-        notice(f"cannot show stderr ({command}): {str(problem) or 'timed out'}")
+        print_notice(f"cannot show stderr ({command}): {str(problem) or 'timed out'}")
         return
     if not data.strip():
-        notice(f"stderr is empty; for stdout run: {command}")
+        print_notice(f"stderr is empty; for stdout run: {command}")
         return
-    notice(f"last lines of stderr ({command}):")
+    print_notice(f"last lines of stderr ({command}):")
     for line in data.decode(errors="replace").splitlines()[-_EXCERPT_LINES:]:
         extra = len(line) - _EXCERPT_WIDTH
-        notice(f"  {line[:_EXCERPT_WIDTH]}" + (f" [{extra} more characters]" if extra > 0 else ""))
+        print_notice(
+            f"  {line[:_EXCERPT_WIDTH]}" + (f" [{extra} more characters]" if extra > 0 else "")
+        )

@@ -1,4 +1,4 @@
-"""`intertie plan`: what would happen to a task, now or if things were otherwise."""
+"""`intertie plan`: preview the routing of a task, optionally under what-if changes."""
 
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_client, run
+from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project, reject_options
 from intertie.cli.tasks.plan_view import show_plan
 from intertie.cli.tasks.specs import Changes, TaskFile, read_task
@@ -19,52 +19,52 @@ CHANGES = "region-down=ID, reclaim=ID:DEVICES, reclaim=ID:cpu=N, reclaim=ID:memo
 
 WhatIf = Annotated[
     list[str] | None,
-    typer.Option("--what-if", metavar="CHANGE", help=f"Suppose one of {CHANGES}; repeatable."),
+    typer.Option("--what-if", metavar="CHANGE", help=f"Simulate a change: {CHANGES}. Repeatable."),
 ]
 
 
 @dataclass(slots=True)
-class Supposed:
-    """What the options suppose."""
+class WhatIfChanges:
+    """The parsed `--what-if` options."""
 
     regions_down: list[str] = field(default_factory=list)
     reclaims: list[WhatIfReclaim] = field(default_factory=list)
     policy: bytes = b""
 
 
-def read_supposed(texts: list[str]) -> Supposed:
-    """Read `--what-if`. Raises BadParameter (exit code 2) naming the one at fault."""
-    supposed = Supposed()
+def parse_what_if(texts: list[str]) -> WhatIfChanges:
+    """Parse `--what-if` options. Raise BadParameter (exit code 2) for an invalid one."""
+    what_if_changes = WhatIfChanges()
     for text in texts:
         name, _, value = text.partition("=")
         id_, _, amount = value.removeprefix("regions/").partition(":")
         if name == "region-down" and id_ and not amount:
-            supposed.regions_down.append(id_)
+            what_if_changes.regions_down.append(id_)
         elif name == "reclaim" and id_ and amount:
-            supposed.reclaims.append(_reclaim(id_, amount))
+            what_if_changes.reclaims.append(_reclaim(id_, amount))
         elif name == "policy" and value:
-            if supposed.policy:
+            if what_if_changes.policy:
                 raise typer.BadParameter("give only one policy", param_hint="--what-if")
-            supposed.policy = load_policy(Path(value)).canonical
+            what_if_changes.policy = load_policy(Path(value)).canonical
         else:
             raise _unknown(text)
-    return supposed
+    return what_if_changes
 
 
 def _reclaim(region: str, amount: str) -> WhatIfReclaim:
-    what, _, much = amount.rpartition("=")
+    what, _, quantity = amount.rpartition("=")
     match what:
         case "cpu":
-            return WhatIfReclaim(region=region, cpu=parse_milli(much, "--what-if"))
+            return WhatIfReclaim(region=region, cpu=parse_milli(quantity, "--what-if"))
         case "memory":
-            return WhatIfReclaim(region=region, memory=parse_bytes(much, "--what-if"))
-        case "" if much.isdecimal():
-            return WhatIfReclaim(region=region, devices=int(much))
+            return WhatIfReclaim(region=region, memory=parse_bytes(quantity, "--what-if"))
+        case "" if quantity.isdecimal():
+            return WhatIfReclaim(region=region, devices=int(quantity))
     raise _unknown(f"reclaim={region}:{amount}")
 
 
 def _unknown(text: str) -> typer.BadParameter:
-    return typer.BadParameter(f"{text!r} is none of {CHANGES}", param_hint="--what-if")
+    return typer.BadParameter(f"{text!r} is not one of {CHANGES}", param_hint="--what-if")
 
 
 def plan(
@@ -74,27 +74,29 @@ def plan(
     project: Project = "",
     what_if: WhatIf = None,
     wide: Annotated[
-        bool, typer.Option("--wide", help="Every factor too; the same as -o wide.")
+        bool, typer.Option("--wide", help="Show all checks and factors, like -o wide.")
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Say per region whether a task could run, when, at what price, and why (not).
+    """Show where a task could run, when it would start and what it would cost.
 
-    Nothing is submitted.
+    Each region that cannot run it is listed with the reason. Nothing is submitted.
+
+    Example: intertie plan task.yaml --what-if region-down=eu
     """
     if wide and output is not Format.WIDE:
         reject_options(ctx, "--output", why="with --wide")
-    given = read_task(file, changes)
-    supposed = read_supposed(what_if or [])
+    loaded = read_task(file, changes)
+    what_if_changes = parse_what_if(what_if or [])
 
-    async def ask() -> Plan:
+    async def call() -> Plan:
         async with open_client(ctx, project) as client:
             return await client.plan_task(
-                given.spec,
-                base=given.base,
-                regions_down=supposed.regions_down,
-                reclaims=supposed.reclaims,
-                policy=supposed.policy,
+                loaded.spec,
+                base=loaded.base,
+                regions_down=what_if_changes.regions_down,
+                reclaims=what_if_changes.reclaims,
+                policy=what_if_changes.policy,
             )
 
-    show_plan(run(ask()), Format.WIDE if wide else output)
+    show_plan(run(call()), Format.WIDE if wide else output)

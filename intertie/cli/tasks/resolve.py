@@ -1,4 +1,4 @@
-"""Which task a person means: a full name, an id, a display name, or a unique beginning of one."""
+"""Find a task by full name, ID, display name, or a unique prefix of an ID or display name."""
 
 import re
 
@@ -14,60 +14,63 @@ MAX_NAMED = 8
 
 
 async def resolve(client: Client, text: str) -> Task:
-    """The task that is meant.
+    """Return the only task that matches `text`.
 
     Raises:
-        IntertieError: NOT_FOUND, or INVALID_FIELD that names the candidates.
+        IntertieError: NOT_FOUND if none matches; INVALID_FIELD, listing the candidates, if several
+            match.
     """
     if not text:  # an unset shell variable must not select a task
-        raise invalid("ID", "is empty", remedy="Give the name or ID of a task.")
+        raise invalid("ID", "is empty", remedy="Pass the name or ID of a task.")
     if text.startswith("projects/"):
         return await client.get_task(str(TaskName.parse(text)))
     if _ID.fullmatch(text):
         return await client.get_task(f"projects/{client.project}/tasks/{text}")
-    found = await _named(client, text) or await _beginning(client, text)
-    if not found:
+    matches = await _find_by_name(client, text) or await _find_by_prefix(client, text)
+    if not matches:
         raise error(
             Reason.NOT_FOUND,
-            f"No task of project {client.project} has a name or id that begins with {text!r}.",
-            remedy="List what there is: intertie task list.",
+            f"No task in project {client.project} has a name or ID that starts with {text!r}.",
+            remedy="List the tasks: intertie task list.",
         )
-    if len(found) > 1:
-        raise _ambiguous(text, found)
-    return found[0]
+    if len(matches) > 1:
+        raise _ambiguous(text, matches)
+    return matches[0]
 
 
-async def _named(client: Client, text: str) -> list[Task]:
-    """Tasks with this display name, which is `name[index]` for a member of an array."""
+async def _find_by_name(client: Client, text: str) -> list[Task]:
+    """Return the tasks with this display name. An array member is named `name[index]`."""
     exact = client.list_tasks(f"display_name = {quoted(text)}", limit=MAX_NAMED + 1)
-    found = [task async for task in exact]
+    matches = [task async for task in exact]
     if member := _ARRAY_MEMBER.fullmatch(text):
         members = client.list_tasks(f"display_name = {quoted(member[1])}")
-        found += [task async for task in members if task.group and task.index == int(member[2])]
-    return found
+        matches += [task async for task in members if task.group and task.index == int(member[2])]
+    return matches
 
 
-async def _beginning(client: Client, text: str) -> list[Task]:
-    found: list[Task] = []
+async def _find_by_prefix(client: Client, text: str) -> list[Task]:
+    matches: list[Task] = []
     async for task in client.list_tasks():
         if task.id.startswith(text) or (task.spec and task.spec.name.startswith(text)):
-            found.append(task)
-        if len(found) > MAX_NAMED:
+            matches.append(task)
+        if len(matches) > MAX_NAMED:
             break
-    return found
+    return matches
 
 
-def _ambiguous(text: str, found: list[Task]) -> IntertieError:
-    named = [f"{task.id} ({display_name(task) or '-'}, {task.state})" for task in found[:MAX_NAMED]]
-    more = "" if len(found) <= MAX_NAMED else ", ..."
+def _ambiguous(text: str, matches: list[Task]) -> IntertieError:
+    candidates = [
+        f"{task.id} ({display_name(task) or '-'}, {task.state})" for task in matches[:MAX_NAMED]
+    ]
+    more = "" if len(matches) <= MAX_NAMED else ", ..."
     return error(
         Reason.INVALID_FIELD,
-        f"{text!r} is not unique: {', '.join(named)}{more}.",
-        remedy="Give the id of one.",
+        f"{text!r} is not unique: {', '.join(candidates)}{more}.",
+        remedy="Pass the ID of one of them.",
     )
 
 
 def quoted(text: str) -> str:
-    """A text as a string literal of a filter."""
+    """Quote text as a string literal for a filter."""
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
     return f'"{escaped}"'

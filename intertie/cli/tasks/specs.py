@@ -1,4 +1,4 @@
-"""The task file of `plan` and `submit`, with what the command line changes in it."""
+"""Load the task file for `plan` and `submit`, and apply `--set` overrides."""
 
 import sys
 from collections.abc import Sequence
@@ -18,26 +18,28 @@ TaskFile = Annotated[
 ]
 Changes = Annotated[
     list[str] | None,
-    typer.Option("--set", metavar="KEY=VALUE", help="Set a field: resources.cpu=2. Repeatable."),
+    typer.Option(
+        "--set", metavar="KEY=VALUE", help="Override a field, such as resources.cpu=2. Repeatable."
+    ),
 ]
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class LoadedTask:
     """A spec and the directory that its paths are relative to."""
 
     spec: TaskSpec
     base: Path
 
 
-def read_task(file: str, changes: Sequence[str] | None) -> Given:
-    """Read and check a task file."""
+def read_task(file: str, changes: Sequence[str] | None) -> LoadedTask:
+    """Read and validate a task file, or stdin if `file` is `-`."""
     pairs = parse_changes(changes)
     if file == "-":
         data = sys.stdin.buffer.read(MAX_BYTES + 1)
-        return Given(parse_spec(data, "stdin", pairs), Path())
+        return LoadedTask(parse_spec(data, "stdin", pairs), Path())
     path = Path(file)
-    return Given(load_spec(path, pairs), path.parent)
+    return LoadedTask(load_spec(path, pairs), path.parent)
 
 
 def parse_changes(changes: Sequence[str] | None) -> dict[str, str]:
@@ -48,5 +50,7 @@ def parse_changes(changes: Sequence[str] | None) -> dict[str, str]:
 def _pair(change: str) -> tuple[str, str]:
     key, equals, value = change.partition("=")
     if not equals or not key:
-        raise invalid("--set", f"{change[:80]!r} is not KEY=VALUE", remedy="Write resources.cpu=2.")
+        raise invalid(
+            "--set", f"{change[:80]!r} is not KEY=VALUE", remedy="Example: --set resources.cpu=2."
+        )
     return key, value

@@ -1,4 +1,4 @@
-"""`intertie task ...`: what there is, what happens to it, and why."""
+"""`intertie task ...`: list, inspect, watch and cancel tasks."""
 
 from collections.abc import Mapping
 from contextlib import aclosing
@@ -6,82 +6,99 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.calling import open_client, run
+from intertie.cli.clients import open_client, run
 from intertie.cli.lazy import Entry, LazyGroup
 from intertie.cli.options import Format, Output, Project, TaskId, reject_options
-from intertie.cli.printing import json_line, lines, notice, structured
-from intertie.cli.tasks import after_failure, checkpoint
-from intertie.cli.tasks.ending import goes_on, wait_for, worst
+from intertie.cli.printing import print_json_line, print_lines, print_notice, print_structured
+from intertie.cli.tasks import checkpoint, recovery
 from intertie.cli.tasks.plan_view import show_plan
 from intertie.cli.tasks.resolve import quoted, resolve
 from intertie.cli.tasks.views import EVENTS, RUNS, TASK, TASKS, event_line
+from intertie.cli.tasks.waiting import combined_exit_code, interrupted_message, wait_for
 from intertie.errors import invalid
 from intertie.model.states import TaskState
 from intertie.model.task import Plan, Run, Task, TaskEvent
-from intertie.sdk.calls.watching import is_settled
+from intertie.sdk.calls.watch import is_settled
 from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of
 
 
 class _Commands(LazyGroup):
-    """The commands that are slow to import, which `task list` should not pay for."""
+    """Loads slow-to-import subcommands lazily, so that `task list` stays fast."""
 
     entries: Mapping[str, Entry] = {
         "logs": Entry("intertie.cli.tasks.files", "logs", "Print the logs of a task."),
         "outputs": Entry("intertie.cli.tasks.files", "outputs", "List or download outputs."),
-        "residency": Entry("intertie.cli.policy.where", "residency", "Prove where a task ran."),
+        "residency": Entry(
+            "intertie.cli.policy.placement_proof", "residency", "Prove where a task ran."
+        ),
     }
 
 
-app = typer.Typer(cls=_Commands, no_args_is_help=True, help="See, watch, explain and end tasks.")
+app = typer.Typer(
+    cls=_Commands, no_args_is_help=True, help="List, inspect, watch and cancel tasks."
+)
 app.command("checkpoint")(checkpoint.checkpoint)
-app.command("retry")(after_failure.retry)
-app.command("fence")(after_failure.fence)
+app.command("retry")(recovery.retry)
+app.command("fence")(recovery.fence)
 
 
 @app.command("list")
 def list_(
     ctx: typer.Context,
     states: Annotated[
-        list[TaskState] | None, typer.Option("--state", help="Only in this state. Repeatable.")
+        list[TaskState] | None,
+        typer.Option("--state", help="Only tasks in this state. Repeatable."),
     ] = None,
     label: Annotated[
-        list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Repeatable.")
+        list[str] | None,
+        typer.Option(
+            "--label", metavar="KEY=VALUE", help="Only tasks with this label. Repeatable."
+        ),
     ] = None,
     expression: Annotated[
-        str, typer.Option("--filter", help='AIP-160: region = "eu" AND kind != "generic".')
+        str,
+        typer.Option(
+            "--filter", help='AIP-160 filter, such as: region = "eu" AND kind != "generic".'
+        ),
     ] = "",
-    limit: Annotated[int, typer.Option("--limit", min=1, help="At most so many.")] = 100,
-    everything: Annotated[bool, typer.Option("--all", help="List all, without a limit.")] = False,
+    limit: Annotated[int, typer.Option("--limit", min=1, help="Maximum number of tasks.")] = 100,
+    list_all: Annotated[bool, typer.Option("--all", help="List all, without a limit.")] = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List tasks, newest first; the members of an array by index.
+    """List tasks, newest first. Array members are ordered by index.
 
     If there are more than --limit, a notice on stderr gives their number.
+
+    Example: intertie task list --state RUNNING --label team=vision
     """
-    if everything:
+    if list_all:
         reject_options(ctx, "--limit", why="with --all")
-    # The filter has no OR.
+    # The filter syntax has no OR, so exclude the other states.
     parts = [f'state != "{other}"' for other in TaskState if states and other not in states]
     for pair in label or []:
         key, equals, value = pair.partition("=")
         if not equals:
-            raise invalid("--label", f"{pair!r} is not KEY=VALUE", remedy="Write team=vision.")
+            raise invalid(
+                "--label", f"{pair!r} is not KEY=VALUE", remedy="Example: --label team=vision."
+            )
         parts.append(f"labels.{key} = {quoted(value)}")
-    wanted = " AND ".join([*([expression] if expression else []), *parts])
+    full_filter = " AND ".join([*([expression] if expression else []), *parts])
 
-    async def ask() -> tuple[list[Task], int]:
+    async def call() -> tuple[list[Task], int]:
         async with open_client(ctx, project) as client:
-            found = [
-                t async for t in client.list_tasks(wanted, limit=None if everything else limit)
+            items = [
+                t async for t in client.list_tasks(full_filter, limit=None if list_all else limit)
             ]
-            return found, await client.count_tasks(wanted) if len(found) == limit else len(found)
+            return items, await client.count_tasks(full_filter) if len(items) == limit else len(
+                items
+            )
 
-    tasks, total = run(ask())
-    TASKS.many(tasks, output)
+    tasks, total = run(call())
+    TASKS.print_list(tasks, output)
     if total > len(tasks):
-        notice(f"Showing {len(tasks)} of {total} tasks. Use --all or --limit N to see more.")
+        print_notice(f"Showing {len(tasks)} of {total} tasks. Use --all or --limit N to see more.")
 
 
 @app.command()
@@ -90,18 +107,19 @@ def show(
 ) -> None:
     """Show one task."""
 
-    async def ask() -> Task:
+    async def call() -> Task:
         async with open_client(ctx, project) as client:
             return await resolve(client, task_id)
 
-    TASK.one(run(ask()), output)
+    TASK.print_one(run(call()), output)
 
 
 @app.command()
 def watch(
     ctx: typer.Context,
     task_ids: Annotated[
-        list[str] | None, typer.Argument(metavar="[ID]...", help="None: all of the project.")
+        list[str] | None,
+        typer.Argument(metavar="[ID]...", help="Tasks to watch. Default: the whole project."),
     ] = None,
     project: Project = "",
     output: Output = Format.TABLE,
@@ -117,27 +135,27 @@ def watch(
 
 
 async def _watch(client: Client, names: list[str], output: Format) -> None:
-    open_ = set(names)
+    pending = set(names)
     batches = client.watch_tasks(names, send_initial=bool(names))
     async with aclosing(batches) as stream:
         async for batch in stream:
             for event in batch.events:
                 _print_event(event, output)
-            open_ -= {str(task.name) for task in batch.tasks if is_settled(task)}
-            if names and not open_:
+            pending -= {str(task.name) for task in batch.tasks if is_settled(task)}
+            if names and not pending:
                 return
 
 
 def _print_event(event: TaskEvent, output: Format) -> None:
     if output is Format.JSON:
-        json_line(json_of(event))
+        print_json_line(json_of(event))
     elif output is Format.YAML:
-        lines(["---"])
-        structured(json_of(event), output)
+        print_lines(["---"])
+        print_structured(json_of(event), output)
     elif output is Format.NAME:
-        lines([event.task])
+        print_lines([event.task])
     else:
-        lines([event_line(event)])
+        print_lines([event_line(event)])
 
 
 @app.command()
@@ -145,39 +163,42 @@ def wait(
     ctx: typer.Context,
     task_ids: Annotated[list[str], typer.Argument(metavar="ID...")],
     timeout: Annotated[
-        float | None, typer.Option("--timeout", min=0, help="Give up after SECONDS.")
+        float | None, typer.Option("--timeout", min=0, help="Stop waiting after this many seconds.")
     ] = None,
     propagate: Annotated[
-        bool, typer.Option("--propagate-exit-code", help="Exit as the task's program did.")
+        bool,
+        typer.Option(
+            "--propagate-exit-code", help="Exit with the exit code of the task's program."
+        ),
     ] = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Wait until tasks have ended; the exit code is that of `submit --wait`."""
+    """Wait until tasks have ended. Exit codes are the same as for `submit --wait`."""
     names: list[str] = []
 
-    async def until_ended() -> list[Task]:
+    async def call() -> list[Task]:
         async with open_client(ctx, project) as client:
             names.extend([str((await resolve(client, text)).name) for text in task_ids])
             return await wait_for(client, names, timeout_s=timeout, quiet=False)
 
-    ended = run(until_ended(), lambda: goes_on(names))
-    TASKS.many(ended, output)
-    raise typer.Exit(worst(ended, propagate=propagate))
+    ended = run(call(), lambda: interrupted_message(names))
+    TASKS.print_list(ended, output)
+    raise typer.Exit(combined_exit_code(ended, propagate=propagate))
 
 
 @app.command()
 def events(
     ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """List every change of a task, oldest first."""
+    """List the events of a task, oldest first."""
 
-    async def ask() -> list[TaskEvent]:
+    async def call() -> list[TaskEvent]:
         async with open_client(ctx, project) as client:
             name = str((await resolve(client, task_id)).name)
             return [event async for event in client.list_task_events(name)]
 
-    EVENTS.many(run(ask()), output)
+    EVENTS.print_list(run(call()), output)
 
 
 @app.command()
@@ -186,15 +207,17 @@ def runs(
 ) -> None:
     """List the runs of a task, oldest first."""
 
-    async def ask() -> list[Run]:
+    async def call() -> list[Run]:
         async with open_client(ctx, project) as client:
             name = str((await resolve(client, task_id)).name)
             return [item async for item in client.list_runs(name)]
 
-    found = run(ask())
-    RUNS.many(found, output)
-    if found and found[-1].n > len(found):
-        notice(f"Showing {len(found)} of {found[-1].n} runs. For older ones: intertie task events.")
+    task_runs = run(call())
+    RUNS.print_list(task_runs, output)
+    if task_runs and task_runs[-1].n > len(task_runs):
+        print_notice(
+            f"Showing {len(task_runs)} of {task_runs[-1].n} runs. For older ones: intertie task events."
+        )
 
 
 @app.command()
@@ -204,39 +227,44 @@ def explain(
     decision: Annotated[
         int,
         typer.Option(
-            "--decision", min=0, metavar="N", help="Make the decision that began run N again."
+            "--decision", min=0, metavar="N", help="Replay the routing decision that started run N."
         ),
     ] = 0,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Say per region why a task runs, waits or cannot run, and what would change that."""
+    """Explain, for each region, why a task runs there, waits or cannot run there.
 
-    async def ask() -> Plan:
+    Example: intertie task explain finetune -o wide
+    """
+
+    async def call() -> Plan:
         async with open_client(ctx, project) as client:
             name = str((await resolve(client, task_id)).name)
             return await client.explain_task(name, decision=decision)
 
-    show_plan(run(ask()), output)
+    show_plan(run(call()), output)
 
 
 @app.command()
 def cancel(
     ctx: typer.Context,
     task_id: TaskId,
-    reason: Annotated[str, typer.Option("--reason", help="Why, for the record.")] = "",
-    wait_: Annotated[bool, typer.Option("--wait", help="Wait until nothing of it runs.")] = False,
+    reason: Annotated[
+        str, typer.Option("--reason", help="Reason, recorded in the task's events.")
+    ] = "",
+    wait_: Annotated[bool, typer.Option("--wait", help="Wait until the task has stopped.")] = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """End a task. It is CANCELLING until its region confirms that nothing runs."""
+    """Cancel a task. It stays CANCELLING until its region confirms that it has stopped."""
 
-    async def ask() -> Task:
+    async def call() -> Task:
         async with open_client(ctx, project) as client:
             name = str((await resolve(client, task_id)).name)
-            asked = await client.cancel_task(name, reason)
+            updated = await client.cancel_task(name, reason)
             if not wait_:
-                return asked
+                return updated
             return (await wait_for(client, [name], timeout_s=None, quiet=False))[0]
 
-    TASKS.many([run(ask())], output)
+    TASKS.print_list([run(call())], output)

@@ -1,7 +1,14 @@
-"""Tasks, runs, events and outputs as columns."""
+"""Table columns for tasks, runs, events and outputs."""
 
+from intertie.cli.formatting import (
+    format_age,
+    format_duration,
+    format_number,
+    format_size,
+    format_time,
+    with_due_time,
+)
 from intertie.cli.printing import Column, View
-from intertie.cli.shown import age, duration, instant, number, scheduled, size
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.sdk.protojson import json_of
@@ -9,19 +16,19 @@ from intertie.sdk.resources import TaskOutput
 
 
 def display_name(task: Task) -> str:
-    """What people call it; an index after the name in an array."""
+    """Return the display name, with the index appended for an array member."""
     name = task.spec.name if task.spec else ""
     return f"{name}[{task.index}]" if task.group else name
 
 
-_UNDER_WAY = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
+_ACTIVE_STATES = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
 
 
-def why(task: Task) -> str:
-    """Why it waits, or how it ended; what ended an earlier run is told by that run."""
+def state_reason(task: Task) -> str:
+    """Describe why a task is waiting or how it ended. Earlier runs are not considered."""
     if task.wait is not None:
         return f"{task.wait.reason}: {task.wait.detail}" if task.wait.detail else task.wait.reason
-    if task.state in _UNDER_WAY:
+    if task.state in _ACTIVE_STATES:
         return ""
     if task.state is TaskState.CANCELLED:
         return task.cancel_reason
@@ -33,7 +40,7 @@ def why(task: Task) -> str:
 def _next(task: Task) -> str:
     if task.wait is None or not task.wait.next:
         return ""
-    return scheduled(task.wait.next, task.wait.next_ms)
+    return with_due_time(task.wait.next, task.wait.next_ms)
 
 
 def _node(task: Task) -> str:
@@ -41,7 +48,7 @@ def _node(task: Task) -> str:
 
 
 def _failed(task: Task) -> str:
-    """What failed where, of a held task."""
+    """Describe the failures that caused a task to be held."""
     failures = task.held.failures if task.held else ()
     return "; ".join(
         f"run {f.run} at {f.region}/{f.node}: {f.signature or f.outcome}" for f in failures
@@ -49,8 +56,8 @@ def _failed(task: Task) -> str:
 
 
 def _checkpoint(task: Task) -> str:
-    found = task.checkpoint
-    return f"snapshot {found.step}, {size(found.size)}" if found else ""
+    checkpoint = task.checkpoint
+    return f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}" if checkpoint else ""
 
 
 TASKS: View[Task] = View(
@@ -60,14 +67,14 @@ TASKS: View[Task] = View(
         Column("ID", lambda task: task.id),
         Column("STATE", lambda task: task.state),
         Column("REGION", lambda task: task.region),
-        Column("AGE", lambda task: age(task.created_ms)),
-        Column("EXIT", lambda task: number(task.exit_code)),
-        Column("WHY", why, brief=True),
+        Column("AGE", lambda task: format_age(task.created_ms)),
+        Column("EXIT", lambda task: format_number(task.exit_code)),
+        Column("REASON", state_reason, brief=True),
         Column("NODE", _node, wide=True),
         Column("ATTEMPTS", lambda task: str(task.attempts), wide=True),
         Column("CHECKPOINT", _checkpoint, wide=True),
-        Column("CREATED", lambda task: instant(task.created_ms), wide=True),
-        Column("ENDED", lambda task: instant(task.ended_ms), wide=True),
+        Column("CREATED", lambda task: format_time(task.created_ms), wide=True),
+        Column("ENDED", lambda task: format_time(task.ended_ms), wide=True),
         Column("GROUP", lambda task: task.group, wide=True),
     ),
     lambda task: str(task.name),
@@ -80,31 +87,35 @@ TASK: View[Task] = View(
         Column("task", lambda task: str(task.name)),
         Column("display name", display_name),
         Column("state", lambda task: task.state),
-        Column("why", why),
+        Column("reason", state_reason),
         Column("next", _next),
         Column("region", lambda task: task.region),
         Column("node", _node),
         Column("relayed through", lambda task: ", ".join(task.relays)),
-        Column("exit code", lambda task: number(task.exit_code)),
+        Column("exit code", lambda task: format_number(task.exit_code)),
         Column("attempts", lambda task: str(task.attempts)),
         Column("excluded", lambda task: ", ".join(task.excluded)),
         Column("failed", _failed),
-        Column("would help", lambda task: task.held.remedy if task.held else ""),
+        Column("remedy", lambda task: task.held.remedy if task.held else ""),
         Column("checkpoint", _checkpoint),
-        Column("created", lambda task: instant(task.created_ms)),
-        Column("updated", lambda task: instant(task.updated_ms)),
-        Column("ended", lambda task: instant(task.ended_ms)),
+        Column("created", lambda task: format_time(task.created_ms)),
+        Column("updated", lambda task: format_time(task.updated_ms)),
+        Column("ended", lambda task: format_time(task.ended_ms)),
         Column("group", lambda task: task.group),
-        Column("cancelled because", lambda task: task.cancel_reason),
+        Column("cancel reason", lambda task: task.cancel_reason),
     ),
     lambda task: str(task.name),
     json_of,
 )
 
 
-def _vouched(run: Run) -> str:
-    word = run.attestation
-    return f"{word.by} at {instant(word.at_ms)}: {word.reason}" if word else ""
+def _format_attestation(run: Run) -> str:
+    attestation = run.attestation
+    return (
+        f"{attestation.by} at {format_time(attestation.at_ms)}: {attestation.reason}"
+        if attestation
+        else ""
+    )
 
 
 def _ended(run: Run) -> str:
@@ -119,25 +130,25 @@ RUNS: View[Run] = View(
         Column("OUTCOME", _ended),
         Column("REGION", lambda run: run.region),
         Column("NODE", lambda run: run.node_names),
-        Column("EXIT", lambda run: number(run.exit_code)),
-        Column("USEFUL", lambda run: duration(run.useful_ms)),
-        Column("LOST", lambda run: duration(run.lost_ms)),
+        Column("EXIT", lambda run: format_number(run.exit_code)),
+        Column("USEFUL", lambda run: format_duration(run.useful_ms)),
+        Column("LOST", lambda run: format_duration(run.lost_ms)),
         Column("RESUMED", lambda run: f"snapshot {run.resumed_step}" if run.resumed_step else ""),
-        Column("WHY", lambda run: _run_why(run), brief=True),
+        Column("REASON", lambda run: _run_reason(run), brief=True),
         Column("TOKEN", lambda run: str(run.token), wide=True),
         Column("PLACEMENTS", lambda run: str(run.placements), wide=True),
         Column("JURISDICTION", lambda run: run.jurisdiction, wide=True),
-        Column("STARTED", lambda run: instant(run.started_ms), wide=True),
-        Column("ENDED", lambda run: instant(run.ended_ms), wide=True),
+        Column("STARTED", lambda run: format_time(run.started_ms), wide=True),
+        Column("ENDED", lambda run: format_time(run.ended_ms), wide=True),
         Column("EXCLUDED", lambda run: ", ".join(run.excluded), wide=True),
-        Column("VOUCHED FOR BY", _vouched, wide=True),
+        Column("ATTESTED BY", _format_attestation, wide=True),
     ),
     lambda run: str(run.n),
     json_of,
 )
 
 
-def _run_why(run: Run) -> str:
+def _run_reason(run: Run) -> str:
     parts = [run.failure_class.value if run.failure_class else "", run.cause, run.message]
     return ": ".join(part for part in parts if part)
 
@@ -145,10 +156,10 @@ def _run_why(run: Run) -> str:
 EVENTS: View[TaskEvent] = View(
     "events",
     (
-        Column("TIME", lambda event: instant(event.at_ms)),
+        Column("TIME", lambda event: format_time(event.at_ms)),
         Column("FROM", lambda event: event.before.value if event.before else ""),
         Column("TO", lambda event: event.after),
-        Column("RUN", lambda event: number(event.run or None)),
+        Column("RUN", lambda event: format_number(event.run or None)),
         Column("RUN STATE", lambda event: event.run_state.value if event.run_state else ""),
         Column("REASON", lambda event: event.reason),
         Column("MESSAGE", lambda event: event.message, brief=True),
@@ -169,7 +180,7 @@ OUTPUTS: View[TaskOutput] = View(
     "outputs",
     (
         Column("PATH", lambda output: output.path),
-        Column("SIZE", lambda output: size(output.size)),
+        Column("SIZE", lambda output: format_size(output.size)),
         Column("TYPE", _output_type),
         Column("RUN", lambda output: str(output.run)),
         Column("RANK", lambda output: str(output.rank), wide=True),
@@ -181,9 +192,9 @@ OUTPUTS: View[TaskOutput] = View(
 
 
 def event_line(event: TaskEvent) -> str:
-    """One change as a line of a stream."""
+    """Format an event as one line for `task watch`."""
     run = f" run {event.run}" if event.run else ""
     inner = f" ({event.run_state.lower()})" if event.run_state else ""
     rest = " ".join(part for part in (event.reason, event.message) if part)
     task = event.task.rpartition("/")[2]
-    return f"{instant(event.at_ms)}  {task}  {event.after}{run}{inner}  {rest}".rstrip()
+    return f"{format_time(event.at_ms)}  {task}  {event.after}{run}{inner}  {rest}".rstrip()

@@ -1,4 +1,4 @@
-"""The client of an audit log, of a federation's for admins, of a region's for its operators."""
+"""Client for the audit log of a federation or a region."""
 
 from collections.abc import AsyncIterator
 from functools import partial
@@ -16,19 +16,19 @@ PAGE = 200
 
 
 class AuditClient(ServiceClient):
-    """See the module's text."""
+    """Reads an audit log: the federation's as an administrator, or a region's as its operator."""
 
-    async def list_entries(self, wanted: AuditFilter) -> AsyncIterator[AuditEntry]:
-        """Entries that match, oldest first."""
+    async def list_entries(self, entry_filter: AuditFilter) -> AsyncIterator[AuditEntry]:
+        """Yield the entries that match the filter, oldest first."""
         request = pb.ListAuditEntriesRequest(
             page_size=PAGE,
-            kinds=[f"AUDIT_KIND_{kind.name}" for kind in sorted(wanted.kinds)],
-            actor=wanted.actor,
-            subject=wanted.subject,
-            action=wanted.action,
+            kinds=[f"AUDIT_KIND_{kind.name}" for kind in sorted(entry_filter.kinds)],
+            actor=entry_filter.actor,
+            subject=entry_filter.subject,
+            action=entry_filter.action,
         )
-        fill_timestamp(wanted.since_ms, request.start_time)
-        fill_timestamp(wanted.before_ms, request.end_time)
+        fill_timestamp(entry_filter.since_ms, request.start_time)
+        fill_timestamp(entry_filter.before_ms, request.end_time)
         async for page in self.connection.pages(AuditServiceStub, "ListAuditEntries", request):
             for entry in page.entries:
                 yield ENTRY.from_pb(entry)
@@ -36,13 +36,23 @@ class AuditClient(ServiceClient):
     async def export(
         self, *, audit_only: bool = False
     ) -> AsyncIterator[ExportHeader | StoredEvent]:
-        """All chained logs: first whose they are and where they end, then entry by entry."""
+        """Export the hash-chained logs for offline verification.
+
+        Args:
+            audit_only: Export only the audit log, without the event logs.
+
+        Yields:
+            A header with the source and head of each log, then the entries.
+        """
         request = pb.ExportLogsRequest(audit_only=audit_only)
         reopen = partial(self.connection.stream, AuditServiceStub, "ExportLogs", request)
         header: ExportHeader | None = None
         remaining: dict[int, range] = {}
-        # A reopened export starts over. Skip what was delivered, and what the first header lacks.
-        parts = self.connection.resumed(reopen, patience_s=self.connection.patience.retry_s)
+        # A reopened export starts from the beginning. Skip entries that were already delivered and
+        # entries beyond the heads in the first header.
+        parts = self.connection.resumable_stream(
+            reopen, reconnect_timeout_s=self.connection.timeouts.retry_s
+        )
         async for part in parts:
             if header is None:
                 header = HEADER.from_pb(part.header)

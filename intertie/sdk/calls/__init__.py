@@ -1,1 +1,1 @@
-"""What the client does beyond one call: packing, uploading, watching, reading logs."""
+"""Client operations that need several RPCs: packing, uploading, watching and reading logs."""

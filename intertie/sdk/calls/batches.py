@@ -1,42 +1,42 @@
-"""Many tasks at once: cut into batches by count and size, some in flight, each retried as it is."""
+"""Submit many tasks in concurrent batches that are limited by count and size."""
 
 from collections.abc import Sequence
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.sdk.calls.together import together
+from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.connection import Connection
 from intertie.sdk.resources import Created
 from intertie.transport.status import error_of
 
 MAX_ITEMS = 500
 MAX_BYTES = 2 << 20
-"""Of a batch; the server takes messages of up to 4 MiB."""
+"""Maximum size of a batch. The server accepts messages of up to 4 MiB."""
 IN_FLIGHT = 4
 
 
-class Batches:
-    """Creates tasks of one project."""
+class BatchSubmitter:
+    """Creates tasks of one project in batches. A failed batch is retried unchanged."""
 
     def __init__(self, connection: Connection, parent: str) -> None:
         self._connection = connection
         self._parent = parent
 
     async def create(self, specs: Sequence[bytes], request_ids: Sequence[str]) -> list[Created]:
-        """Submit all, as canonical bytes; one result for each, in order."""
-        assert len(specs) == len(request_ids), "a request_id for each spec"
-        requests = iter(self._cut(specs, request_ids))
+        """Submit canonically encoded specs and return one result per spec, in order."""
+        assert len(specs) == len(request_ids), "each spec needs a request_id"
+        requests = iter(self._split(specs, request_ids))
         results: dict[int, list[Created]] = {}
         numbered = enumerate(requests)
 
-        async def work() -> None:
-            for at, request in numbered:
-                results[at] = await self._send(request)
+        async def send_batches() -> None:
+            for index, request in numbered:
+                results[index] = await self._send(request)
 
-        await together(work() for _ in range(IN_FLIGHT))
-        return [created for at in sorted(results) for created in results[at]]
+        await run_concurrently(send_batches() for _ in range(IN_FLIGHT))
+        return [created for index in sorted(results) for created in results[index]]
 
-    def _cut(
+    def _split(
         self, specs: Sequence[bytes], request_ids: Sequence[str]
     ) -> list[pb.BatchCreateTasksRequest]:
         requests: list[pb.BatchCreateTasksRequest] = []
@@ -54,8 +54,8 @@ class Batches:
         return requests
 
     async def _send(self, request: pb.BatchCreateTasksRequest) -> list[Created]:
-        answer = await self._connection.unary(TaskServiceStub, "BatchCreateTasks", request)
+        response = await self._connection.unary(TaskServiceStub, "BatchCreateTasks", request)
         return [
             Created(result.task) if result.task else Created(error=error_of(result.status))
-            for result in answer.results
+            for result in response.results
         ]

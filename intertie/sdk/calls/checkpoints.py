@@ -15,9 +15,9 @@ from intertie.values import Value
 
 
 class Checkpoint(Value, frozen=True, kw_only=True):
-    """A snapshot as one rank would find it in its checkpoint directory.
+    """The files of a snapshot, as one rank would find them in its checkpoint directory.
 
-    `task` is a full name and `snapshot` a sequence number. `shadowed` lists the paths of which
+    `task` is a full name and `snapshot` a sequence number. `shadowed` lists the paths for which
     another rank has a different version.
     """
 
@@ -36,7 +36,10 @@ async def read_checkpoint(
         raise error(
             Reason.NOT_FOUND,
             f"{task.name} has no {'previous snapshot' if previous else 'checkpoint'}.",
-            remedy="A task gets one by writing to $INTERTIE_CHECKPOINT_DIR (docs/checkpoints.md).",
+            remedy=(
+                "To create one, the task must write to $INTERTIE_CHECKPOINT_DIR "
+                "(docs/checkpoints.md)."
+            ),
         )
     name, manifests = str(task.name), snapshots[0].manifests
     if not 0 <= rank < len(manifests):
@@ -66,11 +69,11 @@ async def _manifest(connection: Connection, name: str, sha256: str) -> tuple[Fil
 
 
 async def read_blob(connection: Connection, name: str, sha256: str) -> AsyncGenerator[bytes, None]:
-    """Stream a blob of a task's checkpoint, resuming after broken connections. Unverified."""
+    """Stream a checkpoint blob, resuming after a disconnect. The caller verifies the digest."""
     request = pb.ReadTaskCheckpointRequest(name=name, sha256=sha256)
-    stream = connection.resumed(
+    stream = connection.resumable_stream(
         lambda: connection.stream(TaskServiceStub, "ReadTaskCheckpoint", request),
-        patience_s=connection.patience.retry_s,
+        reconnect_timeout_s=connection.timeouts.retry_s,
     )
     async with aclosing(stream) as responses:
         async for response in responses:

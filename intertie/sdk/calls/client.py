@@ -1,25 +1,25 @@
-"""What the clients of all services share: a connection, request_ids, and an end.
-
-Must not know what any service does.
-"""
+"""Base class of the SDK clients."""
 
 from pathlib import Path
 from typing import Self
 
 from intertie.clock import SystemIds
 from intertie.ports import IdSource
-from intertie.sdk.connection import Connection, Endpoint, OnRetry, Patience
+from intertie.sdk.connection import Connection, Endpoint, OnRetry, Timeouts
 from intertie.sdk.contexts import Context, load_contexts
 
 
 class ServiceClient:
-    """Base of a client. For one event loop; close it, or use it with `async with`.
+    """Owns a connection and generates request IDs.
+
+    Use a client from one event loop only. Close it, or use it with `async with`. Failed calls raise
+    `IntertieError` (docs/errors.md).
 
     Args:
-        endpoint: where the server is and who we are.
-        ids: makes request_ids, in the order of time so that the server's index grows at its end.
-        patience: deadlines and how long to retry.
-        on_retry: told why a call is tried again.
+        endpoint: Server address and client identity.
+        ids: Generates request IDs. They are time-ordered, so the server appends to its index.
+        timeouts: Call deadline and retry limits.
+        on_retry: Called with the error before each retry.
     """
 
     def __init__(
@@ -27,10 +27,10 @@ class ServiceClient:
         endpoint: Endpoint,
         *,
         ids: IdSource | None = None,
-        patience: Patience = Patience(),
+        timeouts: Timeouts = Timeouts(),
         on_retry: OnRetry | None = None,
     ) -> None:
-        self.connection = Connection(endpoint, patience=patience, on_retry=on_retry)
+        self.connection = Connection(endpoint, timeouts=timeouts, on_retry=on_retry)
         self._ids = ids or SystemIds()
 
     @classmethod
@@ -39,16 +39,26 @@ class ServiceClient:
         name: str = "",
         *,
         config: Path | None = None,
-        patience: Patience = Patience(),
+        timeouts: Timeouts = Timeouts(),
         on_retry: OnRetry | None = None,
     ) -> Self:
-        """A client of a context of the configuration file, the current one if none is named."""
+        """Create a client from a context in the configuration file.
+
+        Args:
+            name: Context name. Defaults to the current context.
+            config: Configuration file. Defaults to `contexts.config_path()`.
+            timeouts: Call deadline and retry limits.
+            on_retry: Called with the error before each retry.
+
+        Raises:
+            IntertieError: CONFIG_INVALID if the file or the context is missing or invalid.
+        """
         endpoint = cls._endpoint(load_contexts(config).get(name))
-        return cls(endpoint, patience=patience, on_retry=on_retry)
+        return cls(endpoint, timeouts=timeouts, on_retry=on_retry)
 
     @staticmethod
     def _endpoint(context: Context) -> Endpoint:
-        """Which server of a context the client is for: the federation, unless it says otherwise."""
+        """Return the server to connect to. Clients of a region override this."""
         return context.federation()
 
     async def __aenter__(self) -> Self:
@@ -58,5 +68,5 @@ class ServiceClient:
         await self.close()
 
     async def close(self) -> None:
-        """End open calls and close the connection; idempotent."""
+        """Cancel open calls and close the connection. Idempotent."""
         await self.connection.close()

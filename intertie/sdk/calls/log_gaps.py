@@ -1,4 +1,4 @@
-"""Mark the bytes that are missing from a log. A node keeps only its beginning and its end."""
+"""Mark missing bytes in a log. A node keeps only the start and the end of a long log."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -18,9 +18,9 @@ async def mark_gaps(
     """Replace each gap, and the partial lines on both sides of it, with a line giving its size.
 
     Args:
-        chunks: one stream of one run, in order.
-        offset: where it should begin; None for wherever the first chunk begins.
-        follow: the log may still grow, so do not hold an unfinished line back for long.
+        chunks: One stream of one run, in order.
+        offset: Expected first byte offset. None accepts the offset of the first chunk.
+        follow: The log may still grow, so emit an unfinished line after a short delay.
     """
     lines = _LineBuffer(offset)
     loop = asyncio.get_running_loop()

@@ -15,7 +15,7 @@ from intertie.model.outputs import BUNDLE_PREFIX, bundle_layout, is_declared
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
-from intertie.sdk.calls.uploading import OnProgress, Progress
+from intertie.sdk.calls.upload import OnProgress, Progress
 from intertie.sdk.connection import Connection
 from intertie.sdk.resources import TASK_OUTPUT, TaskOutput
 from intertie.tree.download import download_tree
@@ -27,18 +27,18 @@ _log = logging.getLogger("intertie.files")
 
 async def list_outputs(connection: Connection, task: Task) -> list[TaskOutput]:
     """Return the declared outputs of all runs and ranks as one tree, sorted by path."""
-    found: list[TaskOutput] = []
+    outputs: list[TaskOutput] = []
     request = pb.ListTaskOutputsRequest(parent=str(task.name))
     async for page in connection.pages(TaskServiceStub, "ListTaskOutputs", request):
         for output in map(TASK_OUTPUT.from_pb, page.outputs):
             is_bundle = output.path.startswith(BUNDLE_PREFIX)
-            found += await _expand(connection, task, output) if is_bundle else [output]
+            outputs += await _expand(connection, task, output) if is_bundle else [output]
     patterns = _patterns(task)
-    undeclared = {output.path for output in found if not is_declared(patterns, output.path)}
+    undeclared = {output.path for output in outputs if not is_declared(patterns, output.path)}
     if undeclared:
         names = abbreviated([repr(path) for path in sorted(undeclared)])
         _log.warning("ignored files that the region reports but `outputs` does not name: %s", names)
-    return _merge([output for output in found if output.path not in undeclared])
+    return _merge([output for output in outputs if output.path not in undeclared])
 
 
 async def download_outputs(
@@ -54,7 +54,8 @@ async def download_outputs(
     by_path = {output.path: output for output in outputs}
     entries = [FileRef(**{f: getattr(o, f) for f in FileRef.__struct_fields__}) for o in outputs]
     done, total = 0, tree_size(entries)
-    # Where the first copy of each content is, to avoid seeking back in a bundle for the others.
+    # Local path of the first copy of each digest. Duplicates are copied from there, which avoids
+    # seeking backward in a bundle.
     written: dict[str, Path] = {}
 
     async def read(entry: FileRef) -> AsyncGenerator[bytes, None]:
@@ -96,7 +97,7 @@ async def _expand(connection: Connection, task: Task, bundle: TaskOutput) -> lis
             if newline or len(header) > MAX_BYTES:
                 break
     entries = decode_manifest(bytes(header)).files
-    offsets = {entry.sha256: at for at, entry in bundle_layout(entries, len(header) + 1)}
+    offsets = {entry.sha256: index for index, entry in bundle_layout(entries, len(header) + 1)}
     return [changed(bundle, **asdict(e), stored_offset=offsets.get(e.sha256, 0)) for e in entries]
 
 
@@ -153,10 +154,10 @@ class _OutputReader:
             await self.aclose()
             self._stream, self._buffer = _stream(self._connection, self._task, output), b""
         self._position = (*source, output.stored_offset + output.size)
-        left = output.size
-        while left and (data := self._buffer or await anext(self._stream, b"")):
-            chunk, self._buffer = data[:left], data[left:]
-            left -= len(chunk)
+        remaining = output.size
+        while remaining and (data := self._buffer or await anext(self._stream, b"")):
+            chunk, self._buffer = data[:remaining], data[remaining:]
+            remaining -= len(chunk)
             yield chunk
 
     async def aclose(self) -> None:
@@ -176,7 +177,7 @@ async def _stream(
         )
         return connection.stream(TaskServiceStub, "ReadTaskOutput", request)
 
-    async with aclosing(connection.resumed(reopen)) as responses:
+    async with aclosing(connection.resumable_stream(reopen)) as responses:
         async for response in responses:
             offset += len(response.data)
             yield response.data

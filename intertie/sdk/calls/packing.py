@@ -1,7 +1,7 @@
-"""From a task file's directory to a spec that any machine can run: digests instead of paths.
+"""Make a spec portable by replacing local paths with digests.
 
-`run.workdir` becomes the list of its files; each of `run.files` that has no digest yet, and data
-with a `file:` URI, are read from beside the task file. Reads files, uploads nothing.
+`run.workdir` becomes a list of files. Entries of `run.files` without a digest and data with a
+`file:` URI are read relative to the task file. Nothing is uploaded here.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,31 +19,31 @@ from intertie.values import changed
 
 @dataclass(frozen=True, slots=True)
 class Packed:
-    """A spec with digests, and where the bytes of each digest are on this machine."""
+    """A packed spec and the local path of each blob that it refers to."""
 
     spec: TaskSpec
     blobs: Mapping[FileRef, Path]
 
 
 def pack(spec: TaskSpec, base: Path) -> Packed:
-    """Pack a spec.
+    """Hash the local files of a spec and return the packed spec.
 
     Args:
-        spec: as written.
-        base: the directory that `run.workdir` and `run.files` are relative to.
+        spec: The spec as the user wrote it.
+        base: The directory that `run.workdir` and `run.files` are relative to.
 
     Raises:
-        CallerError: a file that is not there or may not be packed, or a spec that is too large.
+        CallerError: A file is missing or cannot be packed, or the spec is too large.
     """
     run = spec.run
-    found: dict[str, tuple[FileRef, Path]] = {}
+    hashed: dict[str, tuple[FileRef, Path]] = {}
     if run.workdir:
-        found = {ref.path: (ref, file) for ref, file in pack_workdir(base / run.workdir)}
-    listed = [_listed(i, ref, base) for i, ref in enumerate(run.files)]
-    found |= {ref.path: (ref, file) for ref, file in listed if file is not None}
-    given = {ref.path: ref for ref, file in listed if file is None}
-    files = given | {path: ref for path, (ref, _) in found.items()}
-    local = {ref: file for ref, file in found.values() if ref.is_file}
+        hashed = {ref.path: (ref, file) for ref, file in pack_workdir(base / run.workdir)}
+    listed = [_pack_file(i, ref, base) for i, ref in enumerate(run.files)]
+    hashed |= {ref.path: (ref, file) for ref, file in listed if file is not None}
+    remote = {ref.path: ref for ref, file in listed if file is None}
+    files = remote | {path: ref for path, (ref, _) in hashed.items()}
+    local = {ref: file for ref, file in hashed.values() if ref.is_file}
     # A directory that is empty here is not empty on the node if a file or data is placed in it.
     for path in (*(ref.path for ref in run.files), *(path_of(item) for _, item in items_of(spec))):
         for parent in map(str, PurePosixPath(path).parents):
@@ -52,17 +52,17 @@ def pack(spec: TaskSpec, base: Path) -> Packed:
     packed = changed(
         spec,
         run=_with_files(run, tuple(files[path] for path in sorted(files))),
-        data=_packed_items("data", spec.data, base, local),
-        model_weights=_packed_items("model_weights", spec.model_weights, base, local),
+        data=_pack_items("data", spec.data, base, local),
+        model_weights=_pack_items("model_weights", spec.model_weights, base, local),
     )
     validate(packed)
     return Packed(packed, local)
 
 
-def _packed_items(
+def _pack_items(
     field: str, items: Sequence[DataItem], base: Path, local: dict[FileRef, Path]
 ) -> tuple[DataItem, ...]:
-    """Data with digests; what is a file here is added to `local`."""
+    """Replace `file:` URIs with digests and add those files to `local`."""
     packed: list[DataItem] = []
     for i, item in enumerate(items):
         if item.uri.startswith(LOCAL):
@@ -77,19 +77,19 @@ def _with_files(run: RunSpec, files: tuple[FileRef, ...]) -> RunSpec:
     return changed(run, workdir="", files=files)
 
 
-def _listed(i: int, ref: FileRef, base: Path) -> tuple[FileRef, Path | None]:
-    """One of `run.files`: a blob that the federation has, or a file beside the task file."""
+def _pack_file(i: int, ref: FileRef, base: Path) -> tuple[FileRef, Path | None]:
+    """Pack one entry of `run.files`. The path is None if there is nothing to upload."""
     if ref.sha256 or not ref.is_file:
         return ref, None
-    found = _read(f"run.files[{i}].path", ref.path, base)
-    mode = found.mode if ref.mode == FileRef(path="").mode else ref.mode
-    mtime_ns = ref.mtime_ns or found.mtime_ns
-    return changed(found, mode=mode, mtime_ns=mtime_ns, hardlink=ref.hardlink), base / ref.path
+    hashed = _read(f"run.files[{i}].path", ref.path, base)
+    mode = hashed.mode if ref.mode == FileRef(path="").mode else ref.mode
+    mtime_ns = ref.mtime_ns or hashed.mtime_ns
+    return changed(hashed, mode=mode, mtime_ns=mtime_ns, hardlink=ref.hardlink), base / ref.path
 
 
 def _read(field: str, path: str, base: Path) -> FileRef:
-    if fault := relative_path_error(path):
-        raise invalid(field, fault)
+    if problem_text := relative_path_error(path):
+        raise invalid(field, problem_text)
     file = base / path
     if not file.is_file():
         raise invalid(field, f"{file} is not a file", remedy="Correct the path, or add the file.")

@@ -1,4 +1,4 @@
-"""Asks a process how it is; a replica and a regional scheduler answer alike."""
+"""The GetStatus call, which federation replicas and regional schedulers both serve."""
 
 from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
@@ -7,8 +7,8 @@ from intertie.sdk.connection import Connection
 from intertie.wire.status import STATUS
 
 
-async def ask_status(connection: Connection) -> ServiceStatus:
-    """The conditions of the process at the other end."""
+async def get_status(connection: Connection) -> ServiceStatus:
+    """Return the health conditions of the server."""
     return STATUS.from_pb(
         await connection.unary(StatusServiceStub, "GetStatus", GetStatusRequest())
     )

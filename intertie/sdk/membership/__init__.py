@@ -1,1 +1,1 @@
-"""Joining, identities, and what administrators do about regions, as clients see it."""
+"""Clients for joining a federation and for managing identities and regions."""

@@ -1,4 +1,4 @@
-"""The client of administrators: tokens, join requests, identities, and regions' states."""
+"""Client for federation administrators."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -37,17 +37,21 @@ PAGE = 200
 
 
 class AdminClient(ServiceClient):
-    """See the module's text."""
+    """Manages join tokens, join requests, identities and regions.
+
+    Regions and join requests are identified by ID or full name. A `reason` is recorded in the audit
+    log.
+    """
 
     @property
     def is_admin(self) -> bool:
-        """Whether our certificate is that of an administrator."""
+        """Whether the client certificate has the administrator role."""
         return self.connection.identity.current.identity.role is Role.ADMIN
 
     # --- identities ------------------------------------------------------------------------------
 
     async def who_am_i(self) -> WhoAmI:
-        """Who the federation takes us for."""
+        """Return the caller's identity as the federation sees it."""
         return WHO_AM_I.from_pb(await self._enrollment("WhoAmI", pb.WhoAmIRequest()))
 
     async def create_token(
@@ -60,7 +64,19 @@ class AdminClient(ServiceClient):
         ttl_ms: int = 0,
         pre_approved: bool = False,
     ) -> JoinToken:
-        """Make a join token; the answer alone holds its secret."""
+        """Create a join token.
+
+        Args:
+            purpose: The role that the token grants.
+            region: ID of the region that may join, for a region token.
+            project: The project to join, for a project token.
+            member: Name of the person or service that joins.
+            ttl_ms: Token lifetime. 0 uses the server's default.
+            pre_approved: Let a region join without a separate approval.
+
+        Returns:
+            The token with its secret, which cannot be retrieved again.
+        """
         request = pb.CreateJoinTokenRequest(
             purpose=purpose_to_pb(purpose),
             region=region,
@@ -74,59 +90,59 @@ class AdminClient(ServiceClient):
         return TOKEN.from_pb(await self._enrollment("CreateJoinToken", request))
 
     async def renew_certificate(self, csr_pem: bytes) -> Credentials:
-        """Our next certificate."""
+        """Return a new certificate for the caller, given a PEM certificate signing request."""
         request = pb.RenewCertificateRequest(csr_pem=csr_pem)
         return CREDENTIALS.from_pb(await self._enrollment("RenewCertificate", request))
 
     async def revoke(self, *, subject: str = "", serial: str = "", reason: str) -> Ban:
-        """Ban an ID or one certificate."""
+        """Ban a SPIFFE ID (`subject`) or one certificate (`serial`, in hex)."""
         request = pb.RevokeIdentityRequest(
             subject=subject, serial=serial, reason=reason, request_id=self._ids.uuid7()
         )
         return BAN.from_pb(await self._enrollment("RevokeIdentity", request))
 
     async def list_identities(self) -> AsyncIterator[IssuedIdentity]:
-        """What was issued, by SPIFFE ID."""
+        """Yield the issued identities, ordered by SPIFFE ID."""
         request = pb.ListIdentitiesRequest(page_size=PAGE)
         pages = self.connection.pages(EnrollmentServiceStub, "ListIdentities", request)
         async for page in pages:
-            for found in page.identities:
-                yield IDENTITY.from_pb(found)
+            for message in page.identities:
+                yield IDENTITY.from_pb(message)
 
     # --- regions ---------------------------------------------------------------------------------
 
     async def list_joins(self, *, decided: bool = False) -> AsyncIterator[Join]:
-        """Who asked to join, the newest first."""
+        """Yield pending join requests, newest first. `decided` includes the decided ones."""
         request = region_pb.ListJoinRequestsRequest(page_size=PAGE, show_decided=decided)
         pages = self.connection.pages(RegionServiceStub, "ListJoinRequests", request)
         async for page in pages:
-            for found in page.joins:
-                yield JOIN.from_pb(found)
+            for message in page.joins:
+                yield JOIN.from_pb(message)
 
     async def approve(self, id_: str, reason: str = "") -> Join:
-        """Accept a region."""
+        """Approve a region's join request."""
         request = region_pb.ApproveJoinRequestRequest(
             name=full_name("joins", id_), reason=reason, request_id=self._ids.uuid7()
         )
         return JOIN.from_pb(await self._region("ApproveJoinRequest", request))
 
     async def reject(self, id_: str, reason: str) -> Join:
-        """Refuse a region."""
+        """Reject a region's join request."""
         request = region_pb.RejectJoinRequestRequest(
             name=full_name("joins", id_), reason=reason, request_id=self._ids.uuid7()
         )
         return JOIN.from_pb(await self._region("RejectJoinRequest", request))
 
-    async def get_guard(self) -> CircuitBreakerStatus:
-        """Whether the guard against mass expiry holds reassignments between regions."""
+    async def get_circuit_breaker(self) -> CircuitBreakerStatus:
+        """Return the state of the circuit breaker that pauses rescheduling between regions."""
         return circuit_breaker_from_pb(
             await self.connection.unary(
                 RegionServiceStub, "GetCircuitBreaker", region_pb.GetCircuitBreakerRequest()
             )
         )
 
-    async def acknowledge_guard(self, reason: str) -> CircuitBreakerStatus:
-        """Let what the guard holds move: the silent regions are dead indeed."""
+    async def acknowledge_circuit_breaker(self, reason: str) -> CircuitBreakerStatus:
+        """Confirm that the unreachable regions are down, so that rescheduling resumes."""
         request = region_pb.AcknowledgeCircuitBreakerRequest(
             reason=reason, request_id=self._ids.uuid7()
         )
@@ -135,7 +151,7 @@ class AdminClient(ServiceClient):
         )
 
     async def cordon(self, region: str, reason: str, *, for_ms: int = 0) -> Region:
-        """Send a region no new tasks; for so long, 0 = until somebody says otherwise."""
+        """Stop routing new tasks to a region for `for_ms`, or until uncordoned if that is 0."""
         request = region_pb.CordonRegionRequest(
             name=full_name("regions", region), reason=reason, request_id=self._ids.uuid7()
         )
@@ -144,14 +160,14 @@ class AdminClient(ServiceClient):
         return REGION.from_pb(await self._region("CordonRegion", request))
 
     async def uncordon(self, region: str, reason: str) -> Region:
-        """Send a region tasks again."""
+        """Resume routing tasks to a region."""
         request = region_pb.UncordonRegionRequest(
             name=full_name("regions", region), reason=reason, request_id=self._ids.uuid7()
         )
         return REGION.from_pb(await self._region("UncordonRegion", request))
 
     async def remove(self, region: str, reason: str) -> Region:
-        """Forget a region for ever."""
+        """Remove a region from the federation permanently."""
         request = region_pb.RemoveRegionRequest(
             name=full_name("regions", region), reason=reason, request_id=self._ids.uuid7()
         )
@@ -162,13 +178,13 @@ class AdminClient(ServiceClient):
     async def create_drain(
         self, region: str, reason: str, *, deadline_ms: int = 0, leave: bool = False
     ) -> Drain:
-        """Begin to empty a region.
+        """Start moving guest runs out of a region, and return the drain.
 
         Args:
-            region: its id or name.
-            reason: why, for the record.
-            deadline_ms: after which runs that may not be interrupted move too; 0 = never.
-            leave: the region leaves the federation once it is empty.
+            region: Region ID or full name.
+            reason: Recorded in the audit log.
+            deadline_ms: Time after which non-interruptible runs are moved too. 0 means never.
+            leave: Remove the region from the federation once it is empty.
         """
         request = region_pb.CreateDrainRequest(
             parent=full_name("regions", region),
@@ -181,18 +197,18 @@ class AdminClient(ServiceClient):
         return DRAIN.from_pb(await self._region("CreateDrain", request))
 
     async def get_drain(self, name: str) -> Drain:
-        """A drain by its full name."""
+        """Return a drain by its full name."""
         return DRAIN.from_pb(await self._region("GetDrain", region_pb.GetDrainRequest(name=name)))
 
     async def list_drains(self, region: str) -> AsyncIterator[Drain]:
-        """Drains of a region, the newest first."""
+        """Yield the drains of a region, newest first."""
         request = region_pb.ListDrainsRequest(parent=full_name("regions", region), page_size=PAGE)
         async for page in self.connection.pages(RegionServiceStub, "ListDrains", request):
-            for found in page.drains:
-                yield DRAIN.from_pb(found)
+            for message in page.drains:
+                yield DRAIN.from_pb(message)
 
     async def cancel_drain(self, name: str, reason: str) -> Drain:
-        """End a drain half-way; the region stays cordoned."""
+        """Cancel a drain. The region stays cordoned."""
         request = region_pb.CancelDrainRequest(
             name=name, reason=reason, request_id=self._ids.uuid7()
         )

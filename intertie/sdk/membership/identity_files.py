@@ -1,7 +1,8 @@
-"""What a join was given, checked and written: a key that never leaves, certificates, contexts.
+"""Validate and write the keys, certificates and context that result from a join.
 
-A key is on disk before its request is sent, so an answer that was lost is asked for again with the
-same key. Certificates and trust anchors come from a server that the token's pin has verified.
+The private key is written before its request is sent, so a request whose response was lost can be
+repeated with the same key. Certificates and trust anchors come from a server that was verified
+against the pin in the token.
 """
 
 from pathlib import Path
@@ -16,33 +17,33 @@ from intertie.pki.ca_files import CA_KEY, write_certificates
 from intertie.pki.issue import Issued
 from intertie.pki.load import KEY, write_identity
 from intertie.sdk.contexts import Context, RegionAccess, load_contexts
-from intertie.sdk.membership.joiner import Joiner
+from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.values import Credentials, FederationAccess
 
 
-def ca_key(directory: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
-    """The key of a CA directory."""
+def load_or_create_ca_key(directory: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
+    """Load or create the key of a CA directory. The flag is true if it already existed."""
     return load_or_create_key(directory / CA_KEY)
 
 
-def identity_key(directory: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
-    """The key of an identity directory."""
+def load_or_create_identity_key(directory: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
+    """Load or create the key of an identity directory. The flag is true if it already existed."""
     return load_or_create_key(directory / KEY)
 
 
-def write_leaf(directory: Path, key: ec.EllipticCurvePrivateKey, given: Credentials) -> None:
-    """Check and write an identity."""
-    _chain_of(given, key)
+def write_leaf(directory: Path, key: ec.EllipticCurvePrivateKey, credentials: Credentials) -> None:
+    """Check that the certificate matches the key, then write the identity directory."""
+    _chain_of(credentials, key)
     write_identity(
         directory,
         key,
         Issued(
-            cert_pem=given.cert_pem,
-            chain_pem=given.chain_pem,
-            trust_pem=given.trust_pem,
-            region_trust_pem=given.region_trust_pem,
-            serial=given.serial,
-            not_after_ms=given.expires_ms,
+            cert_pem=credentials.cert_pem,
+            chain_pem=credentials.chain_pem,
+            trust_pem=credentials.trust_pem,
+            region_trust_pem=credentials.region_trust_pem,
+            serial=credentials.serial,
+            not_after_ms=credentials.expires_ms,
         ),
     )
 
@@ -50,12 +51,12 @@ def write_leaf(directory: Path, key: ec.EllipticCurvePrivateKey, given: Credenti
 def write_ca(
     directory: Path,
     key: ec.EllipticCurvePrivateKey,
-    given: Credentials,
-    joiner: Joiner,
+    credentials: Credentials,
+    joiner: JoinClient,
     region: str,
 ) -> Authority:
-    """Check and write a region's CA beside its key."""
-    chain = _chain_of(given, key)
+    """Check that the region's CA certificate matches the key, then write it next to the key."""
+    chain = _chain_of(credentials, key)
     root = x509.load_pem_x509_certificate(joiner.pinned.root_pem)
     authority = Authority(key, chain[0], tuple(chain), root, joiner.pinned.trust_domain, region)
     write_certificates(directory, authority)
@@ -71,9 +72,10 @@ def write_context(
     project: str = "",
     file: Path | None = None,
 ) -> list[str]:
-    """Add a context for the identity in `directory` and make it the current one of a file.
+    """Add a context for the identity in `directory` and make it the current context.
 
-    Returns what to tell: where it is, and which one it replaced as the current one.
+    Returns:
+        Lines for the user that name the file and the previous current context.
     """
     context = Context(
         name=name,
@@ -85,29 +87,29 @@ def write_context(
     )
     contexts = load_contexts(file, missing_ok=True)
     contexts.with_context(context, use=True).save()
-    told = [f"wrote context {name} to {contexts.path}"]
+    messages = [f"wrote context {name} to {contexts.path}"]
     if contexts.current not in ("", name):
-        told.append(
-            f"switched the current context from {contexts.current} to {name}; "
-            f"back: intertie context use {contexts.current}"
+        messages.append(
+            f"switched the current context from {contexts.current} to {name}; to switch back: "
+            f"intertie context use {contexts.current}"
         )
-    return told
+    return messages
 
 
-def _chain_of(given: Credentials, key: ec.EllipticCurvePrivateKey) -> list[x509.Certificate]:
-    """The certificate for `key`, followed by its intermediates."""
+def _chain_of(credentials: Credentials, key: ec.EllipticCurvePrivateKey) -> list[x509.Certificate]:
+    """Return the certificate for `key`, followed by its intermediates."""
     try:
-        chain = x509.load_pem_x509_certificates(given.cert_pem + given.chain_pem)
+        chain = x509.load_pem_x509_certificates(credentials.cert_pem + credentials.chain_pem)
     except ValueError as problem:
-        raise _unusable("cannot be parsed") from problem
+        raise _certificate_error("cannot be parsed") from problem
     if chain[0].public_key() != key.public_key():
-        raise _unusable("is for another key than ours")
+        raise _certificate_error("does not match the local private key")
     return chain
 
 
-def _unusable(why: str) -> IntertieError:
+def _certificate_error(why: str) -> IntertieError:
     return error(
         Reason.IDENTITY_INVALID,
-        f"The certificate that we were given {why}.",
-        remedy="Do not go on; tell whoever gave you the token.",
+        f"The certificate from the server {why}.",
+        remedy="Do not continue. Report this to the person who gave you the token.",
     )

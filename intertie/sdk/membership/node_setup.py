@@ -1,4 +1,4 @@
-"""Joining as a node of a region: an identity that renews itself, and the agent's configuration."""
+"""Join a region as a node, and write the agent's identity and configuration."""
 
 import os
 import platform
@@ -10,25 +10,25 @@ from pathlib import Path
 from intertie.errors import Reason, error
 from intertie.pki.issue import create_csr
 from intertie.sdk.membership.config_file import write_config
-from intertie.sdk.membership.identity_files import identity_key, write_leaf
-from intertie.sdk.membership.joiner import Joiner
+from intertie.sdk.membership.identity_files import load_or_create_identity_key, write_leaf
+from intertie.sdk.membership.join_client import JoinClient
 
 
 def default_node() -> str:
-    """The name of this machine as a node id."""
+    """Return this machine's short host name, as the default node ID."""
     return platform.node().partition(".")[0].lower()
 
 
-def closed_to_others(program: Path) -> Path | None:
+def find_private_path(program: Path) -> Path | None:
     """Return the first path, from `program` upward, that other users may not execute or enter."""
     paths = (program, *program.parents)
     return next((path for path in paths if not path.stat().st_mode & stat.S_IXOTH), None)
 
 
 def _task_python() -> tuple[str, str]:
-    """Return the `task_path` that gives tasks this Python environment, and a line that says so."""
+    """Return the `task_path` that gives tasks this Python environment, and a note for the user."""
     python = Path(sys.executable)
-    private = closed_to_others(python) or closed_to_others(python.resolve())
+    private = find_private_path(python) or find_private_path(python.resolve())
     if private and os.geteuid() == 0:
         return "", (
             f"warning: tasks cannot use {python} and its packages, because {private} is private. "
@@ -39,33 +39,40 @@ def _task_python() -> tuple[str, str]:
 
 
 async def join_node(
-    joiner: Joiner, directory: Path, node: str, tell: Callable[[Sequence[str]], None]
+    joiner: JoinClient, directory: Path, node: str, report: Callable[[Sequence[str]], None]
 ) -> None:
-    """Redeem the token and write everything; `tell` hears what was done."""
+    """Redeem a node token and write `identity/` and `config.toml` in `directory`.
+
+    Args:
+        joiner: Client connected to the region.
+        directory: The node's directory.
+        node: Node ID.
+        report: Called with lines of output for the user.
+    """
     identity = directory / "identity"
-    key, _ = identity_key(identity)
-    given = await joiner.enroll(node, create_csr(key))
-    if given.credentials is None:
-        raise error(Reason.INTERNAL, "The region took the node and gave no certificate.")
-    write_leaf(identity, key, given.credentials)
+    key, _ = load_or_create_identity_key(identity)
+    enrollment = await joiner.enroll(node, create_csr(key))
+    if enrollment.credentials is None:
+        raise error(Reason.INTERNAL, "The region accepted the node but returned no certificate.")
+    write_leaf(identity, key, enrollment.credentials)
     config = directory / "config.toml"
     base = directory.absolute()
     task_path, python_note = _task_python()
     settings = {
         "node": node,
-        "region": given.region,
-        "trust_domain": given.trust_domain,
-        "site": given.jurisdiction,
-        "scheduler": given.endpoints[0],
+        "region": enrollment.region,
+        "trust_domain": enrollment.trust_domain,
+        "site": enrollment.jurisdiction,
+        "scheduler": enrollment.endpoints[0],
         "state_dir": str(base / "state"),
         "identity_dir": str(base / "identity"),
         "renew": True,
         "task_path": task_path,
     }
     write_config(config, settings)
-    tell(
+    report(
         [
-            f"node {node} joined region {given.region} of {given.trust_domain}",
+            f"node {node} joined region {enrollment.region} of {enrollment.trust_domain}",
             f"wrote its identity and configuration to {directory}",
             python_note,
             f"next: intertie agent serve --config {config}",

@@ -1,4 +1,4 @@
-"""The client of a region's operator for node tokens and bans."""
+"""Client for a region's enrollment service."""
 
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
@@ -23,7 +23,7 @@ PAGE = 200
 
 
 class OperatorClient(ServiceClient):
-    """See the module's text."""
+    """Manages the node tokens and bans of a region, as its operator."""
 
     @staticmethod
     def _endpoint(context: Context) -> Endpoint:
@@ -37,7 +37,17 @@ class OperatorClient(ServiceClient):
         ttl_ms: int = 0,
         node: str = "",
     ) -> JoinToken:
-        """Make a token by which nodes join; the answer alone holds its secret."""
+        """Create a join token for nodes.
+
+        Args:
+            max_uses: Number of nodes that may join with the token.
+            networks: CIDR ranges from which it may be used. Empty allows all.
+            ttl_ms: Token lifetime. 0 uses the server's default.
+            node: If set, only this node ID may use the token.
+
+        Returns:
+            The token with its secret, which cannot be retrieved again.
+        """
         request = pb.CreateNodeTokenRequest(
             max_uses=max_uses, networks=networks, node=node, request_id=self._ids.uuid7()
         )
@@ -46,7 +56,7 @@ class OperatorClient(ServiceClient):
         return TOKEN.from_pb(await self._unary("CreateNodeToken", request))
 
     async def list_node_tokens(self) -> AsyncIterator[JoinToken]:
-        """Tokens that are remembered, the newest first."""
+        """Yield the stored node tokens, newest first."""
         request = pb.ListNodeTokensRequest(page_size=PAGE)
         pages = self.connection.pages(EnrollmentServiceStub, "ListNodeTokens", request)
         async for page in pages:
@@ -54,28 +64,28 @@ class OperatorClient(ServiceClient):
                 yield TOKEN.from_pb(token)
 
     async def revoke_node_token(self, id_: str, reason: str) -> JoinToken:
-        """Take a token back."""
+        """Revoke a node token by its ID or full name."""
         request = pb.RevokeNodeTokenRequest(
             name=full_name("joinTokens", id_), reason=reason, request_id=self._ids.uuid7()
         )
         return TOKEN.from_pb(await self._unary("RevokeNodeToken", request))
 
     async def revoke(self, *, subject: str = "", serial: str = "", reason: str) -> Ban:
-        """Ban `nodes/ID`, a SPIFFE ID of the region's, or one certificate by its serial in hex."""
+        """Ban a subject (`nodes/ID` or a SPIFFE ID in this region) or a certificate serial (hex)."""
         request = pb.RevokeIdentityRequest(
             subject=subject, serial=serial, reason=reason, request_id=self._ids.uuid7()
         )
         return BAN.from_pb(await self._unary("RevokeIdentity", request))
 
     async def list_bans(self) -> AsyncIterator[Ban]:
-        """What the region banned itself, the newest first."""
+        """Yield the bans that this region issued, newest first."""
         request = pb.ListBansRequest(page_size=PAGE)
         async for page in self.connection.pages(EnrollmentServiceStub, "ListBans", request):
             for ban in page.bans:
                 yield BAN.from_pb(ban)
 
     async def renew(self, csr_pem: bytes) -> Credentials:
-        """The operator's next certificate."""
+        """Return a new certificate for the operator, given a PEM certificate signing request."""
         return CREDENTIALS.from_pb(await self._unary("Renew", pb.RenewRequest(csr_pem=csr_pem)))
 
     async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - its answer

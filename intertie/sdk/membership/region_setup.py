@@ -1,12 +1,13 @@
-"""Joining as a region: its own CA, the identities that it issues, its configuration, a context.
+"""Join a federation as a region, and write the region's files.
 
-    DIR/ca/           the region's CA; its key was made here and never leaves
-    DIR/identity/     of the scheduler
-    DIR/operator/     of whoever joined
+    DIR/ca/           the region's CA; its key is generated here and never sent
+    DIR/identity/     the scheduler's identity
+    DIR/operator/     the first operator's identity
     DIR/config.toml   for `intertie regional serve --config`
-    DIR/state/        what the scheduler owns
+    DIR/state/        the scheduler's state
 
-Every step may be repeated with the same token: the key stays, the federation answers the same.
+Every step can be repeated with the same token, because the key is reused and the federation's
+response is idempotent.
 """
 
 import asyncio
@@ -24,18 +25,20 @@ from intertie.pki.load import write_identity
 from intertie.pki.spiffe import SERVING_ROLES, parse
 from intertie.sdk.contexts import RegionAccess
 from intertie.sdk.membership.config_file import write_config
-from intertie.sdk.membership.identity_files import ca_key, write_ca, write_context
-from intertie.sdk.membership.joiner import Joiner
+from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca, write_context
+from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.values import FederationAccess, Join
 
-ASK_EVERY_S = 2.0
+POLL_INTERVAL_S = 2.0
 OPERATOR = "owner"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RegionPlan:
-    """Where and how the region is set up here; `contexts` is the file of the operator's context,
-    None for whoever runs the command.
+class RegionSettings:
+    """Settings for a new region.
+
+    `wait` blocks until an administrator decides. `contexts` is the client configuration file that
+    receives the operator's context; None selects the default file.
     """
 
     directory: Path
@@ -46,133 +49,154 @@ class RegionPlan:
     wait: bool
     contexts: Path | None = None
 
-    def dialled(self, listen: str) -> str:
-        """Where others find what listens there."""
+    def advertised(self, listen: str) -> str:
+        """Return the address at which other hosts reach the given listen address."""
         return f"{self.hosts[0]}:{listen.rpartition(':')[2]}"
 
 
 async def join_region(
-    joiner: Joiner,
-    plan: RegionPlan,
-    tell: Callable[[Sequence[str]], None],
+    joiner: JoinClient,
+    plan: RegionSettings,
+    report: Callable[[Sequence[str]], None],
     notice: Callable[[str], None],
 ) -> None:
-    """Redeem the token, wait for approval, write everything; `tell` hears what was done."""
-    key, resumes = ca_key(plan.directory / "ca")
+    """Redeem a region token, wait for approval and write the region's files.
+
+    Args:
+        joiner: Client connected to the federation.
+        plan: Settings for the region.
+        report: Called with lines of output for the user.
+        notice: Called with a status message before waiting for approval.
+
+    Raises:
+        IntertieError: JOIN_TOKEN_INVALID; JOIN_REJECTED; CONFIG_INVALID if the directory belongs to
+            another region.
+    """
+    key, key_existed = load_or_create_ca_key(plan.directory / "ca")
     csr_pem = create_csr(key)
     await _check_directory(joiner, plan, csr_pem)
-    asked = await _asked(joiner, plan, csr_pem, resumes=resumes)
-    join = await _decided(joiner, plan, asked, tell, notice)
+    request = await _get_or_create_request(joiner, plan, csr_pem, key_existed=key_existed)
+    join = await _await_decision(joiner, plan, request, report, notice)
     if join is None:
         return
     if join.credentials is None or join.federation is None:
-        raise error(Reason.INTERNAL, "The federation approved the join and gave no certificate.")
+        raise error(
+            Reason.INTERNAL, "The federation approved the join but returned no certificate."
+        )
     region = join.region
     ca = write_ca(plan.directory / "ca", key, join.credentials, joiner, region)
     issue_identities(plan.directory, ca, plan.hosts)
     config = plan.directory / "config.toml"
-    cites = join.federation.price_version or "none"
+    price_version = join.federation.price_version or "none"
     write_config(
         config,
         _config(plan, region, join.federation),
-        f"Grants cite price list {cites} of the federation.",
-        "Tasks that are bound to a round trip come once others can measure it: docs/latency.md,",
-        'Beacons: [beacon] listen = "0.0.0.0:7173", advertise = "HOST:7173", over UDP.',
+        f"Grants use the federation's price list: {price_version}.",
+        "To receive tasks with a latency limit, enable a UDP beacon (docs/latency.md):",
+        '[beacon] listen = "0.0.0.0:7173", advertise = "HOST:7173"',
     )
-    told = _write_context(plan, region, join.federation)
-    tell(
+    messages = _write_context(plan, region, join.federation)
+    report(
         [
             f"region {region} joined {join.federation.trust_domain}",
             f"wrote its CA, identities and configuration to {plan.directory}",
-            *told,
+            *messages,
             f"next: intertie regional serve --config {config}",
         ]
     )
 
 
-async def _check_directory(joiner: Joiner, plan: RegionPlan, csr_pem: bytes) -> None:
-    """Refuse a directory that holds another region: its CA's key is that region's."""
+async def _check_directory(joiner: JoinClient, plan: RegionSettings, csr_pem: bytes) -> None:
+    """Reject a directory that belongs to another region, whose CA key must not be reused."""
     config = plan.directory / "config.toml"
     if not config.exists():
         return
-    here = tomllib.loads(config.read_text(encoding="utf-8")).get("region", "")
+    existing_region = tomllib.loads(config.read_text(encoding="utf-8")).get("region", "")
     try:
-        offered = await joiner.get_join()
+        token_join = await joiner.get_join()
     except IntertieError as problem:
         if problem.reason is not Reason.JOIN_TOKEN_INVALID:
             raise
-        offered = await joiner.request_join(
+        token_join = await joiner.request_join(
             csr_pem, jurisdiction=plan.jurisdiction, hosts=plan.hosts, check=True
         )
-    if offered.region != here:
+    if token_join.region != existing_region:
         raise error(
             Reason.CONFIG_INVALID,
-            f"{plan.directory} holds region {here or 'unknown'}, and the token is for "
-            f"{offered.region}.",
-            remedy="Give another --dir: each region has a CA of its own.",
+            (
+                f"{plan.directory} belongs to region {existing_region or 'unknown'}, but the token is for "
+                f"{token_join.region}."
+            ),
+            remedy="Use a different --dir. Each region needs its own CA.",
         )
 
 
-async def _asked(joiner: Joiner, plan: RegionPlan, csr_pem: bytes, *, resumes: bool) -> Join:
-    """The join: the one that was asked before with this key, or a new one."""
-    if resumes:
+async def _get_or_create_request(
+    joiner: JoinClient, plan: RegionSettings, csr_pem: bytes, *, key_existed: bool
+) -> Join:
+    """Return the existing join request for this key, or create one."""
+    if key_existed:
         try:
             join = await joiner.get_join()
         except IntertieError as problem:
             if problem.reason is not Reason.JOIN_TOKEN_INVALID:
                 raise
         else:
-            _check_place(join, plan)
+            _check_jurisdiction(join, plan)
             return join
     return await joiner.request_join(csr_pem, jurisdiction=plan.jurisdiction, hosts=plan.hosts)
 
 
-def _check_place(join: Join, plan: RegionPlan) -> None:
-    """Refuse another place than the one that was asked for: the federation would, at each link."""
+def _check_jurisdiction(join: Join, plan: RegionSettings) -> None:
+    """Reject a jurisdiction that differs from the request. The federation would refuse sessions."""
     if join.jurisdiction == plan.jurisdiction:
         return
     raise error(
         Reason.INVALID_FIELD,
-        f"--jurisdiction: {plan.jurisdiction} is not {join.jurisdiction}, for which {join.region} "
-        "asked with this token.",
-        remedy=f"Give --jurisdiction {join.jurisdiction}; if that is wrong, have the request "
-        f"rejected (intertie region reject {join.region}) and join with another token.",
+        (
+            f"--jurisdiction: {plan.jurisdiction} differs from {join.jurisdiction}, which "
+            f"{join.region} already requested with this token."
+        ),
+        remedy=(
+            f"Pass --jurisdiction {join.jurisdiction}. If that is wrong, ask an administrator to "
+            f"reject the request (intertie region reject {join.region}) and join with a new token."
+        ),
     )
 
 
-async def _decided(
-    joiner: Joiner,
-    plan: RegionPlan,
+async def _await_decision(
+    joiner: JoinClient,
+    plan: RegionSettings,
     join: Join,
-    tell: Callable[[Sequence[str]], None],
+    report: Callable[[Sequence[str]], None],
     notice: Callable[[str], None],
 ) -> Join | None:
-    """The approved join; None if it waits and we do not."""
+    """Return the approved join request, or None if it is pending and `plan.wait` is false."""
     approve = f"intertie region approve {join.region}"
     if join.state is JoinState.REQUESTED and not plan.wait:
-        tell(
+        report(
             [
-                f"asked to join as {join.subject}; an administrator lets it in: {approve}",
+                f"requested to join as {join.subject}; an administrator must run: {approve}",
                 "then run the same command again",
             ]
         )
         return None
     if join.state is JoinState.REQUESTED:
-        notice(f"Waiting for an administrator: {approve}")
+        notice(f"Waiting for an administrator to run: {approve}")
     while join.state is JoinState.REQUESTED:
-        await asyncio.sleep(ASK_EVERY_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
         join = await joiner.get_join()
     if join.state is JoinState.REJECTED:
         raise error(
             Reason.JOIN_REJECTED,
-            f"{join.decider} refused {join.region}: {join.reason}.",
-            remedy="Ask whoever gave you the token.",
+            f"{join.decider} rejected {join.region}: {join.reason}.",
+            remedy="Contact the person who gave you the token.",
         )
     return join
 
 
 def issue_identities(directory: Path, ca: Authority, hosts: Sequence[str]) -> None:
-    """Issue the scheduler's identity and the first operator's, by the region's own CA."""
+    """Issue the identities of the scheduler and the first operator from the region's CA."""
     subjects = {
         "identity": f"spiffe://{ca.trust_domain}/scheduler",
         "operator": f"spiffe://{ca.trust_domain}/operator/{OPERATOR}",
@@ -180,21 +204,23 @@ def issue_identities(directory: Path, ca: Authority, hosts: Sequence[str]) -> No
     for subdirectory, subject in subjects.items():
         spiffe_id = parse(subject, ca.federation)
         key = new_key()
-        dialled = tuple(hosts) if spiffe_id.role in SERVING_ROLES else ()
+        advertised = tuple(hosts) if spiffe_id.role in SERVING_ROLES else ()
         now = SystemClock().now()
-        issued = issue(ca, spiffe_id, key.public_key(), now, hosts=dialled)
+        issued = issue(ca, spiffe_id, key.public_key(), now, hosts=advertised)
         write_identity(directory / subdirectory, key, issued)
 
 
-def _write_context(plan: RegionPlan, region: str, access: FederationAccess) -> list[str]:
+def _write_context(plan: RegionSettings, region: str, access: FederationAccess) -> list[str]:
     operator = plan.directory / "operator"
-    own = RegionAccess(
-        id=region, endpoint=plan.dialled(plan.listen), identity=str(operator.absolute())
+    region_access = RegionAccess(
+        id=region, endpoint=plan.advertised(plan.listen), identity=str(operator.absolute())
     )
-    return write_context(f"{region}-operator", operator, access, region=own, file=plan.contexts)
+    return write_context(
+        f"{region}-operator", operator, access, region=region_access, file=plan.contexts
+    )
 
 
-def _config(plan: RegionPlan, region: str, access: FederationAccess) -> dict[str, object]:
+def _config(plan: RegionSettings, region: str, access: FederationAccess) -> dict[str, object]:
     base = plan.directory.absolute()
     return {
         "region": region,
@@ -211,7 +237,7 @@ def _config(plan: RegionPlan, region: str, access: FederationAccess) -> dict[str
         "enrollment": {
             "ca_dir": str(base / "ca"),
             "listen": plan.join_listen,
-            "join_endpoints": [plan.dialled(plan.join_listen)],
-            "endpoints": [plan.dialled(plan.listen)],
+            "join_endpoints": [plan.advertised(plan.join_listen)],
+            "endpoints": [plan.advertised(plan.listen)],
         },
     }

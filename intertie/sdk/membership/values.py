@@ -1,4 +1,4 @@
-"""Tokens, joins and identities as values. Instants are UTC milliseconds, 0 = not known."""
+"""Join tokens, join requests and identities. Timestamps are UTC milliseconds; 0 means unknown."""
 
 from enum import StrEnum
 from typing import Any
@@ -12,7 +12,7 @@ from intertie.wire.mapping import mapper
 
 
 class JoinToken(Value, frozen=True, kw_only=True):
-    """A token; `token` is the join string, known to its creator only."""
+    """A join token. The secret `token` is set only in the response to its creator."""
 
     name: str
     purpose: Purpose
@@ -29,7 +29,7 @@ class JoinToken(Value, frozen=True, kw_only=True):
     endpoints: tuple[str, ...] = ()
 
     def __rich_repr__(self) -> list[tuple[str, Any]]:
-        """What logs and tracebacks may show: not the join string."""
+        """Keep the secret out of logs and tracebacks."""
         return [("name", self.name)]
 
     def __repr__(self) -> str:
@@ -37,12 +37,12 @@ class JoinToken(Value, frozen=True, kw_only=True):
 
     @property
     def id(self) -> str:
-        """The id without the collection."""
+        """The name without the `joinTokens/` prefix."""
         return self.name.removeprefix("joinTokens/")
 
 
 class Credentials(Value, frozen=True, kw_only=True):
-    """A certificate with what must travel with it, as PEM."""
+    """A certificate with its chain and trust anchors, in PEM."""
 
     cert_pem: bytes
     chain_pem: bytes = b""
@@ -53,7 +53,7 @@ class Credentials(Value, frozen=True, kw_only=True):
 
 
 class FederationAccess(Value, frozen=True, kw_only=True):
-    """What whoever joined must know of the federation."""
+    """The endpoints and public keys that a new member needs to use the federation."""
 
     trust_domain: str
     endpoints: tuple[str, ...] = ()
@@ -63,7 +63,7 @@ class FederationAccess(Value, frozen=True, kw_only=True):
 
 
 class Join(Value, frozen=True, kw_only=True):
-    """Somebody's wish to join, and what became of it."""
+    """A join request and its outcome."""
 
     name: str
     purpose: Purpose
@@ -84,17 +84,17 @@ class Join(Value, frozen=True, kw_only=True):
 
     @property
     def id(self) -> str:
-        """The id without the collection."""
+        """The name without the `joins/` prefix."""
         return self.name.removeprefix("joins/")
 
     @property
     def region(self) -> str:
-        """Of a region's join: its id."""
+        """The region ID, if a region made the request."""
         return self.subject.removeprefix("spiffe://").partition(".")[0]
 
 
 class Enrollment(Value, frozen=True, kw_only=True):
-    """What a node is given."""
+    """The credentials and settings that a node receives when it joins."""
 
     subject: str
     credentials: Credentials | None = None
@@ -105,7 +105,7 @@ class Enrollment(Value, frozen=True, kw_only=True):
 
 
 class Ban(Value, frozen=True, kw_only=True):
-    """An ID or a serial that may not act any more."""
+    """A banned SPIFFE ID or certificate serial. `banner` is the identity that banned it."""
 
     subject: str = ""
     serial: str = ""
@@ -126,7 +126,7 @@ class IssuedIdentity(Value, frozen=True, kw_only=True):
 
 
 class LogKeyProof(Value, frozen=True, kw_only=True):
-    """A region's signature by its log's key; see `pki.join.proof`."""
+    """A signature with a region's metering key, which authenticates a rejoin request."""
 
     region: str
     signed_ms: int
@@ -134,7 +134,7 @@ class LogKeyProof(Value, frozen=True, kw_only=True):
 
 
 class DrainState(StrEnum):
-    """How far a drain is."""
+    """The state of a drain."""
 
     RUNNING = "RUNNING"
     DONE = "DONE"
@@ -142,7 +142,7 @@ class DrainState(StrEnum):
 
 
 class Drain(Value, frozen=True, kw_only=True):
-    """The emptying of a region. `deadline_ms` 0 = it waits for ever."""
+    """An operation that moves guest runs out of a region. `deadline_ms` 0 means no deadline."""
 
     name: str
     state: DrainState
@@ -158,12 +158,12 @@ class Drain(Value, frozen=True, kw_only=True):
 
     @property
     def region(self) -> str:
-        """Id of the region."""
+        """The region ID."""
         return self.name.split("/")[1]
 
 
 class WhoAmI(Value, frozen=True, kw_only=True):
-    """Who a server takes us for."""
+    """The caller's identity as a server sees it."""
 
     subject: str
     role: str

@@ -1,1 +1,1 @@
-"""Metering logs from the reader's side: pulled, kept in a directory, verified."""
+"""Pull metering logs, store them in a directory and verify them."""

@@ -1,6 +1,6 @@
-"""The federation's metering service as its readers use it: entries, checkpoints, receipts, bills.
+"""Client for the federation's metering service: entries, checkpoints, receipts and statements.
 
-Nothing that comes from here is believed: `pull` checks the log, `intertie.metering` the rest.
+Responses are untrusted. `pull` verifies the log, and `intertie.metering` verifies the rest.
 """
 
 from collections.abc import AsyncGenerator, Iterable, Sequence
@@ -19,7 +19,7 @@ from intertie.metering.verify import HiddenLeaf, Leaf
 from intertie.sdk.connection import Connection
 
 MAX_GRANTS = 1_000
-"""Grants of one call."""
+"""Maximum number of grants per call."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,12 +32,12 @@ class SignedStatement:
 
 @dataclass(frozen=True, slots=True)
 class PublishedPrices:
-    """A price list under the federation's DSSE envelope, and where it holds now.
+    """A signed price list and the regions that currently use it.
 
     Args:
-        envelope: not verified yet; see `open`.
-        common: whether it is that of regions without a list of their own.
-        regions: whose own it is.
+        envelope: The federation's DSSE envelope. Unverified until `open` is called.
+        common: Whether this is the default for regions without their own list.
+        regions: The regions that use this as their own list.
     """
 
     envelope: bytes
@@ -45,30 +45,34 @@ class PublishedPrices:
     regions: tuple[str, ...]
 
     def open(self, keys: Iterable[StatementKey]) -> PriceList:
-        """The list, if one of these keys signed it. Raises GRANT_INVALID."""
+        """Verify the signature and return the price list.
+
+        Raises:
+            IntertieError: GRANT_INVALID if none of the keys signed it.
+        """
         payload = open_envelope(self.envelope, PAYLOAD_TYPE, keys)
         return PriceList.from_fields(canonical.parse(payload))
 
 
 class MeteringClient:
-    """Calls of MeteringService over a connection that somebody else closes."""
+    """Calls MeteringService. The caller owns and closes the connection."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     async def checkpoints(self, origin: str = "") -> tuple[bytes, ...]:
-        """The newest cosigned checkpoint of a log, or of each log that the caller may read."""
+        """Return the newest cosigned checkpoint of one log, or of every log the caller may read."""
         request = pb.GetLogCheckpointRequest(origin=origin)
-        answer = await self._unary("GetLogCheckpoint", request)
-        return tuple(answer.notes)
+        response = await self._unary("GetLogCheckpoint", request)
+        return tuple(response.notes)
 
     async def entries(self, origin: str, start: int, end: int) -> AsyncGenerator[list[Leaf], None]:
-        """Entries [start, end) of a log in order; goes on after a broken connection.
+        """Yield entries [start, end) of a log in order, resuming after a disconnect.
 
-        None if `start` is `end`: a reader that is up to date asks the server for nothing.
+        An empty range makes no call.
 
         Raises:
-            IntertieError: OFFSET_MISMATCH if the server sends others than were asked for.
+            IntertieError: OFFSET_MISMATCH if the server sends a different range.
         """
         if start == end:
             return
@@ -81,15 +85,17 @@ class MeteringClient:
                 async for response in responses:
                     yield response
 
-        async with aclosing(self._connection.resumed(reopen)) as responses:
+        async with aclosing(self._connection.resumable_stream(reopen)) as responses:
             async for response in responses:
                 leaves = _leaves(response)
                 if response.start != at or at + len(leaves) > end:
                     raise error(
                         Reason.OFFSET_MISMATCH,
-                        f"{origin}: asked for entries from {at} to {end}, got {len(leaves)} from"
-                        f" {response.start}.",
-                        remedy="Pull again; if it stays so, the server is not to be trusted.",
+                        (
+                            f"{origin}: requested entries {at} to {end}, but received {len(leaves)} "
+                            f"entries starting at {response.start}."
+                        ),
+                        remedy="Pull again. If the error persists, do not trust this server.",
                     )
                 at += len(leaves)
                 yield leaves
@@ -97,44 +103,50 @@ class MeteringClient:
                     return
 
     async def receipt(self, origin: str, seq: int) -> bytes:
-        """The receipt of one record (C2SP tlog-proof)."""
-        answer = await self._unary("GetReceipt", pb.GetReceiptRequest(origin=origin, seq=seq))
-        return bytes(answer.receipt)
+        """Return the receipt of one record (C2SP tlog-proof)."""
+        response = await self._unary("GetReceipt", pb.GetReceiptRequest(origin=origin, seq=seq))
+        return bytes(response.receipt)
 
     async def trust_file(self) -> bytes:
-        """The federation's trust file (C2SP tlog-policy); compare its fingerprints elsewhere."""
-        answer = await self._unary("GetTrustFile", pb.GetTrustFileRequest())
-        return bytes(answer.trust)
+        """Return the trust file (C2SP tlog-policy). Verify its fingerprints out of band."""
+        response = await self._unary("GetTrustFile", pb.GetTrustFileRequest())
+        return bytes(response.trust)
 
     async def grant_keys(self) -> bytes:
-        """The keys that sign grants and statements, as a file; compare its fingerprints too."""
-        answer = await self._unary("GetTrustFile", pb.GetTrustFileRequest())
-        return bytes(answer.grant_keys)
+        """Return the file of keys that sign grants and statements. Verify them out of band."""
+        response = await self._unary("GetTrustFile", pb.GetTrustFileRequest())
+        return bytes(response.grant_keys)
 
     async def grants(self, digests: Sequence[str]) -> list[tuple[SignedGrant, bytes]]:
-        """Fetch up to 1,000 grants, each with the envelope of its observation; not verified yet."""
-        assert len(digests) <= MAX_GRANTS, f"{len(digests)} grants in one call"
-        answer = await self._unary("GetGrants", pb.GetGrantsRequest(sha256=digests))
+        """Fetch up to 1,000 unverified grants by digest, each with its observation envelope."""
+        assert len(digests) <= MAX_GRANTS, f"too many grants in one call: {len(digests)}"
+        response = await self._unary("GetGrants", pb.GetGrantsRequest(sha256=digests))
         return [
             (SignedGrant(g.grant, g.index, tuple(g.proof), g.envelope), g.observation)
-            for g in answer.grants
+            for g in response.grants
         ]
 
     async def price_lists(self, version: str = "") -> list[PublishedPrices]:
-        """The price lists that hold now, or one by its version, which may hold no more."""
-        answer = await self._unary("GetPriceLists", pb.GetPriceListsRequest(version=version))
+        """Return the current price lists, or the given version even if it is no longer current."""
+        response = await self._unary("GetPriceLists", pb.GetPriceListsRequest(version=version))
         return [
             PublishedPrices(bytes(each.envelope), each.common, tuple(each.regions))
-            for each in answer.lists
+            for each in response.lists
         ]
 
     async def statement(
         self, payer: str = "", *, start_ms: int = 0, end_ms: int = 0
     ) -> SignedStatement:
-        """What a payer owes for [start_ms, end_ms) UTC; empty payer = the caller's, 0 = unbound."""
+        """Return the signed statement of what a payer owes for a period.
+
+        Args:
+            payer: Defaults to the caller.
+            start_ms: Inclusive start in UTC milliseconds. 0 means unbounded.
+            end_ms: Exclusive end in UTC milliseconds. 0 means unbounded.
+        """
         request = pb.GetStatementRequest(payer=payer, start_ms=start_ms, end_ms=end_ms)
-        answer = await self._unary("GetStatement", request)
-        return SignedStatement(bytes(answer.statement), bytes(answer.envelope))
+        response = await self._unary("GetStatement", request)
+        return SignedStatement(bytes(response.statement), bytes(response.envelope))
 
     async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - the method's answer
         return await self._connection.unary(MeteringServiceStub, method, request)

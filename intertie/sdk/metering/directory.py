@@ -1,15 +1,15 @@
-"""A pulled log as files: everything that `intertie metering verify` needs, offline.
+"""Store pulled logs as files, with everything that `intertie metering verify` needs offline.
 
-    <dir>/<origin>/entries/<N>     256 leaves each, in the form of C2SP entry bundles
+    <dir>/<origin>/entries/<N>     256 leaves each, as C2SP entry bundles
     <dir>/<origin>/hidden/<N>      (index, hash) of leaves that the reader may not see
     <dir>/<origin>/checkpoint      the cosigned checkpoint, as received
-    <dir>/<origin>/cursor.json     where the next pull goes on
-    <dir>/<origin>/granted         up to which entry the cited grants were asked for
+    <dir>/<origin>/cursor.json     where the next pull continues
+    <dir>/<origin>/granted         number of entries whose grants have been fetched
     <dir>/trust.policy             the trust file that was used
     <dir>/grant.keys               the keys that sign grants
-    <dir>/grants/<sha256>.json     grants that entries cite
+    <dir>/grants/<sha256>.json     grants that entries refer to
 
-Leaves beyond the cursor are from a pull that broke; the next one writes them again.
+Leaves beyond the cursor come from an interrupted pull. The next pull overwrites them.
 """
 
 from collections.abc import Iterator, Sequence
@@ -30,29 +30,29 @@ _HIDDEN_BYTES = 33
 
 
 class LogDirectory:
-    """The files of one log below a directory; a sink of `pull`."""
+    """The files of one log. Implements the `Sink` protocol of `pull`."""
 
     def __init__(self, directory: Path, origin: str) -> None:
-        if fault := relative_path_error(origin):
-            raise invalid("origin", fault)
+        if problem_text := relative_path_error(origin):
+            raise invalid("origin", problem_text)
         self.origin = origin
         self.path = directory / origin
         self._bundle: list[Leaf] = []
         self._next = 0
 
     def cursor(self) -> Cursor:
-        """Where the reader stands; the start of the log in a new directory."""
+        """Return the saved cursor, or the start of the log if there is none."""
         try:
             text = (self.path / CURSOR).read_text(encoding="utf-8")
         except FileNotFoundError:
             return Cursor.start(self.origin)
         cursor = Cursor.from_json(text)
         if cursor.origin != self.origin:
-            raise invalid("cursor", f"{self.path / CURSOR} is of {cursor.origin}")
+            raise invalid("cursor", f"{self.path / CURSOR} belongs to {cursor.origin}")
         return cursor
 
     def begin(self, cursor: Cursor) -> None:
-        """Get ready to write after the cursor; what a broken pull left is dropped."""
+        """Prepare to write after the cursor, discarding leaves from an interrupted pull."""
         self._check_target()
         self._next = cursor.size
         full, rest = divmod(cursor.size, WIDTH)
@@ -61,25 +61,25 @@ class LogDirectory:
             raise self._incomplete(cursor.size)
 
     def _check_target(self) -> None:
-        """Refuse an origin, which the server chooses, that leads to the user's other files."""
+        """Reject an origin whose path would touch unrelated files. The server chooses origins."""
         path = self.path
         for name in reversed(self.origin.split("/")):
             if name.startswith(".") or path.is_symlink() or path.is_file():
-                raise self._occupied(f"{path} is hidden, a symbolic link or a file")
+                raise self._conflict_error(f"{path} is hidden, a symbolic link or a file")
             path = path.parent
         checkpoint = self.path / CHECKPOINT
         if checkpoint.exists():
             if not read_file(checkpoint).startswith(f"{self.origin}\n".encode()):
-                raise self._occupied(f"{checkpoint} does not belong to it")
-        elif {found.name for found in self.path.glob("[!.]*")} - {
+                raise self._conflict_error(f"{checkpoint} belongs to something else")
+        elif {child.name for child in self.path.glob("[!.]*")} - {
             "entries",
             "hidden",
             CURSOR,
             GRANTED,
         }:
-            raise self._occupied(f"{self.path} contains other files")
+            raise self._conflict_error(f"{self.path} contains other files")
 
-    def _occupied(self, why: str) -> IntertieError:
+    def _conflict_error(self, why: str) -> IntertieError:
         return error(
             Reason.ALREADY_EXISTS,
             f"Cannot store the log {self.origin!r}: {why}.",
@@ -87,7 +87,7 @@ class LogDirectory:
         )
 
     def write(self, leaves: Sequence[Leaf]) -> None:
-        """Append leaves; complete bundles are written at once."""
+        """Append leaves. Complete bundles are written immediately."""
         for leaf in leaves:
             self._bundle.append(leaf)
             self._next += 1
@@ -95,9 +95,9 @@ class LogDirectory:
                 self._store(self._next // WIDTH - 1)
                 self._bundle = []
 
-    def reach(self, cursor: Cursor) -> None:
-        """Write the last bundle, the checkpoint, and then the cursor that makes them count."""
-        assert cursor.size == self._next, "the cursor stands behind the last leaf"
+    def commit(self, cursor: Cursor) -> None:
+        """Write the last bundle and the checkpoint, then commit them by writing the cursor."""
+        assert cursor.size == self._next, "the cursor must follow the last leaf"
         if self._bundle:
             self._store(self._next // WIDTH)
         self.path.mkdir(parents=True, exist_ok=True)
@@ -105,35 +105,35 @@ class LogDirectory:
         write_private(self.path / CURSOR, cursor.to_json().encode())
 
     def checkpoint(self) -> bytes:
-        """The cosigned checkpoint."""
+        """Return the cosigned checkpoint."""
         return read_file(self.path / CHECKPOINT)
 
     def leaves(self, start: int = 0) -> Iterator[Leaf]:
-        """The leaves from one on, in order, as far as there are any."""
+        """Yield the stored leaves from index `start`, in order."""
         index, skipped = divmod(start, WIDTH)
-        while found := self._read(index):
-            yield from found[skipped:]
+        while leaves_in_bundle := self._read(index):
+            yield from leaves_in_bundle[skipped:]
             skipped = 0
-            if len(found) < WIDTH:
+            if len(leaves_in_bundle) < WIDTH:
                 return
             index += 1
 
     def leaf(self, seq: int) -> bytes | None:
-        """One leaf by its index; None if it is not here or hidden."""
-        found = self._read(seq // WIDTH)
+        """Return a leaf by index, or None if it is missing or hidden."""
+        leaves_in_bundle = self._read(seq // WIDTH)
         at = seq % WIDTH
-        leaf = found[at] if at < len(found) else None
+        leaf = leaves_in_bundle[at] if at < len(leaves_in_bundle) else None
         return leaf if isinstance(leaf, bytes) else None
 
     def granted(self) -> int:
-        """Up to which entry the cited grants were asked for."""
+        """Return the number of entries whose grants have been fetched."""
         try:
             return strict.size((self.path / GRANTED).read_text(encoding="ascii").strip(), GRANTED)
         except (FileNotFoundError, UnicodeDecodeError, MeteringError):
-            return 0  # asked again, which costs a call and changes nothing
+            return 0  # Fetching again is harmless.
 
     def set_granted(self, size: int) -> None:
-        """Remember that the grants of all entries before this one were asked for."""
+        """Record that the grants of the first `size` entries have been fetched."""
         write_private(self.path / GRANTED, b"%d\n" % size)
 
     def _store(self, index: int) -> None:
@@ -172,31 +172,32 @@ class LogDirectory:
     def _incomplete(self, size: int) -> IntertieError:
         return error(
             Reason.CONFIG_INVALID,
-            f"{self.path} has not the {size} entries that its cursor tells.",
+            f"{self.path} is incomplete: its cursor expects {size} entries.",
             remedy="Remove the directory and pull the log again.",
         )
 
 
-def logs_in(directory: Path) -> list[LogDirectory]:
-    """All pulled logs below a directory, by origin.
+def list_logs(directory: Path) -> list[LogDirectory]:
+    """Return all pulled logs in a directory, sorted by origin.
 
     Raises:
         IntertieError: NOT_FOUND if there is none.
     """
-    found = sorted(directory.rglob(CHECKPOINT)) if directory.is_dir() else []
-    if not found:
+    checkpoints = sorted(directory.rglob(CHECKPOINT)) if directory.is_dir() else []
+    if not checkpoints:
         raise error(
             Reason.NOT_FOUND,
-            f"{directory} holds no pulled log.",
+            f"{directory} contains no pulled log.",
             remedy="Pull one first: intertie metering pull DIR.",
         )
     return [
-        LogDirectory(directory, path.parent.relative_to(directory).as_posix()) for path in found
+        LogDirectory(directory, path.parent.relative_to(directory).as_posix())
+        for path in checkpoints
     ]
 
 
 def read_file(path: Path) -> bytes:
-    """The bytes of a file; NOT_FOUND names it."""
+    """Read a file. Raise NOT_FOUND with its path if that fails."""
     try:
         return path.read_bytes()
     except OSError as problem:

@@ -1,11 +1,11 @@
-"""Signed grants as files, for an offline check of caps: `<dir>/grants/<sha256>.json`.
+"""Store signed grants as `<dir>/grants/<sha256>.json`, to check spending caps offline.
 
     {"grant": base64, "index": 0, "proof": [base64, ...], "envelope": base64, "observation": base64}
 
-Each must be signed by a key of `<dir>/grant.keys`, one `grant-key <hex>` a line. The first pull
-takes that file from the federation, like the trust file: compare its fingerprints once by another
-way. Grants that the pulled records cite and that are not here yet are asked for. An empty
-`<sha256>.open` marks a run that had not ended; every pull fetches its observation again.
+Each grant must be signed by a key in `<dir>/grant.keys`, which has one `grant-key <hex>` per line.
+The first pull downloads that file from the federation, like the trust file, so its fingerprints
+should be verified once out of band. An empty `<sha256>.open` file marks a run that had not ended;
+every pull fetches its observation again.
 """
 
 import binascii
@@ -33,42 +33,42 @@ _CITED = re.compile(rb'"grant_sha256":"([0-9a-f]{64})"')
 async def fetch_grants(
     client: MeteringClient, directory: Path, logs: Sequence[LogDirectory]
 ) -> int:
-    """Fetch the grants that pulled records cite and that are not here yet; how many came.
+    """Fetch the missing grants that pulled records refer to, and return how many were fetched.
 
-    What the federation does not have, or does not show, stays missing: `verify` tells. The next
-    pull asks again, for a federation that was restored gets its grants back.
+    A grant that the federation does not return stays missing, and `verify` reports it. The next
+    pull requests it again, because a restored federation recovers its grants.
 
     Raises:
-        IntertieError: GRANT_INVALID, what came is not what the keys of the directory signed.
+        IntertieError: GRANT_INVALID if a grant is not signed by a key in the directory.
     """
     keys = read_keys(directory / KEYS)
     make_private_directory(directory / GRANTS)
-    for wanted in _pieces(sorted(path.stem for path in (directory / GRANTS).glob("*.open"))):
-        await _fetch(client, directory, wanted, keys)
-    came = 0
+    for requested in _batches(sorted(path.stem for path in (directory / GRANTS).glob("*.open"))):
+        await _fetch(client, directory, requested, keys)
+    fetched = 0
     for log in logs:
         size, has_all = log.cursor().size, True
-        for wanted in _pieces(_missing(directory, log)):
-            came += await _fetch(client, directory, wanted, keys)
-            has_all = has_all and all(_file(directory, digest).exists() for digest in wanted)
+        for requested in _batches(_missing(directory, log)):
+            fetched += await _fetch(client, directory, requested, keys)
+            has_all = has_all and all(_file(directory, digest).exists() for digest in requested)
         if has_all:
             log.set_granted(size)
-    return came
+    return fetched
 
 
 async def _fetch(
-    client: MeteringClient, directory: Path, wanted: Sequence[str], keys: Sequence[StatementKey]
+    client: MeteringClient, directory: Path, requested: Sequence[str], keys: Sequence[StatementKey]
 ) -> int:
     count = 0
-    for signed, envelope in await client.grants(wanted):
+    for signed, envelope in await client.grants(requested):
         digest = grant_sha256(signed.grant)
-        if digest not in wanted:
+        if digest not in requested:
             continue
         observed = verify_observation(envelope, verify_grant(signed, keys), keys)
         marker = _file(directory, digest).with_suffix(".open")
         if not observed.ended:
             write_private(marker, b"")
-        write_private(_file(directory, digest), _written(signed, envelope))
+        write_private(_file(directory, digest), _encode(signed, envelope))
         if observed.ended:
             marker.unlink(missing_ok=True)
         count += 1
@@ -76,7 +76,7 @@ async def _fetch(
 
 
 def _missing(directory: Path, log: LogDirectory) -> Iterator[str]:
-    """Digests that records cite after those that were looked at by an earlier pull."""
+    """Yield the digests of missing grants, skipping records that an earlier pull covered."""
     seen: set[str] = set()
     for leaf in log.leaves(log.granted()):
         cited = _CITED.search(leaf) if isinstance(leaf, bytes) else None
@@ -87,15 +87,15 @@ def _missing(directory: Path, log: LogDirectory) -> Iterator[str]:
                 yield digest
 
 
-def _pieces(digests: Iterable[str]) -> Iterator[list[str]]:
-    piece: list[str] = []
+def _batches(digests: Iterable[str]) -> Iterator[list[str]]:
+    batch: list[str] = []
     for digest in digests:
-        piece.append(digest)
-        if len(piece) == MAX_GRANTS:
-            yield piece
-            piece = []
-    if piece:
-        yield piece
+        batch.append(digest)
+        if len(batch) == MAX_GRANTS:
+            yield batch
+            batch = []
+    if batch:
+        yield batch
 
 
 def load_grants(directory: Path, keys: Iterable[StatementKey]) -> dict[str, Observation]:
@@ -117,22 +117,24 @@ def load_grants(directory: Path, keys: Iterable[StatementKey]) -> dict[str, Obse
 
 
 def read_keys(path: Path) -> tuple[StatementKey, ...]:
-    """The keys of a `grant.keys` file; lines that begin with `#` are for people."""
+    """Read a `grant.keys` file. Lines that start with `#` are comments."""
     return parse_keys(read_file(path), str(path))
 
 
 def parse_keys(data: bytes, source: str) -> tuple[StatementKey, ...]:
-    """The same of the bytes of such a file."""
+    """Parse the contents of a `grant.keys` file. `source` names it in errors."""
     keys: list[StatementKey] = []
     for line in data.decode("utf-8", "replace").split("\n"):
         if not line.strip() or line.startswith("#"):
             continue
         match = _KEY_LINE.fullmatch(line.strip())
         if match is None:
-            raise invalid(source, f"{line[:80]!r} is not `grant-key` and 64 hexadecimal digits")
+            raise invalid(
+                source, f"{line[:80]!r} is not `grant-key` followed by 64 hexadecimal digits"
+            )
         keys.append(StatementKey(bytes.fromhex(match[1])))
     if not keys:
-        raise invalid(source, "names no grant key")
+        raise invalid(source, "contains no grant key")
     return tuple(keys)
 
 
@@ -140,7 +142,7 @@ def _file(directory: Path, digest: str) -> Path:
     return directory / GRANTS / f"{digest}.json"
 
 
-def _written(signed: SignedGrant, observation: bytes) -> bytes:
+def _encode(signed: SignedGrant, observation: bytes) -> bytes:
     state = {
         "grant": b64encode(signed.grant).decode(),
         "index": signed.index,
@@ -159,7 +161,7 @@ def _parse(data: bytes) -> tuple[SignedGrant, bytes]:
         observation = b64decode(state["observation"], validate=True)
         index = state["index"]
     except (ValueError, KeyError, TypeError, binascii.Error) as problem:
-        raise error(Reason.CONFIG_INVALID, f"is no signed grant: {problem}.") from None
+        raise error(Reason.CONFIG_INVALID, f"is not a signed grant: {problem}.") from None
     if type(index) is not int:
-        raise error(Reason.CONFIG_INVALID, "is no signed grant: index must be a number.")
+        raise error(Reason.CONFIG_INVALID, "is not a signed grant: index must be a number.")
     return SignedGrant(grant, index, proof, envelope), observation

@@ -1,7 +1,7 @@
-"""Pulling a log: every leaf is hashed while it comes, and at the checkpoint the root must hold.
+"""Pull a metering log, hashing each leaf and checking the root against the checkpoint.
 
-The cursor moves only then, so what a broken or lying server sent is never built upon. Must not
-judge records: that is `intertie.metering.verify.verify_log`, over what was pulled.
+The cursor advances only after that check, so later pulls never build on data from a faulty or
+malicious server. `intertie.metering.verify.verify_log` validates the records themselves.
 """
 
 from collections.abc import Callable, Sequence
@@ -16,25 +16,25 @@ from intertie.metering.log.trust import Trust, VerifiedCheckpoint
 from intertie.metering.verify import Leaf, check_head, check_root
 from intertie.sdk.metering.client import MeteringClient
 
-OnPulled = Callable[[int, int], None]
-"""Told (entries pulled, entries in the log) while pulling."""
+OnPullProgress = Callable[[int, int], None]
+"""Progress callback, called with (entries pulled, entries in the log)."""
 
 
 class Sink(Protocol):
-    """Takes the leaves of one log in order. `reach` says that all up to there are proven."""
+    """Receives the leaves of one log in order."""
 
     def write(self, leaves: Sequence[Leaf]) -> None:
-        """Take the next leaves."""
+        """Append unverified leaves."""
         ...
 
-    def reach(self, cursor: Cursor) -> None:
-        """Keep what was written: the root held."""
+    def commit(self, cursor: Cursor) -> None:
+        """Commit the leaves up to the cursor. Their root hash has been verified."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class Pulled:
-    """Where the reader stands now, under which checkpoint, and how many entries were new."""
+class PullResult:
+    """The result of a pull: the new cursor, its checkpoint and the number of new entries."""
 
     cursor: Cursor
     opened: VerifiedCheckpoint
@@ -46,12 +46,20 @@ async def pull(
     cursor: Cursor,
     sink: Sink,
     trust: Trust,
-    on_pulled: OnPulled | None = None,
-) -> Pulled:
+    on_pulled: OnPullProgress | None = None,
+) -> PullResult:
     """Pull a log from a cursor to its newest cosigned checkpoint.
 
+    Args:
+        client: The metering client.
+        cursor: The position that the previous pull reached.
+        sink: Receives the new leaves.
+        trust: The keys that must have signed the checkpoint.
+        on_pulled: Progress callback.
+
     Raises:
-        MeteringError: the checkpoint or the root does not hold; the sink was not told to keep.
+        MeteringError: The checkpoint or root hash failed verification. Nothing is committed.
+        IntertieError: NOT_FOUND if the log has no cosigned checkpoint.
     """
     notes = await client.checkpoints(cursor.origin)
     if len(notes) != 1:
@@ -72,8 +80,8 @@ async def pull(
                 if on_pulled is not None:
                     on_pulled(tree.size, size)
     reached = check_root(Cursor(cursor.origin, tree, opened.signed), opened)
-    sink.reach(reached)
-    return Pulled(reached, opened, size - cursor.size)
+    sink.commit(reached)
+    return PullResult(reached, opened, size - cursor.size)
 
 
 def _digest(leaf: Leaf) -> bytes:

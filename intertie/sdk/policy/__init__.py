@@ -1,1 +1,1 @@
-"""Residency policies for programs and people: files, test cases, and the client that sets them."""
+"""Residency policy files, their test cases and the policy client."""

@@ -1,4 +1,4 @@
-"""The client of the residency policy: read it, set it, see what another one would change."""
+"""Client for the federation's residency policy."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -16,7 +16,7 @@ PAGE = 200
 
 
 class PolicyVersion(Value, frozen=True, kw_only=True):
-    """A version of the policy; `body` is its canonical bytes, empty in lists."""
+    """A version of the policy. `body` contains its canonical bytes and is empty in listings."""
 
     name: str
     revision: int
@@ -29,12 +29,12 @@ class PolicyVersion(Value, frozen=True, kw_only=True):
 
     @property
     def policy(self) -> Policy:
-        """The policy of the body."""
+        """The decoded `body`."""
         return decode_policy(self.body)
 
 
 class PolicyChange(Value, frozen=True, kw_only=True):
-    """A verdict that another policy would change; `assigned` = the task is there now."""
+    """A verdict that a proposed policy would change. `assigned` means the task is in that region."""
 
     task: str
     region: str
@@ -46,7 +46,7 @@ class PolicyChange(Value, frozen=True, kw_only=True):
 
 
 class Rehearsal(Value, frozen=True):
-    """What another policy would change: the first changes, how many in all, of how many tasks."""
+    """The result of a dry run: the first changes, the total number of changes, and of tasks."""
 
     changes: tuple[PolicyChange, ...]
     total: int
@@ -58,15 +58,24 @@ CHANGE = mapper(PolicyChange, pb.PolicyChange)
 
 
 class PolicyClient(ServiceClient):
-    """See the module's text."""
+    """Reads, replaces and dry-runs the residency policy."""
 
     async def get(self, sha256: str = "") -> PolicyVersion:
-        """The version that holds, or one by its digest."""
+        """Return the current version, or the version with the given digest."""
         name = full_name("policies", sha256) if sha256 else ""
         return VERSION.from_pb(await self._call("GetPolicy", pb.GetPolicyRequest(name=name)))
 
     async def set(self, policy: Policy, *, etag: str, reason: str) -> PolicyVersion:
-        """Replace the version with this etag; empty = whichever. ETAG_MISMATCH if it is gone."""
+        """Replace the policy and return the new version.
+
+        Args:
+            policy: The new policy.
+            etag: Etag of the version to replace. Empty replaces any version.
+            reason: Recorded in the policy history.
+
+        Raises:
+            IntertieError: ETAG_MISMATCH if the policy has changed since `etag` was read.
+        """
         request = pb.SetPolicyRequest(
             body=policy.canonical if policy.is_set else b"",
             etag=etag,
@@ -76,20 +85,20 @@ class PolicyClient(ServiceClient):
         return VERSION.from_pb(await self._call("SetPolicy", request))
 
     async def history(self) -> AsyncIterator[PolicyVersion]:
-        """Versions, the newest first, without bodies."""
+        """Yield all versions, newest first, without their bodies."""
         request = pb.ListPolicyVersionsRequest(page_size=PAGE)
         async for page in self.connection.pages(PolicyServiceStub, "ListPolicyVersions", request):
-            for found in page.policies:
-                yield VERSION.from_pb(found)
+            for version in page.policies:
+                yield VERSION.from_pb(version)
 
     async def rehearse(self, policy: Policy) -> Rehearsal:
-        """What the policy would change for live tasks: the first 1,000 changes, and the total."""
+        """Return how a policy would affect active tasks: the first 1,000 changes and the total."""
         body = policy.canonical if policy.is_set else b""
-        answer = await self._call(
+        response = await self._call(
             "RehearsePolicy", pb.RehearsePolicyRequest(body=body, limit=1_000)
         )
-        changes = tuple(CHANGE.from_pb(change) for change in answer.changes)
-        return Rehearsal(changes, answer.total, answer.tasks)
+        changes = tuple(CHANGE.from_pb(change) for change in response.changes)
+        return Rehearsal(changes, response.total, response.tasks)
 
     async def _call(self, method: str, request: object) -> Any:  # noqa: ANN401 - its answer
         return await self.connection.unary(PolicyServiceStub, method, request)

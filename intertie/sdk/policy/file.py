@@ -1,6 +1,6 @@
-"""Policy files: YAML to a `Policy`, files of test cases, and their JSON Schemas.
+"""Read and write policy files and their test cases, and provide the JSON Schema.
 
-Every fault names its line and path. Must not judge: `intertie.residency` does.
+Errors include the line and field path. `intertie.residency` evaluates the rules.
 """
 
 from decimal import Decimal
@@ -23,14 +23,18 @@ from intertie.residency import (
     decide,
 )
 from intertie.residency.parser import read_policy
-from intertie.sdk.specfile import load_value, located
+from intertie.sdk.specfile import load_value, with_line_numbers
 from intertie.sdk.strictyaml import MAX_BYTES, Node, parse
 from intertie.sdk.taskschema import DRAFT
 from intertie.values import Value
 
 
 def load_policy(path: Path) -> Policy:
-    """Read and check a policy file."""
+    """Read and validate a policy file.
+
+    Raises:
+        IntertieError: NOT_FOUND if the file cannot be read; see also `parse_policy`.
+    """
     try:
         with path.open("rb") as file:
             data = file.read(MAX_BYTES + 1)
@@ -40,16 +44,20 @@ def load_policy(path: Path) -> Policy:
 
 
 def parse_policy(data: bytes, source: str = "policy.yaml") -> Policy:
-    """The policy of a YAML text; CallerError with all faults, each with its line and path."""
+    """Parse a policy from YAML. `source` names the file in errors.
+
+    Raises:
+        CallerError: The policy is invalid. Lists every error with its line and field path.
+    """
     root = parse(data, source)
     try:
         return read_policy(_plain(root))
-    except CallerError as fault:
-        raise located(fault, root, source) from None
+    except CallerError as exc:
+        raise with_line_numbers(exc, root, source) from None
 
 
 def dump_policy(policy: Policy) -> str:
-    """A policy as the text of a file; reading it gives the same policy."""
+    """Serialize a policy as YAML that `parse_policy` reads back unchanged."""
     fields = policy.to_fields()
     del fields["type"]
     return yaml.safe_dump(fields, sort_keys=False, allow_unicode=True, width=100)
@@ -71,11 +79,12 @@ def _plain(node: Node) -> Any:  # noqa: ANN401 - plain data of any form
 
 
 class Case(Value, frozen=True, kw_only=True):
-    """One line of a file of cases: a place for a task, or a move of data, and what is expected.
+    """A policy test case: a task placement or a data transfer, and the expected verdict.
 
-    With `place`, may a task with these bounds and, from `source`, this data be there? Without, may
-    bytes of a task at `source` leave for `to`? `expect` is `allowed` or `refused`; `rule`, if
-    given, is the rule that must decide. `day` is the day that counts.
+    With `place`, the case checks whether a task with these constraints and data from `source` may
+    run there. Without it, the case checks whether a task's data may move from `source` to `to`.
+    `expect` is `allowed` or `refused`. `rule`, if set, must be the deciding rule. `day` is the date
+    of the evaluation.
     """
 
     expect: str
@@ -94,52 +103,58 @@ class Case(Value, frozen=True, kw_only=True):
 
 
 class Cases(Value, frozen=True, kw_only=True):
-    """A file of cases; `day` is the day of all that name none."""
+    """A file of test cases. `day` is the default evaluation date."""
 
     cases: tuple[Case, ...]
     day: str = ""
 
 
-class Judged(Value, frozen=True):
-    """A case with its verdict."""
+class CaseResult(Value, frozen=True):
+    """A test case and its verdict."""
 
     number: int
     case: Case
     ruling: ResidencyDecision
 
     @property
-    def holds(self) -> bool:
-        """Whether the verdict, and the rule if one is named, are the expected ones."""
+    def passed(self) -> bool:
+        """Whether the verdict, and the rule if the case names one, are as expected."""
         verdict = "allowed" if self.ruling.allowed else "refused"
         named = not self.case.rule or self.case.rule == self.ruling.rule
         return verdict == self.case.expect and named
 
 
 def load_cases(path: Path) -> Cases:
-    """Read a file of cases."""
+    """Read and validate a file of test cases."""
     cases = load_value(path, Cases)
     for i, case in enumerate(cases.cases):
         if case.expect not in ("allowed", "refused"):
-            told = f"{path}: cases[{i}].expect: {case.expect[:40]!r} is not allowed or refused."
-            raise error(Reason.INVALID_FIELD, told)
+            message = (
+                f"{path}: cases[{i}].expect: must be allowed or refused, not {case.expect[:40]!r}."
+            )
+            raise error(Reason.INVALID_FIELD, message)
         if not case.place and not (case.source and case.to):
-            told = f"{path}: cases[{i}]: give a place, or source and to."
-            raise error(Reason.INVALID_FIELD, told)
+            message = f"{path}: cases[{i}]: set either place, or both source and to."
+            raise error(Reason.INVALID_FIELD, message)
     return cases
 
 
-def judge(policy: Policy, cases: Cases, today: str) -> list[Judged]:
-    """Every case with its verdict, in order. Raises INVALID_FIELD for an unknown name."""
+def evaluate_cases(policy: Policy, cases: Cases, today: str) -> list[CaseResult]:
+    """Evaluate the cases in order. `today` (YYYY-MM-DD) applies to cases without a date.
+
+    Raises:
+        IntertieError: INVALID_FIELD for an unknown zone, place or data class.
+    """
     for i, case in enumerate(cases.cases):
         _check_names(f"cases[{i}]", policy, case)
     return [
-        Judged(number, case, _ruling(policy, case, case.day or cases.day or today))
+        CaseResult(number, case, _ruling(policy, case, case.day or cases.day or today))
         for number, case in enumerate(cases.cases, 1)
     ]
 
 
 def _check_names(field: str, policy: Policy, case: Case) -> None:
-    """An unknown name is always refused, so a mistyped case would pass without testing a rule."""
+    """Reject unknown names. The policy refuses them, so a typo could make a case pass."""
     zones, classes = tuple(zone.name for zone in policy.zones), dict(policy.data_classes)
     for area in (*case.within, *case.not_within):
         if area not in zones and place_error(area):
@@ -177,23 +192,23 @@ _AREAS = {
 
 
 def policy_schema() -> dict[str, Any]:
-    """The schema of policy files; `intertie schema policy` prints it."""
+    """Return the JSON Schema of policy files, which `intertie schema policy` prints."""
     name = {"type": "string", "pattern": "^[a-z][a-z0-9_-]{0,62}$"}
     text = {"type": "string"}
     rule = {
         "type": "object",
-        "description": "Data of these classes may move so. What no rule names may not move.",
+        "description": "Allows transfers of some data classes. Transfers that match no rule are refused.",
         "additionalProperties": False,
         "required": ["name", "data", "from", "to"],
         "properties": {
             "name": name,
             "data": {**_AREAS, "description": "Data classes."},
-            "from": {**_AREAS, "description": "Where the data is; * is everywhere."},
-            "to": {**_AREAS, "description": "Where it may go; * is everywhere."},
-            "except": {**_AREAS, "description": "Where it may not go in spite of `to`."},
-            "basis": {**_AREAS, "description": "The task must claim one of these."},
-            "reference": {**text, "description": "The law or contract behind it."},
-            "expires": {**text, "description": "The last day, as 2027-12-31."},
+            "from": {**_AREAS, "description": "Source of the data; * matches all."},
+            "to": {**_AREAS, "description": "Allowed destinations; * matches all."},
+            "except": {**_AREAS, "description": "Destinations excluded from `to`."},
+            "basis": {**_AREAS, "description": "The task must declare one of these legal bases."},
+            "reference": {**text, "description": "The law or contract that supports this rule."},
+            "expires": {**text, "description": "Last valid day, for example 2027-12-31."},
         },
     }
     return {

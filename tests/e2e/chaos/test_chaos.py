@@ -31,7 +31,7 @@ from intertie.model.pool import NodeCapability
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from intertie.sdk.client import Client
-from intertie.sdk.connection import Patience
+from intertie.sdk.connection import Timeouts
 from intertie.sdk.pool import PoolClient
 from intertie.twin.checkers.all import all_checkers
 from intertie.twin.checkers.base import CheckerSet, Violation
@@ -59,7 +59,7 @@ DURATIONS_S = (0.5, 3.0, 9.0, 25.0)
 MAX_CLOCK_OFFSET_MS = 240_000
 """Maximum clock offset. Any two clocks stay within the tolerated skew of 10 minutes."""
 FULL_S = 4.0
-LONG_TIMEOUTS = Patience(retry_s=180.0)
+LONG_TIMEOUTS = Timeouts(retry_s=180.0)
 WORK = (
     LOG_SCRIPT + "for _ in $(seq $1); do sleep 0.1; log_event alive $$ $own_start; done; echo done"
 )
@@ -327,14 +327,14 @@ def bodies(store: str) -> Decoders:
 @pytest.fixture
 async def client(chaos_cluster: ChaosCluster) -> AsyncIterator[Client]:
     config = chaos_cluster.cluster.layout.context_file
-    async with Client.from_context("dev", config=config, patience=LONG_TIMEOUTS) as client:
+    async with Client.from_context("dev", config=config, timeouts=LONG_TIMEOUTS) as client:
         yield client
 
 
 @pytest.fixture
 async def billing_client(chaos_cluster: ChaosCluster) -> AsyncIterator[Client]:
     config = chaos_cluster.cluster.layout.context_file
-    async with Client.from_context("dev-billing", config=config, patience=LONG_TIMEOUTS) as client:
+    async with Client.from_context("dev-billing", config=config, timeouts=LONG_TIMEOUTS) as client:
         yield client
 
 
@@ -342,7 +342,7 @@ async def release_nodes(chaos_cluster: ChaosCluster) -> None:
     """Release the nodes that were quarantined for losing tasks, as their operators would."""
     for region in REGIONS:
         config = chaos_cluster.cluster.layout.context_file
-        async with PoolClient.from_context(region, config=config, patience=LONG_TIMEOUTS) as pool:
+        async with PoolClient.from_context(region, config=config, timeouts=LONG_TIMEOUTS) as pool:
             async for node in pool.list_nodes():
                 if node.quarantine:
                     await pool.release_node(node.id, "chaos test")

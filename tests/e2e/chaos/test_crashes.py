@@ -18,7 +18,7 @@ import pytest
 from intertie.devcluster.layout import TRUST_DOMAIN
 from intertie.model.task import Task
 from intertie.sdk.client import Client
-from intertie.sdk.connection import Patience
+from intertie.sdk.connection import Timeouts
 from tests.support.chaos.guarantees import check_guarantees
 from tests.support.cluster import RealCluster, User
 from tests.support.process_log import LOG_SCRIPT
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.alone, pytest.mark.timeout(240)]
 SEED = int(os.environ.get("INTERTIE_TEST_SEED", "20261130"))
 KINDS = ("federation", "region", "agent", "supervisor", "node", "etcd")
 ROUNDS = 1
-LONG_TIMEOUTS = Patience(retry_s=60.0)
+LONG_TIMEOUTS = Timeouts(retry_s=60.0)
 SHORT = LOG_SCRIPT + "sleep 0.2; log_event alive $$ $own_start; echo done"
 COMMITS = {"federation": 4, "region": 4, "agent": 2, "supervisor": 1}
 """Minimum number of commits that each process makes for a short task, even with batching."""
@@ -95,7 +95,7 @@ class Killer:
 @pytest.fixture
 async def billing_client(cluster: RealCluster) -> AsyncIterator[Client]:
     config = cluster.layout.context_file
-    async with Client.from_context("dev-billing", config=config, patience=LONG_TIMEOUTS) as client:
+    async with Client.from_context("dev-billing", config=config, timeouts=LONG_TIMEOUTS) as client:
         yield client
 
 
@@ -167,7 +167,7 @@ class Guarantees:
 def guarantees(
     user: User, liveness_file: Path, billing_client: Client, tmp_path: Path
 ) -> Guarantees:
-    user.client.connection.patience = LONG_TIMEOUTS
+    user.client.connection.timeouts = LONG_TIMEOUTS
     return Guarantees(user, liveness_file, billing_client, tmp_path)
 
 

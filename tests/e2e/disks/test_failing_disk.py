@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from intertie.model.states import TaskState
-from intertie.sdk.connection import Patience
+from intertie.sdk.connection import Timeouts
 from tests.support.cluster import RealCluster, connect
 from tests.support.disks.failing import FailingDisk
 from tests.support.native import NoCompilerError
@@ -46,7 +46,7 @@ async def test_failing_disk_loses_and_stops_no_task(
     async with connect(own_cluster) as user:
         task = await user.submit("sleep 1000")
         run = await user.wait_running(task)
-        user.client.connection.patience = Patience(call_s=20.0 + HANG_S, retry_s=60.0 + HANG_S)
+        user.client.connection.timeouts = Timeouts(call_s=20.0 + HANG_S, retry_s=60.0 + HANG_S)
         if fault == "refuses":
             disk.refuse(store)
         else:

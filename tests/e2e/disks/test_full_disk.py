@@ -8,7 +8,7 @@ import pytest
 from intertie.errors import IntertieError
 from intertie.model.states import Reachability, TaskState
 from intertie.model.task import Task
-from intertie.sdk.connection import Patience
+from intertie.sdk.connection import Timeouts
 from tests.support.cluster import RealCluster, User, connect, last_run
 from tests.support.disks.small import SmallDisk
 from tests.support.waiting import let_pass
@@ -53,9 +53,9 @@ async def test_full_federation_disk_stops_only_acknowledgements(disks: SmallDisk
         task = await user.submit("sleep 1000")
         run = await user.wait_running(task)
         disks.federation.fill()
-        patience, user.client.connection.patience = (
-            user.client.connection.patience,
-            Patience(call_s=5.0, retry_s=2.0),
+        patience, user.client.connection.timeouts = (
+            user.client.connection.timeouts,
+            Timeouts(call_s=5.0, retry_s=2.0),
         )
         with pytest.raises(IntertieError) as refused:
             await submit_all(user, 2_000)
@@ -64,7 +64,7 @@ async def test_full_federation_disk_stops_only_acknowledgements(disks: SmallDisk
         assert last_run(await user.client.get_task(str(task.name))).token == run.token
         assert user.processes(task)
         disks.federation.free()
-        user.client.connection.patience = patience
+        user.client.connection.timeouts = patience
         done = await user.wait(await user.submit("true"))
         assert done.state is TaskState.SUCCEEDED
         listed = {str(t.name) async for t in user.client.list_tasks()}

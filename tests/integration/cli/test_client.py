@@ -13,10 +13,10 @@ import pytest
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import FileRef, Placement, RunSpec, TaskSpec
 from intertie.model.states import TaskState
-from intertie.sdk.calls.uploading import Progress, Uploader
+from intertie.sdk.calls.upload import Progress, Uploader
 from intertie.sdk.client import Client
-from intertie.sdk.connection import Patience
-from intertie.sdk.specfile import spec_of
+from intertie.sdk.connection import Timeouts
+from intertie.sdk.specfile import spec_from_dict
 from intertie.sdk.sync import SyncClient
 from intertie.values import changed
 from tests.support.cli_harness import Place
@@ -45,7 +45,7 @@ def proxy(place: Place) -> Iterator[FaultProxy]:
 def through(place: Place, proxy: FaultProxy, **options: Any) -> Client:
     """A client that dials the proxy."""
     direct = place.contexts().get("test").federation()
-    options.setdefault("patience", Patience(retry_s=15.0, stream_s=20.0))
+    options.setdefault("timeouts", Timeouts(retry_s=15.0, stream_s=20.0))
     return Client(replace(direct, target=proxy.endpoint), **options)
 
 
@@ -212,7 +212,7 @@ async def test_a_reused_request_id_with_another_spec_is_a_conflict(place: Place)
 
 async def test_an_unreachable_server_is_told_after_the_patience_with_a_remedy(place: Place) -> None:
     endpoint = replace(place.contexts().get("test").federation(), target="127.0.0.1:1")
-    async with Client(endpoint, patience=Patience(retry_s=0.3)) as client:
+    async with Client(endpoint, timeouts=Timeouts(retry_s=0.3)) as client:
         with pytest.raises(IntertieError) as caught:
             await client.get_region("eu")
     assert caught.value.reason is Reason.UNREACHABLE
@@ -232,7 +232,7 @@ async def test_an_ended_certificate_is_named_before_any_call(place: Place) -> No
 def test_the_client_without_asyncio_does_the_same(place: Place, tmp_path: Path) -> None:
     endpoint = place.contexts().get("test").federation()
     with SyncClient(endpoint) as client:
-        task = client.create_task(spec_of({"name": "sync", "run": {"command": ["true"]}}))
+        task = client.create_task(spec_from_dict({"name": "sync", "run": {"command": ["true"]}}))
         name = str(task.name)
         assert client.project == "demo"
         assert name in [str(listed.name) for listed in client.list_tasks()]

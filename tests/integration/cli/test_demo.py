@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from intertie.cli.calling import INTERRUPTED
+from intertie.cli.clients import INTERRUPTED
 from intertie.devcluster.cluster import Cluster
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 

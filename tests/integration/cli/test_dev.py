@@ -80,7 +80,7 @@ async def test_what_fails_half_way_is_named_and_continued_and_etcd_keeps_its_dat
     whole = pids(cluster)
     assert half.items() <= whole.items(), "what ran was left alone"
     assert set(whole) == set(cluster.names)
-    assert ("Note:" in continued.stdout) == bool(configs.isolation())
+    assert ("Note:" in continued.stdout) == bool(configs.isolation_warning())
 
     other = up(cluster, "--agents", "3")
     assert other.exit_code == Exit.CONFLICT, other.output

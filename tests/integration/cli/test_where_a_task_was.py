@@ -60,7 +60,7 @@ def write(path: Path, *bodies: records.Body, breaks: bool = False) -> Path:
     directory = LogDirectory(path, ORIGIN)
     directory.begin(Cursor.start(ORIGIN))
     directory.write(leaves)
-    directory.reach(Cursor(ORIGIN, tree, signed))
+    directory.commit(Cursor(ORIGIN, tree, signed))
     trust = path / "trust.policy"
     trust.write_text(format_trust(Trust((log.key,), {"w": witness.key}, {}, "w")))
     return trust

@@ -17,14 +17,14 @@ from intertie.enrollment.throttle import MAX_FAILURES
 from intertie.errors import IntertieError, Reason
 from intertie.pki.authority import create_root, new_key, root_pin
 from intertie.pki.issue import create_csr
-from intertie.sdk.membership.joiner import Joiner
+from intertie.sdk.membership.join_client import JoinClient
 from tests.support.joining_harness import JoinHarness
 
 LOCATION: dict[str, Any] = {"jurisdiction": "DE/DE-HE/fra1"}
 MINUTE_MS = 60_000
 
 
-async def refused(joiner_of: Awaitable[Joiner], csr: bytes = b"", **more: Any) -> IntertieError:
+async def refused(joiner_of: Awaitable[JoinClient], csr: bytes = b"", **more: Any) -> IntertieError:
     """Send a join request that must fail, and return its error."""
     async with await joiner_of as joiner:
         with pytest.raises(IntertieError) as caught:
@@ -43,13 +43,13 @@ def test_used_token_is_rejected_for_another_key(harness: JoinHarness) -> None:
 
     async def scenario() -> None:
         key = create_csr(new_key())
-        async with await Joiner.open(harness.endpoint, token) as joiner:
+        async with await JoinClient.open(harness.endpoint, token) as joiner:
             first = await joiner.request_join(key, **LOCATION)
             assert await joiner.request_join(key, **LOCATION) == first, (
                 "the same key may come again"
             )
             assert (await joiner.get_join()).state == first.state
-        assert why(await refused(Joiner.open(harness.endpoint, token))) == "used"
+        assert why(await refused(JoinClient.open(harness.endpoint, token))) == "used"
 
     asyncio.run(scenario())
 
@@ -103,7 +103,7 @@ def test_removed_region_cannot_join_again(harness: JoinHarness, tmp_path: Path) 
 def test_token_of_another_federation_is_unknown(harness: JoinHarness) -> None:
     pin = parse_join_string(harness.token("region", "--region", "eu")).pin
     foreign = new_join_string(Purpose.REGION, pin, SystemIds()).reveal()
-    problem = asyncio.run(refused(Joiner.open(harness.endpoint, foreign)))
+    problem = asyncio.run(refused(JoinClient.open(harness.endpoint, foreign)))
     assert why(problem) == "unknown"
 
 
@@ -118,7 +118,7 @@ def test_token_is_not_sent_to_a_server_with_another_root(harness: JoinHarness) -
 def test_clock_skew_of_eleven_minutes_is_reported(harness: JoinHarness) -> None:
     token = harness.token("region", "--region", "eu")
     clock = SystemClock(offset_ms=11 * MINUTE_MS)
-    problem = asyncio.run(refused(Joiner.open(harness.endpoint, token, clock=clock)))
+    problem = asyncio.run(refused(JoinClient.open(harness.endpoint, token, clock=clock)))
     assert problem.reason is Reason.CLOCK_SKEW
     assert "11.0 minutes ahead" in problem.message
 
@@ -142,7 +142,7 @@ def test_names_in_a_csr_are_ignored(harness: JoinHarness) -> None:
     csr = builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
     async def scenario() -> bytes:
-        async with await Joiner.open(harness.endpoint, token) as joiner:
+        async with await JoinClient.open(harness.endpoint, token) as joiner:
             credentials = (await joiner.request_join(csr)).credentials
             assert credentials is not None
             return credentials.cert_pem
@@ -167,7 +167,7 @@ def test_invalid_field_is_named_and_does_not_use_up_the_token(
     harness: JoinHarness, more: dict[str, Any], field: str
 ) -> None:
     token = harness.token("region", "--region", "eu")
-    problem = asyncio.run(refused(Joiner.open(harness.endpoint, token), **more))
+    problem = asyncio.run(refused(JoinClient.open(harness.endpoint, token), **more))
     assert problem.fields[0].field == field
     harness.join_region(token, harness.path / "eu", "--no-wait")
 
@@ -178,7 +178,7 @@ def test_wrong_tokens_are_rate_limited(harness: JoinHarness) -> None:
     async def scenario() -> list[Reason]:
         token = new_join_string(Purpose.REGION, pin, SystemIds()).reveal()
         found = []
-        async with await Joiner.open(harness.endpoint, token) as joiner:
+        async with await JoinClient.open(harness.endpoint, token) as joiner:
             for _ in range(MAX_FAILURES + 1):
                 with pytest.raises(IntertieError) as caught:
                     await joiner.request_join(b"x", **LOCATION)

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 from intertie.cli.app import COMMANDS, app
 from intertie.devcluster import configs
 from intertie.errors import CATALOGUE, Exit, Reason
-from intertie.sdk.membership.node_setup import closed_to_others
+from intertie.sdk.membership.node_setup import find_private_path
 from tools.docs import cli, errors, tasks
 
 QUICK = """
@@ -133,14 +133,14 @@ def test_a_program_below_a_private_directory_is_closed_to_others(tmp_path: Path)
     program.parent.mkdir(parents=True)
     program.touch(mode=0o755)
     program.parents[1].chmod(0o700)
-    assert closed_to_others(program) == program.parents[1]
+    assert find_private_path(program) == program.parents[1]
 
 
 def test_dev_says_what_tasks_of_ones_own_user_can_do(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1_000)
     assert configs.first_uid(1) == 0
-    assert "only root" in configs.isolation()
-    assert "whatever you can" in configs.isolation()
+    assert "only root" in configs.isolation_warning()
+    assert "whatever you can" in configs.isolation_warning()
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from examples.demo.scene import CORE, EDGE, EUROPE, WEST
-from examples.demo.telling import Telling
-from examples.demo.verdicts import fails, show_plan
+from examples.demo.context import CORE, EDGE, EUROPE, WEST
+from examples.demo.reporter import Reporter
+from examples.demo.verdicts import failed_checks, show_plan
 from intertie.cli.app import app
 from intertie.devcluster.plan import read_plan
 from intertie.errors import Exit, IntertieError
@@ -65,27 +65,27 @@ def test_what_a_task_of_places_names_is_in_the_plan_or_the_policy(path: Path) ->
 def test_the_west_of_the_example_can_come_later() -> None:
     plan = read_plan(EXAMPLES / "regions.toml")
     assert {region.id for region in plan.region} == {EDGE, CORE, WEST, EUROPE}
-    assert [region.id for region in plan.keeping(WEST).region if region.later] == [WEST]
+    assert [region.id for region in plan.with_deferred(WEST).region if region.later] == [WEST]
 
 
 def test_a_plan_shows_all_checks_of_the_chosen_region_and_the_failing_ones_of_others(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    show_plan(Telling(), PLAN)
+    show_plan(Reporter(), PLAN)
     lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
     assert "* west can run now - 1.00 EUR -" in lines
     assert "far cannot - - - - residency: needs within CN, has DE/DE-HE" in lines
     assert "west residency within CN CN/CN-GZ yes" in lines
     assert "far residency within CN DE/DE-HE NO" in lines
     assert not [line for line in lines if line.startswith("far state")]
-    assert fails(PLAN.verdicts[1]) == ["residency"]
+    assert failed_checks(PLAN.verdicts[1]) == ["residency"]
 
 
 def test_a_claim_that_does_not_hold_ends_the_demo(capsys: pytest.CaptureFixture[str]) -> None:
-    telling = Telling()
+    telling = Reporter()
     telling.check([1], "there is one")
     with pytest.raises(IntertieError, match="nothing is lost"):
-        telling.check(holds=None, text="nothing is lost")
+        telling.check(condition=None, text="nothing is lost")
     assert telling.checks == 1
     assert "there is one" in capsys.readouterr().out
 

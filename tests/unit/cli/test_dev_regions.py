@@ -16,7 +16,7 @@ from intertie.devcluster import configs
 from intertie.devcluster.cluster import Cluster
 from intertie.devcluster.contexts import write_contexts
 from intertie.devcluster.delays import write_delays
-from intertie.devcluster.identities import issue_all, people, renewed_by_themselves
+from intertie.devcluster.identities import identity_specs, issue_all, self_renewing_processes
 from intertie.devcluster.layout import Layout, describe, describe_plan, with_free_telemetry
 from intertie.devcluster.plan import read_plan
 from intertie.errors import IntertieError, Reason
@@ -147,7 +147,7 @@ def test_one_region_is_described_without_a_proxy_and_format_1_is_still_read(tmp_
 
 def test_each_region_has_identities_of_its_own_authority(tmp_path: Path) -> None:
     made = describe_plan(read_plan(plan_of(tmp_path, TWO)))
-    by_name = {person.name: person for person in people(made)}
+    by_name = {person.name: person for person in identity_specs(made)}
     assert by_name["south"].authority == "south"
     assert by_name["south-1"].spiffe_id == "spiffe://south.intertie.example/node/south-1"
     assert by_name["operator-north"].authority == "north"
@@ -157,13 +157,17 @@ def test_a_region_that_comes_later_gets_nothing_before_it_joins(tmp_path: Path) 
     layout = Layout.at(tmp_path)
     text = TWO.replace('id = "south"', 'id = "south"\nlater = true')
     plan = read_plan(plan_of(tmp_path, text))
-    assert plan == read_plan(plan_of(tmp_path, TWO)).keeping("south")
+    assert plan == read_plan(plan_of(tmp_path, TWO)).with_deferred("south")
     made = describe_plan(plan)
     layout.identities.mkdir()
     layout.save(made)
     assert layout.load() == made
     assert list(made.present) == ["north"]
-    assert not {person.name for person in people(made)} & {"south", "south-1", "operator-south"}
+    assert not {person.name for person in identity_specs(made)} & {
+        "south",
+        "south-1",
+        "operator-south",
+    }
     assert not {"south", "south-1"} & set(Cluster(tmp_path).names)
     issue_all(layout, made, SystemClock())
     assert layout.regional_ca("north").exists()
@@ -208,8 +212,8 @@ def test_a_server_whose_metrics_port_is_taken_gets_another_and_nothing_else_chan
 
 def test_who_holds_a_ca_renews_itself(tmp_path: Path) -> None:
     made = describe_plan(read_plan(plan_of(tmp_path, TWO)))
-    assert renewed_by_themselves(made) == {"federation", "north", "south"}
-    assert renewed_by_themselves(replace(made, join=0)) == set(), "made before it had one"
+    assert self_renewing_processes(made) == {"federation", "north", "south"}
+    assert self_renewing_processes(replace(made, join=0)) == set(), "made before it had one"
 
 
 def test_links_pass_the_proxy_with_half_a_round_trip_each_way(tmp_path: Path) -> None:
@@ -235,8 +239,8 @@ def test_regions_probe_each_other_through_doors_of_the_proxy(tmp_path: Path) -> 
     doors = {(r["origin"], r["place"]): r for r in written["routes"] if "udp" in r}
     north, south = made.regions["north"], made.regions["south"]
     assert {ways: (door["listen"], door["target"]) for ways, door in doors.items()} == {
-        ("north", "south"): (north.doors["south"], f"127.0.0.1:{south.beacon}"),
-        ("south", "north"): (south.doors["north"], f"127.0.0.1:{north.beacon}"),
+        ("north", "south"): (north.beacon_routes["south"], f"127.0.0.1:{south.beacon}"),
+        ("south", "north"): (south.beacon_routes["north"], f"127.0.0.1:{north.beacon}"),
     }
     keys = layout.process("federation") / "keys"
     keys.mkdir(parents=True)
@@ -244,7 +248,7 @@ def test_regions_probe_each_other_through_doors_of_the_proxy(tmp_path: Path) -> 
         (keys / name).write_text("key\n")
     tables = configs.region(layout, made, "north")
     assert tables["beacon"]["listen"] == f"127.0.0.1:{north.beacon}"
-    assert tables["beacon.via"] == {"south": f"127.0.0.1:{north.doors['south']}"}
+    assert tables["beacon.via"] == {"south": f"127.0.0.1:{north.beacon_routes['south']}"}
 
 
 def test_a_region_reads_the_blobs_of_those_that_its_plan_names_and_of_nobody_else(

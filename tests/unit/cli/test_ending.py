@@ -2,11 +2,17 @@
 
 import pytest
 
+from intertie.cli.formatting import format_age, format_coarse_duration, format_size, format_time
 from intertie.cli.options import Format
 from intertie.cli.printing import Column, View
-from intertie.cli.shown import age, coarse, instant, size
-from intertie.cli.tasks.ending import StateLines, exit_code, goes_on, state_line, worst
-from intertie.cli.tasks.views import why
+from intertie.cli.tasks.views import state_reason
+from intertie.cli.tasks.waiting import (
+    StatePrinter,
+    combined_exit_code,
+    exit_code,
+    interrupted_message,
+    state_line,
+)
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import FailureClass, RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
@@ -44,9 +50,9 @@ def test_the_exit_code_tells_how_a_task_ended(task: Task, code: int) -> None:
 
 def test_a_task_that_runs_again_does_not_tell_why_its_last_run_ended() -> None:
     lost = "its node was silent"
-    assert why(make_task(S.RUNNING, message=lost)) == ""
-    assert why(make_task(S.FAILED, message=lost)) == lost
-    assert why(make_task(S.CANCELLING, message=lost)) == lost
+    assert state_reason(make_task(S.RUNNING, message=lost)) == ""
+    assert state_reason(make_task(S.FAILED, message=lost)) == lost
+    assert state_reason(make_task(S.CANCELLING, message=lost)) == lost
 
 
 def test_the_programs_own_exit_code_is_passed_on_if_asked_for() -> None:
@@ -58,17 +64,20 @@ def test_the_programs_own_exit_code_is_passed_on_if_asked_for() -> None:
 
 
 def test_of_many_tasks_the_first_that_did_not_succeed_counts() -> None:
-    assert worst([make_task(S.SUCCEEDED), make_task(S.CANCELLED), make_task(S.FAILED)]) == 11
-    assert worst([]) == 0
+    assert (
+        combined_exit_code([make_task(S.SUCCEEDED), make_task(S.CANCELLED), make_task(S.FAILED)])
+        == 11
+    )
+    assert combined_exit_code([]) == 0
 
 
 def test_a_change_of_state_is_told_once(capsys: pytest.CaptureFixture[str]) -> None:
-    tell = StateLines()
+    tell = StatePrinter()
     for _ in range(2):
         tell(make_task(S.PENDING))
     tell(make_task(S.RUNNING))
     assert len(capsys.readouterr().err.splitlines()) == 2
-    quiet = StateLines(quiet=True)
+    quiet = StatePrinter(quiet=True)
     quiet(make_task(S.RUNNING))
     assert capsys.readouterr().err == ""
 
@@ -82,21 +91,23 @@ def test_a_state_line_tells_where_and_why() -> None:
 
 
 def test_after_ctrl_c_it_is_said_how_to_go_on() -> None:
-    assert goes_on([]) == "interrupted"
-    assert "intertie task watch 00-x" in goes_on(["projects/p/tasks/00-x"])
-    assert "the 2 tasks go on" in goes_on(["projects/p/tasks/00-x", "projects/p/tasks/00-y"])
+    assert interrupted_message([]) == "interrupted"
+    assert "intertie task watch 00-x" in interrupted_message(["projects/p/tasks/00-x"])
+    assert "the 2 tasks go on" in interrupted_message(
+        ["projects/p/tasks/00-x", "projects/p/tasks/00-y"]
+    )
 
 
 def test_values_look_the_same_for_everybody() -> None:
-    assert instant(1_796_036_400_123) == "2026-11-30T11:00:00.123Z"
-    assert instant(0) == age(0) == ""
-    assert [coarse(ms) for ms in (500, 90_000, 7_200_000, 200_000_000)] == [
+    assert format_time(1_796_036_400_123) == "2026-11-30T11:00:00.123Z"
+    assert format_time(0) == format_age(0) == ""
+    assert [format_coarse_duration(ms) for ms in (500, 90_000, 7_200_000, 200_000_000)] == [
         "0s",
         "90s",
         "2h",
         "2d",
     ]
-    assert [size(n) for n in (0, 1023, 1536, 3 << 30)] == ["0B", "1023B", "1.5KiB", "3.0GiB"]
+    assert [format_size(n) for n in (0, 1023, 1536, 3 << 30)] == ["0B", "1023B", "1.5KiB", "3.0GiB"]
 
 
 @pytest.mark.parametrize(("is_terminal", "shown"), [(True, "a" * 57 + "..."), (False, "a" * 100)])
@@ -109,5 +120,5 @@ def test_a_long_line_is_cut_on_a_terminal_and_whole_for_scripts(
     monkeypatch.setattr("sys.stdout.isatty", lambda: is_terminal)
     view: View[str] = View("items", [Column("WHY", str, brief=True)], str, lambda _: {})
     for output, expected in ((Format.TABLE, shown), (Format.WIDE, "a" * 100)):
-        view.many(["a" * 100], output)
+        view.print_list(["a" * 100], output)
         assert capsys.readouterr().out.splitlines()[-1] == expected

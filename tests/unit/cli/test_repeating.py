@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from intertie.cli.tasks.repeating import new_request_id, repeatable
+from intertie.cli.tasks.request_ids import new_request_id, retry_hint
 from intertie.errors import Reason, error, invalid
 
 
@@ -22,6 +22,6 @@ def test_the_request_id_is_told_if_the_outcome_is_unknown(
     capsys: pytest.CaptureFixture[str], end: BaseException, is_in_doubt: bool
 ) -> None:
     request_id = new_request_id()
-    with pytest.raises(type(end)), repeatable(request_id):
+    with pytest.raises(type(end)), retry_hint(request_id):
         raise end
     assert (f"--request-id {request_id}" in capsys.readouterr().err) is is_in_doubt

@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from intertie.cli import printing
-from intertie.cli.failures import tell
+from intertie.cli.errors import print_error
 from intertie.cli.options import Format
 from intertie.errors import Reason, error
 from intertie.terminal import LogFilter
@@ -21,12 +21,12 @@ VIEW: printing.View[str] = printing.View(
 def test_no_output_has_a_control_character_or_a_forged_line(
     output: Format, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    VIEW.many([HOSTILE], output)
-    VIEW.one(HOSTILE, output)
-    printing.table([HOSTILE], [])
-    printing.facts([(HOSTILE, "value")])
-    printing.json_line(HOSTILE)
-    tell(error(Reason.NOT_FOUND, HOSTILE, remedy=HOSTILE))
+    VIEW.print_list([HOSTILE], output)
+    VIEW.print_one(HOSTILE, output)
+    printing.print_table([HOSTILE], [])
+    printing.print_fields([(HOSTILE, "value")])
+    printing.print_json_line(HOSTILE)
+    print_error(error(Reason.NOT_FOUND, HOSTILE, remedy=HOSTILE))
     for text in capsys.readouterr():
         assert text.replace("\n", "").isprintable()
         assert "\nforged" not in text
@@ -36,9 +36,9 @@ def test_no_output_has_a_control_character_or_a_forged_line(
 
 @pytest.mark.parametrize("text", [HOSTILE, "\u202e"], ids=["mixed", "bidi"])
 def test_json_and_yaml_keep_the_exact_value(text: str, capsys: pytest.CaptureFixture[str]) -> None:
-    printing.structured([text], Format.JSON)
+    printing.print_structured([text], Format.JSON)
     assert json.loads(capsys.readouterr().out) == [text]
-    printing.structured([text], Format.YAML)
+    printing.print_structured([text], Format.YAML)
     printed = capsys.readouterr().out
     assert printed.isascii()
     assert yaml.safe_load(printed) == [text]

@@ -21,7 +21,7 @@ from typer.main import get_group
 
 from intertie.cli.app import COMMANDS, app
 from intertie.model.spec import TaskSpec
-from intertie.sdk.specfile import spec_of
+from intertie.sdk.specfile import spec_from_dict
 from intertie.values import fields, is_value
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -204,4 +204,4 @@ def test_every_task_file_and_fragment_is_valid() -> None:
     for file, body in (*files, *blocks("yaml")):
         given = yaml.safe_load(body)
         if isinstance(given, dict) and given.keys() & set(_keys(TaskSpec)):
-            spec_of(given | {"run": {"command": ["true"]} | given.get("run", {})}, file)
+            spec_from_dict(given | {"run": {"command": ["true"]} | given.get("run", {})}, file)

@@ -7,7 +7,7 @@ import pytest
 from intertie.errors import IntertieError
 from intertie.model.money import Money
 from intertie.model.spec import TaskSpec
-from intertie.sdk.fieldtexts import FIELDS
+from intertie.sdk.field_descriptions import FIELDS
 from intertie.sdk.specfile import parse_spec
 from intertie.values import fields, is_value
 from tools.docs.tasks import EXAMPLE

@@ -13,7 +13,7 @@ from intertie.metering.log.checkpoint import Checkpoint, sign
 from intertie.metering.log.merkle import CompactRange, leaf_hash
 from intertie.metering.log.note import Signer
 from intertie.metering.verify import HiddenLeaf, Leaf
-from intertie.sdk.metering.directory import LogDirectory, logs_in
+from intertie.sdk.metering.directory import LogDirectory, list_logs
 
 ORIGIN = "fed.example/region/r1/metering"
 LOG = Signer.from_seed(ORIGIN, b"\x01" * 32)
@@ -51,8 +51,8 @@ def test_leaves_read_back_as_written_over_any_cuts_into_pulls(
         log.begin(cursor)
         log.write([leaf(n) for n in range(size, size + count)])
         size += count
-        log.reach(reached(size))
-    (log,) = logs_in(directory)
+        log.commit(reached(size))
+    (log,) = list_logs(directory)
     kept = [found for found, _ in zip(log.leaves(), range(size), strict=False)]
     assert kept == [leaf(n) for n in range(size)]
     assert log.leaf(0) == (leaf(0) if size else None) or not size
@@ -69,7 +69,7 @@ def test_a_directory_that_lost_entries_says_to_pull_anew(tmp_path: Path) -> None
     log = LogDirectory(tmp_path, ORIGIN)
     log.begin(log.cursor())
     log.write([leaf(n) for n in range(10)])
-    log.reach(reached(10))
+    log.commit(reached(10))
     (log.path / "entries" / "000").unlink()
     again = LogDirectory(tmp_path, ORIGIN)
     with pytest.raises(IntertieError, match="pull the log again"):
@@ -81,5 +81,5 @@ def test_the_hash_of_a_hidden_leaf_stands_for_it(tmp_path: Path) -> None:
     log.begin(log.cursor())
     log.write([HiddenLeaf(sha256(b"x").digest())])
     tree = CompactRange().extend([sha256(b"x").digest()])
-    log.reach(Cursor(ORIGIN, tree, sign(Checkpoint(ORIGIN, 1, tree.root()), LOG)))
+    log.commit(Cursor(ORIGIN, tree, sign(Checkpoint(ORIGIN, 1, tree.root()), LOG)))
     assert list(log.leaves()) == [HiddenLeaf(sha256(b"x").digest())]

@@ -24,7 +24,7 @@ from intertie.model.spec import (
     When,
 )
 from intertie.model.states import OnDisconnect
-from intertie.sdk.specfile import RESERVED, load_spec, parse_spec, spec_of
+from intertie.sdk.specfile import RESERVED, load_spec, parse_spec, spec_from_dict
 
 ROOT = Path(__file__).resolve().parents[3]
 RUN = "run: {command: [a]}\n"
@@ -109,15 +109,15 @@ def test_python_data_is_read_as_a_file_is() -> None:
         "run": {"command": ("a",), "timeout": "5m"},
         "resources": {"cpu": 0.5, "memory": 1 << 30},
     }
-    spec = spec_of(data)
+    spec = spec_from_dict(data)
     assert spec.run == RunSpec(command=("a",), timeout=300_000)
     assert (spec.resources.cpu, spec.resources.memory) == (500, 1 << 30)
     with pytest.raises(CallerError, match=r"spec: resources\.memry"):
-        spec_of({**data, "resources": {"memry": 1}})
+        spec_from_dict({**data, "resources": {"memry": 1}})
     with pytest.raises(CallerError, match=r"resources\.cpu"):
-        spec_of({**data, "resources": {"cpu": float("nan")}})
+        spec_from_dict({**data, "resources": {"cpu": float("nan")}})
     with pytest.raises(CallerError, match=r"run\.env\.A"):
-        spec_of({"run": {"command": ["a"], "env": {"A": object()}}})
+        spec_from_dict({"run": {"command": ["a"], "env": {"A": object()}}})
 
 
 def test_all_faults_are_told_with_the_line_of_each() -> None:

@@ -80,7 +80,7 @@ class Log:
         directory = LogDirectory(path, ORIGIN)
         directory.begin(Cursor.start(ORIGIN))
         directory.write(self.leaves)
-        directory.reach(Cursor(ORIGIN, tree, signed))
+        directory.commit(Cursor(ORIGIN, tree, signed))
         policy = path / "trust.policy"
         trust = Trust((self.log.key,), {"w": self.witness.key}, {}, "w")
         policy.write_text(format_trust(trust))

@@ -15,7 +15,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.config import load
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import Residency, RunSpec, TaskSpec
-from intertie.sdk.calls.batches import Batches
+from intertie.sdk.calls.batches import BatchSubmitter
 from intertie.sdk.calls.packing import pack
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import Context
@@ -153,7 +153,7 @@ async def test_server_does_not_store_a_spec_that_skipped_the_client_check(
         request = pb.CreateTaskRequest(parent=parent, canonical_spec=spec, request_id=request_id)
         with pytest.raises(IntertieError, match="CN is not within EU"):
             await client.connection.unary(TaskServiceStub, "CreateTask", request)
-        (result,) = await Batches(client.connection, parent).create([spec], [request_id])
+        (result,) = await BatchSubmitter(client.connection, parent).create([spec], [request_id])
         assert "CN is not within EU" in str(result.error)
     stored = [file for file in (tmp_path / "state").rglob("*") if file.is_file()]
     assert stored

@@ -1,0 +1,1 @@
+"""The steps of the demo. Each one acts on the federation and checks the result."""

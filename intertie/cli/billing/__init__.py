@@ -1,0 +1,1 @@
+"""Commands for metering logs and billing."""

@@ -1,0 +1,199 @@
+"""`intertie bill ...`: show a payer's statement.
+
+The command recomputes the totals and rejects a statement whose lines do not add up.
+"""
+
+import json
+from base64 import b64encode
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Annotated, Any
+
+import typer
+
+from intertie.cli.billing.prices import prices
+from intertie.cli.clients import open_client, run
+from intertie.cli.formatting import format_time
+from intertie.cli.options import Format, Output
+from intertie.cli.printing import print_fields, print_lines, print_structured, print_table
+from intertie.clock import SystemClock
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.money import MAX_PLACES, Money
+from intertie.model.units import format_millis
+from intertie.sdk.metering.client import SignedStatement
+
+app = typer.Typer(no_args_is_help=True, help="Show statements and prices.")
+_FOREVER_MS = 2**53 - 1
+
+
+app.command()(prices)
+
+
+@app.callback()
+def bill() -> None:
+    """Show statements and prices."""
+
+
+@app.command()
+def statement(
+    ctx: typer.Context,
+    payer: Annotated[
+        str, typer.Option("--payer", help="Project to bill. Default: your project.")
+    ] = "",
+    start: Annotated[
+        str, typer.Option("--from", help="Start date or time in UTC, such as 2026-11-01.")
+    ] = "",
+    end: Annotated[str, typer.Option("--to", help="End date or time in UTC, exclusive.")] = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Show the statement for a period. It includes only cosigned records.
+
+    Example: intertie bill statement --from 2026-11-01 --to 2026-12-01
+    """
+    span = (_parse_time("--from", start), _parse_time("--to", end))
+    if span[0] >= (span[1] if end else SystemClock().now().utc_ms):
+        problem = f"is not before --to {end}" if end else "is in the future"
+        raise invalid("--from", problem, remedy="The period includes --from and excludes --to.")
+
+    async def call() -> SignedStatement:
+        async with open_client(ctx) as client:
+            return await client.metering.statement(payer, start_ms=span[0], end_ms=span[1])
+
+    signed = run(call())
+    body = _parse_and_check(signed)
+    if output in (Format.JSON, Format.YAML):
+        envelope = b64encode(signed.envelope).decode()
+        print_structured({"statement": body, "envelope": envelope}, output)
+    else:
+        _print(body, output)
+
+
+def _parse_time(option: str, text: str) -> int:
+    if not text:
+        return 0
+    try:
+        at = datetime.fromisoformat(text)
+    except ValueError:
+        raise invalid(
+            option, f"{text[:40]!r} is not a date", remedy="Use the format 2026-11-01."
+        ) from None
+    at = at if at.tzinfo else at.replace(tzinfo=UTC)
+    return int(at.timestamp() * 1000)
+
+
+def _parse_and_check(signed: SignedStatement) -> dict[str, Any]:
+    """Parse a statement and check that its lines add up to the total in each currency."""
+    try:
+        body: dict[str, Any] = json.loads(signed.statement)
+        totals = {total["amount"]["currency"]: total for total in body["totals"]}
+        for currency in totals.keys() | {line["amount"]["currency"] for line in body["lines"]}:
+            _check_total(currency, totals[currency], body["lines"])
+    except (ValueError, KeyError, TypeError, ArithmeticError, IntertieError) as problem:
+        raise _statement_error(f"is inconsistent: {problem}") from None
+    if len(totals) != len(body["totals"]):
+        raise _statement_error("has two totals in the same currency")
+    return body
+
+
+def _check_total(currency: str, stated: dict[str, Any], all_lines: list[dict[str, Any]]) -> None:
+    if not 0 <= stated["minor_digits"] <= MAX_PLACES:
+        raise ValueError(f"{stated['minor_digits']} decimal places")
+    total, exact_total = _money(stated["amount"]), Decimal(stated["exact"])
+    currency_lines = [line for line in all_lines if line["amount"]["currency"] == currency]
+    summed = sum(_money(line["amount"]).total_nanos for line in currency_lines)
+    exact = sum((Decimal(line["cost"]) for line in currency_lines), Decimal(0))
+    if summed != total.total_nanos:
+        raise ValueError(f"lines of {Money.of_nanos(currency, summed)}, but a total of {total}")
+    if exact != exact_total:
+        raise ValueError(f"exact costs of {exact}, but an exact total of {exact_total}")
+
+
+def _money(amount: dict[str, Any]) -> Money:
+    return Money(amount["currency"], amount["units"], amount["nanos"])
+
+
+def _statement_error(what: str) -> IntertieError:
+    return error(
+        Reason.INTERNAL,
+        f"The statement {what}.",
+        remedy="Report this to the federation's administrator.",
+    )
+
+
+def _print(body: dict[str, Any], output: Format) -> None:
+    digits = {t["amount"]["currency"]: int(t["minor_digits"]) for t in body["totals"]}
+    totals = [_money(total["amount"]) for total in body["totals"]]
+    if output is Format.NAME:
+        print_lines([str(total) for total in totals])
+        return
+    end_ms = body["end_ms"]
+    total_rows = [("total", total.text(digits[total.currency])) for total in totals]
+    print_fields(
+        [
+            ("payer", body["payer"]),
+            ("from", format_time(body["start_ms"]) or "the beginning"),
+            ("to", format_time(end_ms) if end_ms < _FOREVER_MS else "now"),
+            *(total_rows or [("total", "nothing is billed")]),
+        ]
+    )
+    print_lines([""])
+    wide = output is Format.WIDE
+    titles = ["PROJECT", "REGION", "METER", "QUANTITY", "UNIT", "PRICE", "AMOUNT"]
+    rows = _rows(body, digits, wide=wide)
+    print_table(titles + (["RECORDS", "SEQS", "PRICES"] if wide else []), rows)
+    if body["times"]:
+        print_lines([""])
+        titles = ["PROJECT", "RUNS", "USEFUL", "LOST", "LOST TO RECLAIM"]
+        print_table(titles, [_times(time) for time in body["times"]])
+    if increases := body["upward_adjustments"]:
+        print_lines(
+            ["", "Upward adjustments by operators (included above, up to the observed usage):"]
+        )
+        keys = ["region", "seq", "task", "meter", "quantity", "reason"]
+        print_table(
+            [key.upper() for key in keys], [[str(i[key]) for key in keys] for i in increases]
+        )
+        if omitted := body["upward_adjustments_omitted"]:
+            print_lines(
+                [f"{omitted} more are not listed; `intertie metering pull` fetches all records"]
+            )
+    _print_unbilled(body)
+    print_lines(["", "the lines add up to the total"])
+
+
+def _print_unbilled(body: dict[str, Any]) -> None:
+    """Print the usage that regions recorded but that is not billed."""
+    refused = sorted(body["refused_records"].items())
+    messages = [f"{count} records are not priced: {reason}" for reason, count in refused]
+    messages += [
+        f"{count} entries of {origin} cannot be read"
+        for origin, count in sorted(body["unreadable_records"].items())
+    ]
+    messages += [
+        f"{meter}: {quantity} exceeds the grants and is not billed"
+        for meter, quantity in sorted(body["over_grant"].items())
+    ]
+    messages += [
+        f"{meter}: adjustments subtract {quantity} more than was recorded"
+        for meter, quantity in sorted(body["below_zero"].items())
+    ]
+    if messages:
+        print_lines(["", *messages])
+
+
+def _rows(body: dict[str, Any], digits: dict[str, int], *, wide: bool) -> list[list[str]]:
+    rows = []
+    for line in body["lines"]:
+        amount = _money(line["amount"])
+        row = [line["project"], line["region"], line["meter"], line["pricing_quantity"]]
+        row += [line["pricing_unit"], line["price"], amount.text(digits[amount.currency])]
+        if wide:
+            span = f"{line['first_seq']}-{line['last_seq']}"
+            row += [str(line["records"]), span, line["price_version"]]
+        rows.append(row)
+    return rows
+
+
+def _times(time: dict[str, Any]) -> list[str]:
+    spent = [format_millis(time[key]) for key in ("useful_ms", "lost_ms", "reclaimed_ms")]
+    return [time["project"], str(time["ranks"]), *spent]

@@ -1,0 +1,75 @@
+"""Format timestamps, durations, sizes and percentages for tables."""
+
+from datetime import UTC, datetime
+
+from intertie.clock import SystemClock
+from intertie.model.units import format_milli, format_millis
+
+_SIZES = ("PiB", "TiB", "GiB", "MiB", "KiB")
+
+
+def format_time(ms: int) -> str:
+    """Format a timestamp in UTC with milliseconds. Empty for 0."""
+    if not ms:
+        return ""
+    at = datetime.fromtimestamp(ms / 1000, UTC)
+    return at.strftime("%Y-%m-%dT%H:%M:%S.") + f"{ms % 1000:03d}Z"
+
+
+def format_age(ms: int) -> str:
+    """Format the time since a timestamp. Empty for 0."""
+    return format_coarse_duration(max(0, SystemClock().now().utc_ms - ms)) if ms else ""
+
+
+def format_time_left(ms: int) -> str:
+    """Format the time until a timestamp. Empty for 0."""
+    return format_coarse_duration(max(0, ms - SystemClock().now().utc_ms)) if ms else ""
+
+
+def with_due_time(text: str, at_ms: int) -> str:
+    """Append the time until `at_ms`, or how overdue it is, to `text`. Append nothing for 0."""
+    if not at_ms:
+        return text
+    left_ms = at_ms - SystemClock().now().utc_ms
+    when = (
+        f"overdue by {format_coarse_duration(-left_ms)}"
+        if left_ms < -2_000
+        else f"in {format_coarse_duration(max(0, left_ms))}"
+    )
+    return f"{text} ({when})"
+
+
+def format_coarse_duration(ms: int) -> str:
+    """Format a duration in a single unit, rounding down."""
+    for unit, length in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000)):
+        if ms >= 2 * length:
+            return f"{ms // length}{unit}"
+    return f"{ms // 1000}s"
+
+
+def format_duration(ms: int) -> str:
+    """Format a duration exactly. Empty for 0."""
+    return format_millis(ms) if ms else ""
+
+
+def format_size(n_bytes: int) -> str:
+    """Format a size in its largest binary unit, with one decimal."""
+    for power, unit in zip((50, 40, 30, 20, 10), _SIZES, strict=True):
+        if n_bytes >= 1 << power:
+            return f"{n_bytes / (1 << power):.1f}{unit}"
+    return f"{n_bytes}B"
+
+
+def format_cores(milli: int) -> str:
+    """Format thousandths of a core as cores."""
+    return format_milli(milli)
+
+
+def format_percent(part: float) -> str:
+    """Format a fraction from 0 to 1 as a percentage with up to three significant digits."""
+    return f"{round(100 * part, 2):.3g}%"
+
+
+def format_number(value: int | None) -> str:
+    """Format a number. Empty for None."""
+    return "" if value is None else str(value)

@@ -1,0 +1,87 @@
+"""`intertie task retry|fence`: manual recovery after failures."""
+
+from typing import Annotated
+
+import typer
+
+from intertie.cli.clients import open_client, run
+from intertie.cli.options import Format, Output, Project, TaskId
+from intertie.cli.tasks.resolve import resolve
+from intertie.cli.tasks.views import TASKS
+from intertie.cli.tasks.waiting import combined_exit_code, wait_for
+from intertie.model.task import Task
+
+
+def retry(
+    ctx: typer.Context,
+    task_id: TaskId,
+    changes: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--set",
+            metavar="KEY=VALUE",
+            help="Raise run.timeout, resources.memory, resources.disk, budget.total, "
+            "budget.per_hour or tolerance.deadline. Repeatable.",
+        ),
+    ] = None,
+    previous: Annotated[
+        bool,
+        typer.Option("--previous-checkpoint", help="Resume from the snapshot before the newest."),
+    ] = False,
+    reason: Annotated[
+        str, typer.Option("--reason", help="Reason, recorded in the task's events.")
+    ] = "",
+    wait_: Annotated[bool, typer.Option("--wait", help="Wait until the task ends.")] = False,
+    project: Project = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Restart a failed, timed-out or held task from its checkpoint, and reset its attempts.
+
+    For a pending task that is excluded from a region, lift all exclusions. With --wait, exit as
+    `submit --wait` does.
+
+    Example: intertie task retry finetune --set run.timeout=8h --wait
+    """
+    # Imported here because the task file parser would slow down every `task` command.
+    from intertie.cli.tasks.specs import parse_changes
+    from intertie.sdk.specfile import parse_retry_limits
+
+    limits = parse_retry_limits(parse_changes(changes))
+
+    async def call() -> Task:
+        async with open_client(ctx, project) as client:
+            name = str((await resolve(client, task_id)).name)
+            updated = await client.retry_task(
+                name, reason, limits=limits, previous_checkpoint=previous
+            )
+            if not wait_:
+                return updated
+            return (await wait_for(client, [name], timeout_s=None, quiet=False))[0]
+
+    task = run(call())
+    TASKS.print_list([task], output)
+    if wait_:
+        raise typer.Exit(combined_exit_code([task], propagate=False))
+
+
+def fence(
+    ctx: typer.Context,
+    task_id: TaskId,
+    attest: Annotated[
+        str, typer.Option("--attest", help="How you verified that the run has stopped.")
+    ],
+    project: Project = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Force-fence a run in an unreachable region, so that the task can be rescheduled.
+
+    For administrators. Your attestation is stored with the run. If the run is still alive, the task
+    runs twice. Only its effects are fenced.
+    """
+
+    async def call() -> Task:
+        async with open_client(ctx, project) as client:
+            name = str((await resolve(client, task_id)).name)
+            return await client.fence_run(name, attest)
+
+    TASKS.print_list([run(call())], output)

@@ -1,0 +1,123 @@
+"""Wait for tasks, print their state changes and map their final states to exit codes."""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from intertie.cli.printing import print_notice
+from intertie.cli.tasks.log_tail import show_stderr_tail
+from intertie.cli.tasks.views import display_name, state_reason
+from intertie.errors import Exit
+from intertie.model.states import FailureClass, TaskState
+from intertie.model.task import Task
+from intertie.sdk.client import Client
+
+_CODES: Mapping[TaskState, int] = {
+    TaskState.SUCCEEDED: Exit.OK,
+    TaskState.FAILED: Exit.TASK_FAILED,
+    TaskState.CANCELLED: Exit.TASK_CANCELLED,
+    TaskState.HELD: Exit.TASK_HELD,
+}
+_SIGNALLED = 128
+_MAX_EXCERPTS = 3
+
+
+def exit_code(task: Task, *, propagate: bool = False) -> int:
+    """Return the exit code of a final or held task (docs/errors.md).
+
+    With `propagate`, use the program's exit code, or 128 + N after signal N.
+    """
+    code = _CODES[task.state]
+    if task.state is TaskState.FAILED and task.failure_class is FailureClass.TIME_LIMIT:
+        code = Exit.TASK_TIMED_OUT
+    if propagate and task.exit_code:
+        return task.exit_code
+    if propagate and task.state is TaskState.FAILED and task.run and task.run.signal:
+        return _SIGNALLED + task.run.signal
+    return code
+
+
+def combined_exit_code(tasks: Iterable[Task], *, propagate: bool = False) -> int:
+    """Return the exit code of the first task that did not succeed, or 0."""
+    codes = [exit_code(task, propagate=propagate) for task in tasks]
+    return next((code for code in codes if code != Exit.OK), Exit.OK)
+
+
+class StatePrinter:
+    """Prints each state change to stderr, once.
+
+    Args:
+        quiet: Print nothing.
+        print_final: Also print the final state. False lets the caller print the last logs first.
+    """
+
+    def __init__(self, *, quiet: bool = False, print_final: bool = True) -> None:
+        self._quiet = quiet
+        self._print_final = print_final
+        self._last_state: dict[str, tuple[object, ...]] = {}
+
+    def __call__(self, task: Task) -> None:
+        """Print the task's state if it has changed."""
+        run = task.run
+        state_key = (
+            task.state,
+            run.n if run else 0,
+            run.state if run else None,
+            run and run.node_names,
+        )
+        if (
+            self._quiet
+            or self._last_state.get(task.id) == state_key
+            or (task.is_final and not self._print_final)
+        ):
+            return
+        self._last_state[task.id] = state_key
+        print_notice(state_line(task))
+
+
+def state_line(task: Task) -> str:
+    """Format a task's state as one line."""
+    run = task.run
+    where = ""
+    if run is not None and not task.is_final:
+        where = f" run {run.n} {run.state.lower()} at {run.region}"
+        where += f" on {run.node_names}" if run.node_names else ""
+    name = display_name(task) or task.id
+    reason = state_reason(task)
+    return f"{name}: {task.state}{where}{f' ({reason})' if reason else ''}"
+
+
+async def wait_for(
+    client: Client,
+    names: Sequence[str],
+    *,
+    timeout_s: float | None,
+    quiet: bool,
+    print_final: bool = True,
+) -> list[Task]:
+    """Wait until all tasks are final or held, printing changes. Return them in the given order."""
+    printer = StatePrinter(quiet=quiet, print_final=print_final)
+    by_name = await client.wait_all(names, timeout_s=timeout_s, on_task=printer)
+    tasks = [by_name[name] for name in names]
+    if print_final and not quiet:
+        failed = [task for task in tasks if has_failed(task)]
+        for task in failed[:_MAX_EXCERPTS]:
+            await show_stderr_tail(client, task)
+        if len(failed) > _MAX_EXCERPTS:
+            print_notice(f"stderr is shown for {_MAX_EXCERPTS} of {len(failed)} failed tasks")
+    return tasks
+
+
+def has_failed(task: Task) -> bool:
+    """Return whether a task failed, or is held after repeated failures."""
+    return task.state in (TaskState.FAILED, TaskState.HELD)
+
+
+def interrupted_message(names: Sequence[str]) -> str:
+    """Return the message for Ctrl-C, which leaves the tasks running."""
+    if not names:
+        return "interrupted"
+    first = names[0].rpartition("/")[2]
+    subject = "the task continues" if len(names) == 1 else f"the {len(names)} tasks continue"
+    return (
+        f"interrupted; {subject}. To watch: intertie task watch {first}; to cancel: intertie task "
+        f"cancel {first}"
+    )

@@ -1,0 +1,33 @@
+"""Administrator calls to a running development cluster, made from synchronous code."""
+
+import asyncio
+from collections.abc import Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, TypeVar
+
+from intertie.devcluster.layout import Layout
+from intertie.residency import Policy
+from intertie.sdk.contexts import load_contexts
+from intertie.sdk.policy.client import PolicyClient
+
+ADMIN = "dev-admin"
+REASON = "intertie dev up"
+
+T = TypeVar("T")
+
+
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine in a separate thread, so that this also works inside an event loop."""
+    with ThreadPoolExecutor(1, "dev-admin") as pool:
+        return pool.submit(asyncio.run, coroutine).result()
+
+
+async def set_initial_policy(layout: Layout, policy: Policy) -> bool:
+    """Set the residency policy unless one has ever been set. Return whether it was set."""
+    federation = load_contexts(layout.context_file).get(ADMIN).federation()
+    async with PolicyClient(federation) as client:
+        current = await client.get()
+        if current.revision > 0:
+            return False
+        await client.set(policy, etag=current.etag, reason=REASON)
+        return True

@@ -1,0 +1,108 @@
+"""Follow a task's logs across runs. When the task moves, continue with the next run's logs."""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
+
+from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.errors import IntertieError, Reason
+from intertie.model.names import TaskName
+from intertie.model.task import Task
+from intertie.sdk.calls.concurrency import merge_streams
+from intertie.sdk.calls.log_gaps import mark_gaps
+from intertie.sdk.calls.log_read import STREAMS, read_log
+from intertie.sdk.calls.watch import is_settled, watch
+from intertie.sdk.connection import Connection, is_unavailable
+from intertie.sdk.resources import LogChunk
+from intertie.wire.tasks import task_from_pb
+
+_PAUSE_S = 0.5
+
+_log = logging.getLogger("intertie.files")
+
+
+async def follow(
+    connection: Connection, name: TaskName, streams: Sequence[str] = STREAMS
+) -> AsyncGenerator[LogChunk, None]:
+    """Stream the logs of all runs until the task is final or held and all output is read."""
+    last_run = 0
+    parent = f"projects/{name.project}"
+    batches = watch(connection, parent, tasks=[str(name)], send_initial=True)
+    async with aclosing(batches) as watching:
+        async for batch in watching:
+            for task in batch.tasks:
+                for run in task.runs:
+                    if run.n <= last_run:
+                        continue
+                    last_run = run.n
+                    async for chunk in _follow_run(connection, name, run.n, streams):
+                        yield chunk
+                newest = await _get_task(connection, name) if task.runs else task
+                if is_settled(newest) and (newest.run is None or newest.run.n <= last_run):
+                    return
+
+
+async def _follow_run(
+    connection: Connection, name: TaskName, run: int, streams: Sequence[str]
+) -> AsyncIterator[LogChunk]:
+    sources = [
+        mark_gaps(_follow_stream(connection, name, run, stream), 0, follow=True)
+        for stream in streams
+    ]
+    async for chunk in merge_streams(sources):
+        yield chunk
+
+
+async def _follow_stream(
+    connection: Connection, name: TaskName, run: int, stream: str
+) -> AsyncGenerator[LogChunk, None]:
+    """Stream one log of one run to its end, waiting for it if it does not exist yet.
+
+    Stops early if a newer run has started, or if the task has ended without a stored log.
+    """
+    offset = 0
+    clock = connection.clock
+    settled_ns: int | None = None
+    was_settled = False
+    while True:
+        reading = read_log(
+            connection,
+            str(name),
+            run=run,
+            stream=stream,
+            offset=offset,
+            follow=True,
+            reconnect_timeout_s=0,
+        )
+        try:
+            async with aclosing(reading) as chunks:
+                async for chunk in chunks:
+                    offset = chunk.offset + len(chunk.data)
+                    yield chunk
+                return
+        except IntertieError as problem:
+            absent = problem.reason is Reason.NOT_FOUND
+            if not absent and not is_unavailable(problem):
+                raise
+            task = await _get_task(connection, name)
+            if task.run is not None and task.run.n > run:
+                if not absent:
+                    _log.warning("the rest of the %s of run %d is unreachable", stream, run)
+                return
+            # The task ended before this read, so a stored log would exist by now.
+            if absent and was_settled:
+                return
+            was_settled = is_settled(task)
+            now_ns = clock.now().boot_ns
+            settled_ns = (settled_ns or now_ns) if was_settled else None
+            waited_s = (now_ns - settled_ns) / 1e9 if settled_ns is not None else 0.0
+            if waited_s > connection.timeouts.retry_s:
+                raise
+        await asyncio.sleep(0 if was_settled and absent else _PAUSE_S)
+
+
+async def _get_task(connection: Connection, name: TaskName) -> Task:
+    request = pb.GetTaskRequest(name=str(name))
+    return task_from_pb(await connection.unary(TaskServiceStub, "GetTask", request))

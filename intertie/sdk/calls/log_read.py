@@ -1,0 +1,63 @@
+"""Read a task's log by offset. A broken stream resumes at the next byte."""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.sdk.connection import Connection
+from intertie.sdk.resources import LogChunk
+
+STREAMS = ("stdout", "stderr")
+
+
+async def read_log(
+    connection: Connection,
+    name: str,
+    *,
+    run: int,
+    stream: str = "stdout",
+    offset: int = 0,
+    tail_bytes: int = 0,
+    follow: bool = False,
+    rank: int = 0,
+    reconnect_timeout_s: float | None = None,
+) -> AsyncGenerator[LogChunk, None]:
+    """Stream one log of one run.
+
+    Args:
+        connection: Connection to the federation.
+        name: Full name of the task.
+        run: Run number.
+        stream: `stdout` or `stderr`.
+        offset: Absolute byte offset to start at.
+        tail_bytes: If positive, start this many bytes before the end instead.
+        follow: Keep reading until the run has ended.
+        rank: Rank within a gang.
+        reconnect_timeout_s: How long to keep reconnecting after the stream breaks.
+    """
+    if reconnect_timeout_s is None and not follow:
+        reconnect_timeout_s = connection.timeouts.retry_s
+    next_offset, tail = offset, tail_bytes
+
+    async def reopen() -> AsyncGenerator[pb.ReadTaskLogsResponse, None]:
+        request = pb.ReadTaskLogsRequest(
+            name=name,
+            run=run,
+            rank=rank,
+            stream=stream,
+            offset=next_offset,
+            tail_bytes=tail,
+            follow=follow,
+        )
+        opened = connection.stream(TaskServiceStub, "ReadTaskLogs", request)
+        async with aclosing(opened) as responses:
+            async for response in responses:
+                yield response
+
+    async with aclosing(
+        connection.resumable_stream(reopen, reconnect_timeout_s=reconnect_timeout_s)
+    ) as responses:
+        async for response in responses:
+            next_offset, tail = response.offset + len(response.data), 0
+            yield LogChunk(run, stream, response.offset, response.data)

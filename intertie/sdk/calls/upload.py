@@ -1,0 +1,152 @@
+"""Upload blobs concurrently, skipping existing blobs and resuming partial uploads.
+
+The server keeps the bytes of an interrupted upload, so a retry asks for the offset and sends the
+rest. Files are streamed, never loaded into memory.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random_exponential
+
+from intertie.api.federation.v1 import blob_service_pb2 as pb
+from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.spec import FileRef
+from intertie.sdk.calls.concurrency import run_concurrently
+from intertie.sdk.connection import Connection, is_unavailable
+
+CHUNK = 512 << 10
+MAX_CONCURRENT_UPLOADS = 4
+MAX_STATS = 1_000
+_MIN_BYTES_PER_S = 64 << 10
+"""An upload slower than this times out."""
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """Progress of an upload or download, in bytes."""
+
+    done: int
+    total: int
+
+
+OnProgress = Callable[[Progress], None]
+
+
+class Uploader:
+    """Uploads files to the server's blob store."""
+
+    def __init__(self, connection: Connection, on_progress: OnProgress | None = None) -> None:
+        self._connection = connection
+        self._on_progress = on_progress
+        self._done = 0
+        self._total = 0
+
+    async def upload(self, blobs: Mapping[FileRef, Path]) -> int:
+        """Upload the blobs that the server lacks and return their total size in bytes."""
+        files = {ref.sha256: (ref, path) for ref, path in blobs.items()}
+        stats = await self._stats(list(files))
+        missing = [files[digest] for digest, stat in stats.items() if not stat.exists]
+        self._total = sum(ref.size for ref, _ in missing)
+        self._report_progress(0)
+        semaphore = asyncio.Semaphore(MAX_CONCURRENT_UPLOADS)
+        await run_concurrently(
+            self._upload_with_limit(semaphore, ref, path) for ref, path in missing
+        )
+        return self._total
+
+    async def _upload_with_limit(
+        self, semaphore: asyncio.Semaphore, ref: FileRef, path: Path
+    ) -> None:
+        async with semaphore:
+            await self._upload_file(ref, path)
+
+    async def _stats(self, digests: list[str]) -> dict[str, pb.BlobStat]:
+        stats_by_digest: dict[str, pb.BlobStat] = {}
+        for index in range(0, len(digests), MAX_STATS):
+            request = pb.StatBlobsRequest(sha256=digests[index : index + MAX_STATS])
+            response = await self._connection.unary(BlobServiceStub, "StatBlobs", request)
+            stats_by_digest |= {stat.sha256: stat for stat in response.blobs}
+        return stats_by_digest
+
+    async def _upload_file(self, ref: FileRef, path: Path) -> None:
+        """Upload one file. After UNAVAILABLE or OFFSET_MISMATCH, resume at the server's offset."""
+        sent = 0
+        clock = self._connection.clock
+        max_sent, progress_ns = 0, clock.now().boot_ns
+
+        def is_stalled(_: RetryCallState) -> bool:
+            # Count from the last progress: a large upload can take longer than the timeout.
+            nonlocal max_sent, progress_ns
+            now_ns = clock.now().boot_ns
+            if sent > max_sent:
+                max_sent, progress_ns = sent, now_ns
+            return (now_ns - progress_ns) / 1e9 >= self._connection.timeouts.stream_s
+
+        async def attempt() -> None:
+            nonlocal sent
+            stat = (await self._stats([ref.sha256]))[ref.sha256]
+            if stat.exists:
+                self._report_progress(ref.size - sent)
+                return
+            self._report_progress(stat.size_bytes - sent)
+            sent = stat.size_bytes
+
+            def count(n_bytes: int) -> None:
+                nonlocal sent
+                sent += n_bytes
+                self._report_progress(n_bytes)
+
+            requests = _chunks(ref, path, stat.size_bytes, count)
+            limit_s = self._connection.timeouts.call_s + ref.size / _MIN_BYTES_PER_S
+            await self._connection.send(BlobServiceStub, "UploadBlob", requests, limit_s)
+
+        retrying = AsyncRetrying(
+            retry=retry_if_exception(_is_resumable),
+            wait=wait_random_exponential(0.1, 2.0),
+            stop=is_stalled,
+            reraise=True,
+        )
+        try:
+            await retrying(attempt)
+        except IntertieError as problem:
+            if problem.reason is Reason.DIGEST_MISMATCH:
+                raise _file_changed_error(path) from problem
+            raise
+
+    def _report_progress(self, n_bytes: int) -> None:
+        self._done += n_bytes
+        if self._on_progress is not None:
+            self._on_progress(Progress(self._done, self._total))
+
+
+def _is_resumable(problem: BaseException) -> bool:
+    if isinstance(problem, IntertieError) and problem.reason is Reason.OFFSET_MISMATCH:
+        return True
+    return is_unavailable(problem)
+
+
+async def _chunks(
+    ref: FileRef, path: Path, offset: int, count: Callable[[int], None]
+) -> AsyncIterator[pb.UploadBlobRequest]:
+    yield pb.UploadBlobRequest(sha256=ref.sha256, size_bytes=ref.size, offset=offset)
+    with path.open("rb") as file:
+        file.seek(offset)
+        while offset < ref.size:
+            data = await asyncio.to_thread(file.read, min(CHUNK, ref.size - offset))
+            if not data:
+                raise _file_changed_error(path)
+            yield pb.UploadBlobRequest(offset=offset, data=data)
+            offset += len(data)
+            count(len(data))
+
+
+def _file_changed_error(path: Path) -> IntertieError:
+    return error(
+        Reason.DIGEST_MISMATCH,
+        f"{path} changed while it was being uploaded.",
+        remedy="Submit again, and do not modify the file until the upload ends.",
+    )

@@ -1,0 +1,160 @@
+"""Descriptions of the task-file fields, for the JSON Schema and docs/tasks.md.
+
+Keys are `Class.field` of `intertie.model.spec`; a test checks that they match the model. Validation
+rules are in `intertie.model.validate`.
+"""
+
+from collections.abc import Mapping
+
+FIELDS: Mapping[str, str] = {
+    "TaskSpec.name": "Display name. Does not have to be unique.",
+    "TaskSpec.project": "Project that owns the task. Defaults to the project in your certificate.",
+    "TaskSpec.labels": "Key-value pairs for filtering tasks.",
+    "TaskSpec.array": "Number of copies to run. Each gets its own INTERTIE_ARRAY_INDEX (0, 1, ...).",
+    "TaskSpec.kind": "Kind of workload. Only affects defaults.",
+    "TaskSpec.run": "The program to run and its files.",
+    "TaskSpec.resources": "Resources requested on each node.",
+    "TaskSpec.gang": "Run on several nodes at the same time.",
+    "TaskSpec.requires": "Required capability tags, for example interconnect>=nvlink.",
+    "TaskSpec.placement": "Constraints and preferences for the choice of region.",
+    "TaskSpec.latency": "Limit on the network round-trip time to the region.",
+    "TaskSpec.data": "Input data.",
+    "TaskSpec.model_weights": "Input model weights.",
+    "TaskSpec.resume_from": "ID of a task in the same project. This task starts from its checkpoint.",
+    "TaskSpec.checkpoint": "Checkpoint settings, so that the task can resume on another node.",
+    "TaskSpec.outputs": (
+        "Results that the region stores for download, up to 100,000 files. Defaults to all of "
+        "INTERTIE_OUTPUT_DIR."
+    ),
+    "TaskSpec.residency": "Jurisdictions where the task and its data may be. Always enforced.",
+    "TaskSpec.tolerance": "Interruptions and failures that the task tolerates.",
+    "TaskSpec.objective": "How to choose among the eligible regions.",
+    "TaskSpec.budget": "Cost limits.",
+    "TaskSpec.estimate": "Expected run time, if known.",
+    "TaskSpec.priority": "Priority class.",
+    "RunSpec.command": "Program and arguments, as a list. With shell: true, a single string.",
+    "RunSpec.shell": (
+        "Run command as a script with bash -e (sh -e on a node without bash). The script stops at "
+        "the first failing command."
+    ),
+    "RunSpec.image": "Container image.",
+    "RunSpec.function": "Digest of a pickled function call. Set only by the SDK.",
+    "RunSpec.variants": "Alternatives for different hardware or software. The first match is used.",
+    "RunSpec.workdir": (
+        "Directory, relative to this file, to upload as the work directory. Files listed in "
+        ".intertieignore (or, without one, in .gitignore) are excluded."
+    ),
+    "RunSpec.files": (
+        "Individual files, given by a path relative to this file or by the digest of a blob that "
+        "your project uploaded."
+    ),
+    "RunSpec.env": "Environment variables. Names that start with INTERTIE_ are reserved.",
+    "RunSpec.timeout": "Maximum run time. 0 means no limit.",
+    "FileRef.path": "Path relative to the work directory.",
+    "FileRef.sha256": "Digest of an uploaded blob. If omitted, the local file is uploaded.",
+    "FileRef.size": "Size of the blob. Used with sha256.",
+    "FileRef.mtime_ns": "Modification time in nanoseconds since 1970. Used with sha256.",
+    "FileRef.directory": "Create an empty directory at this path.",
+    "FileRef.symlink": "Create a symbolic link with this target at this path.",
+    "FileRef.hardlink": "Path of another file with the same sha256 to hard-link this one to.",
+    "FileRef.mode": "File mode, for example 0o755.",
+    "Variant.when": "Conditions under which this variant is used.",
+    "Variant.command": "Overrides run.command.",
+    "Variant.image": "Overrides run.image.",
+    "Variant.resources": "Overrides the task's resources.",
+    "When.vendor": "Matches any of these accelerator vendors.",
+    "When.architecture": "Matches any of these CPU architectures.",
+    "When.software": "Requires all of these, for example cuda>=12.4, cann>=8, python>=3.11.",
+    "Resources.cpu": "Cores.",
+    "Resources.memory": "Memory limit. A task that exceeds it fails with OOM_HOST.",
+    "Resources.disk": "Disk space for the work directory, outputs and checkpoints.",
+    "Resources.shm": "Shared memory.",
+    "Resources.architecture": "Allowed CPU architectures. Empty allows all.",
+    "Resources.accelerators": "Accelerators, such as GPUs, on each node.",
+    "Accelerators.count": "Number of whole devices.",
+    "Accelerators.memory": "Minimum memory per device.",
+    "Accelerators.model": "Allowed device models. Empty allows all.",
+    "Accelerators.vendor": "Allowed vendors. Empty allows all.",
+    "Accelerators.fraction": "Fraction of one device.",
+    "Accelerators.isolation": "Minimum isolation from other tasks on the device.",
+    "Gang.nodes": "Number of nodes. All start together or none starts.",
+    "Gang.topology": "How close the nodes must be to each other.",
+    "Gang.rdma": "Require RDMA between the nodes.",
+    "Topology.required": "All ranks must be within one node, nvlink, rack or block.",
+    "Topology.preferred": "Prefer all ranks within one node, nvlink, rack or block.",
+    "Placement.only": "Run only in these regions, operators or jurisdictions.",
+    "Placement.never": "Never run in these regions, operators or jurisdictions.",
+    "Placement.prefer": "Try these regions, operators or jurisdictions first.",
+    "Placement.spill_after": "How long to wait for a preferred region before using another one.",
+    "Latency.origin": (
+        "Where round trips start: a region ID; `here` (the client measures them at submission); or "
+        "latitude,longitude (they are estimated)."
+    ),
+    "Latency.max_rtt": "Limit on the measured 95th percentile, at most 60s.",
+    "Latency.allow_estimated": "Use an estimate for regions that have no measurement.",
+    "Latency.measured": "Measurements for origin `here`, sorted by region. Set by the client.",
+    "MeasuredRtt.region": "Region ID.",
+    "MeasuredRtt.p95": "95th percentile of the round-trip time.",
+    "DataItem.name": "Name of the input. The task finds it through INTERTIE_DATA_<NAME>.",
+    "DataItem.uri": (
+        "file:PATH to upload a file relative to this file, or sha256:DIGEST for a blob that your "
+        "project uploaded. Other schemes are not supported yet."
+    ),
+    "DataItem.size": "Size of the data, used for routing and staging. Required with sha256:.",
+    "DataItem.at": "Regions that already have a copy. Routing favours them because they need no transfer.",
+    "DataItem.data_class": (
+        "Data class, which selects the transfer rules for moving the data from the federation. "
+        "Defaults to residency.data_class."
+    ),
+    "DataItem.mode": "How the data is provided to the task.",
+    "DataItem.path": "Read-only location in the work directory. Defaults to data/NAME.",
+    "CheckpointSpec.uri": "Where to store checkpoints. Defaults to the region's blob store.",
+    "CheckpointSpec.interval": "Minimum time between snapshots of a running task. Defaults to 10m.",
+    "CheckpointSpec.settle": (
+        "How long the directory must be unchanged before a snapshot. Defaults to 2s or half the "
+        "interval, whichever is less."
+    ),
+    "CheckpointSpec.write_time": (
+        "Time needed to write a checkpoint. Regions that give less notice before a reclaim are "
+        "excluded. Requires interval."
+    ),
+    "CheckpointSpec.size": "Size of a checkpoint, used to estimate the time to restore it.",
+    "OutputSpec.path": "File, directory or glob (`*.pt`, `**/*.json`) below INTERTIE_OUTPUT_DIR.",
+    "OutputSpec.uri": "Destination of the output.",
+    "Residency.within": "Allowed jurisdictions, for example CN, CN/CN-JS, DE/DE-HE/fra1.",
+    "Residency.not_within": "Forbidden jurisdictions.",
+    "Residency.data_class": "Data class, which selects the transfer rules.",
+    "Residency.allow_relay": (
+        "Allow federation replicas outside these jurisdictions to store the command, environment and "
+        "files, and to relay logs and outputs."
+    ),
+    "Residency.transfer_basis": "Legal basis for transferring the data.",
+    "TransferBasis.basis": "Name of the legal basis.",
+    "TransferBasis.reference": "Reference to the supporting document.",
+    "TransferBasis.expires": "Expiry date.",
+    "Tolerance.interruptible": (
+        "The task may be preempted and resumed elsewhere. It can use regions whose lending hours end "
+        "before it finishes, and it is evicted first in a reclaim."
+    ),
+    "Tolerance.on_disconnect": (
+        "What to do when the node is unreachable. stay: wait, and never run twice. move: restart "
+        "elsewhere after move_after. duplicate: start a second run in another region as soon as the "
+        "node or region is unreachable; the first result counts and both runs are billed."
+    ),
+    "Tolerance.move_after": "How long the node may be unreachable before the task moves.",
+    "Tolerance.max_attempts": "Maximum number of attempts, including the first.",
+    "Tolerance.deadline": (
+        "Time limit from submission. Regions that are not expected to finish in time are excluded. "
+        "At the deadline, the task ends as FAILED (TIME_LIMIT)."
+    ),
+    "Budget.total": "Hard limit on the bill, shared by all attempts and all members of an array."
+    " Before it is reached the task gets SIGTERM and its grace period, ends as FAILED (BUDGET)"
+    " and keeps its checkpoint.",
+    "Budget.per_hour": "Limit on the hourly price of all runs at one time; further members of an"
+    " array wait.",
+    "Estimate.duration": "Expected duration. Must not exceed `run.timeout`, unless `on` is set.",
+    "Estimate.on": "Device model on which the duration was measured.",
+    "Money.currency": "Three-letter ISO 4217 code.",
+    "Money.units": "Whole units.",
+    "Money.nanos": "Billionths of a unit.",
+}
