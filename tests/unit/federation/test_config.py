@@ -1,4 +1,4 @@
-"""The configuration: sources, units, cross-checks, and errors that name the key."""
+"""Configuration of a federation replica: precedence, validation and error messages."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from intertie.config import load
 from intertie.errors import IntertieError, Reason
 
 
-def test_flags_are_stronger_than_the_environment_and_that_than_the_file(tmp_path: Path) -> None:
+def test_flags_override_the_environment_which_overrides_the_file(tmp_path: Path) -> None:
     file = tmp_path / "federation.toml"
     file.write_text('state_dir = "s"\nreplica = "a"\nmetrics_port = 1\n[timing]\nlease = "20m"\n')
     environment = {
@@ -23,7 +23,7 @@ def test_flags_are_stronger_than_the_environment_and_that_than_the_file(tmp_path
     assert (config.timing.lease, config.timing.offer_hold) == (1_200_000, 5_000)
 
 
-def test_replicas_that_share_everything_are_accepted(tmp_path: Path) -> None:
+def test_shared_replica_configuration_is_accepted(tmp_path: Path) -> None:
     flags = [
         f"state_dir={tmp_path}",
         "replicas.address=10.0.0.1:7443",
@@ -38,7 +38,7 @@ def test_replicas_that_share_everything_are_accepted(tmp_path: Path) -> None:
     assert not load(Config, flags=flags[:1], environment={}).is_shared
 
 
-def test_paths_follow_from_the_state_directory(tmp_path: Path) -> None:
+def test_paths_default_to_the_state_directory(tmp_path: Path) -> None:
     config = load(Config, flags=[f"state_dir={tmp_path}"], environment={})
     assert config.store_url == f"sqlite:///{tmp_path}/store.sqlite"
     assert config.blobs_url == f"{tmp_path}/blobs"
@@ -65,20 +65,20 @@ def test_paths_follow_from_the_state_directory(tmp_path: Path) -> None:
     ],
     ids=lambda text: text.partition("=")[0] if "=" in text else "",
 )
-def test_a_setting_that_cannot_be_is_refused_by_its_key(flag: str, part: str) -> None:
+def test_invalid_setting_is_rejected_with_its_key(flag: str, part: str) -> None:
     with pytest.raises(IntertieError) as refused:
         load(Config, flags=["state_dir=s", flag], environment={})
     assert refused.value.reason is Reason.CONFIG_INVALID
     assert part in str(refused.value)
 
 
-def test_a_variable_that_is_no_setting_is_refused_by_its_name() -> None:
+def test_unknown_environment_variable_is_rejected() -> None:
     environment = {"INTERTIE_FEDERATION_REPLIKA": "b"}
     with pytest.raises(IntertieError, match="the nearest is INTERTIE_FEDERATION_REPLICA"):
         load(Config, flags=["state_dir=s"], environment=environment)
 
 
-def test_a_file_that_is_no_toml_is_named(tmp_path: Path) -> None:
+def test_unreadable_file_is_named(tmp_path: Path) -> None:
     file = tmp_path / "f.toml"
     file.write_text("state_dir = [")
     with pytest.raises(IntertieError, match=str(file)):

@@ -1,4 +1,4 @@
-"""The configuration of a scheduler: what is refused, and how it is told."""
+"""Configuration of a regional scheduler: validation and error messages."""
 
 from pathlib import Path
 
@@ -38,7 +38,7 @@ def _refusal(**changes: str) -> IntertieError:
     return refusal.value
 
 
-def test_the_least_that_must_be_said_is_enough() -> None:
+def test_minimal_configuration_is_accepted() -> None:
     config = _load()
     assert config.origin == "intertie.example/region/suzhou/metering"
     assert config.as_timing().agent_lease_over_ms == 31_060
@@ -47,7 +47,7 @@ def test_the_least_that_must_be_said_is_enough() -> None:
     assert config.witness_keys[0].vkey == WITNESS
 
 
-def test_flags_are_stronger_than_the_environment() -> None:
+def test_flags_override_the_environment() -> None:
     environment = {"INTERTIE_REGIONAL_TIMING__HEARTBEAT": "1s", "INTERTIE_REGIONAL_MAX_QUEUE": "7"}
     config = _load(environment, timing__heartbeat="3s")
     assert (config.timing.heartbeat, config.max_queue) == (3_000, 7)
@@ -65,7 +65,7 @@ def test_flags_are_stronger_than_the_environment() -> None:
         ({"log__batch_size": "0"}, "log.batch_size"),
     ],
 )
-def test_a_bad_value_is_named_by_its_key(changes: dict[str, str], field: str) -> None:
+def test_invalid_value_is_rejected_with_its_key(changes: dict[str, str], field: str) -> None:
     assert field in [violation.field for violation in _refusal(**changes).fields]
 
 
@@ -79,11 +79,11 @@ def test_a_bad_value_is_named_by_its_key(changes: dict[str, str], field: str) ->
         ({"etcd__ca": "ca.pem"}, "etcd: is no setting"),
     ],
 )
-def test_values_that_do_not_fit_together_are_refused(changes: dict[str, str], word: str) -> None:
+def test_inconsistent_values_are_rejected(changes: dict[str, str], word: str) -> None:
     assert word in str(_refusal(**changes))
 
 
-def test_an_unknown_key_names_the_nearest() -> None:
+def test_unknown_key_gets_a_suggestion() -> None:
     assert "the nearest is max_queue" in str(_refusal(max_quee="3"))
 
 
@@ -100,7 +100,7 @@ def test_check_reads_the_file_and_starts_nothing(
     assert not (tmp_path / "state").exists()
 
 
-def test_check_tells_what_is_wrong_and_ends_with_a_usage_error(
+def test_check_reports_errors_with_a_usage_exit_code(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "region.toml"
@@ -109,13 +109,13 @@ def test_check_tells_what_is_wrong_and_ends_with_a_usage_error(
     assert "the nearest is region" in capsys.readouterr().err
 
 
-def test_several_replicas_are_dialled_as_one_target_in_their_order() -> None:
+def test_several_replicas_become_one_ordered_target() -> None:
     config = _load(federation__endpoints='["10.0.0.1:7443", "10.0.0.2:7443"]')
     assert config.federation.targets == ("ipv4:10.0.0.1:7443,10.0.0.2:7443",)
     assert _load().federation.targets == ("127.0.0.1:7443",)
 
 
-def test_names_among_several_replicas_are_refused_with_what_to_do() -> None:
+def test_host_names_among_several_replicas_are_rejected() -> None:
     refusal = _refusal(federation__endpoints='["10.0.0.1:7443", "r2.example:7443"]')
     (violation,) = refusal.fields
     assert violation.field == "federation.endpoints"

@@ -1,4 +1,4 @@
-"""The federation's own check of egress: every replica on the way counts."""
+"""The federation's egress check covers every replica that the data passes through."""
 
 from contextvars import copy_context
 from typing import Any
@@ -24,63 +24,63 @@ WITHIN = Residency(within=("DE",))
 A = "a" * 64
 
 
-def egress(link: str | None = None, policy: Policy = EMPTY_POLICY) -> Egress:
+def egress(session_hop: str | None = None, policy: Policy = EMPTY_POLICY) -> Egress:
     return Egress(
         relay="DE/DE-HE",
         readers={"demo": "DE"},
         policy=lambda: policy,
         jurisdiction_of={"eu": "DE/DE-BE"}.__getitem__,
         clock=FakeClock(),
-        session_forwarded_by=lambda _: link,
+        session_forwarded_by=lambda _: session_hop,
     )
 
 
-def refused(check: Egress, task: Any, passing: str | None) -> str:
-    """The rule by which bytes may not go this way, empty if they may."""
+def refused(check: Egress, task: Any, forwarder: str | None) -> str:
+    """Return the rule that blocks the read, or empty if it is allowed."""
 
     def call() -> str:
-        if passing is not None:
-            set_forwarder_jurisdiction(passing)
+        if forwarder is not None:
+            set_forwarder_jurisdiction(forwarder)
         try:
             check.check(task, "eu", ANN)
-        except IntertieError as fault:
-            return fault.metadata["rule"] if fault.reason is Reason.RESIDENCY_VIOLATION else "?"
+        except IntertieError as exc:
+            return exc.metadata["rule"] if exc.reason is Reason.RESIDENCY_VIOLATION else "?"
         return ""
 
     return copy_context().run(call)
 
 
 @pytest.mark.parametrize(
-    ("passing", "rule"),
+    ("forwarder", "rule"),
     [(None, ""), ("DE/DE-BY", ""), ("US", "within DE"), ("", "undeclared relay")],
 )
-def test_a_replica_that_passes_the_call_on_relays_too(
-    harness: CoreHarness, passing: str | None, rule: str
+def test_standby_that_forwards_the_call_counts_as_a_relay(
+    harness: CoreHarness, forwarder: str | None, rule: str
 ) -> None:
-    assert refused(egress(), harness.submit(make_spec(residency=WITHIN)), passing) == rule
-    assert refused(egress(), harness.submit(make_spec()), passing) == "", "nothing is asked for"
+    assert refused(egress(), harness.submit(make_spec(residency=WITHIN)), forwarder) == rule
+    assert refused(egress(), harness.submit(make_spec()), forwarder) == "", "no residency"
 
 
-@pytest.mark.parametrize(("link", "rule"), [("DE", ""), ("CN", "within DE")])
-def test_a_replica_that_passes_the_region_s_link_on_relays_too(
-    harness: CoreHarness, link: str, rule: str
+@pytest.mark.parametrize(("session_hop", "rule"), [("DE", ""), ("CN", "within DE")])
+def test_standby_that_forwards_the_session_counts_as_a_relay(
+    harness: CoreHarness, session_hop: str, rule: str
 ) -> None:
-    assert refused(egress(link), harness.submit(make_spec(residency=WITHIN)), None) == rule
+    assert refused(egress(session_hop), harness.submit(make_spec(residency=WITHIN)), None) == rule
 
 
-def test_a_blob_of_classed_data_goes_by_no_replica_that_may_not_have_it(
+def test_classified_blob_is_not_sent_through_a_forbidden_replica(
     harness: CoreHarness,
 ) -> None:
     rule = TransferRule(name="x", data_classes=("personal",), source=("DE",), to=("DE",))
-    law = Policy(data_classes=(("personal", "of people"),), rules=(rule,))
+    policy = Policy(data_classes=(("personal", "of people"),), rules=(rule,))
     item = DataItem(name="d", uri=f"sha256:{A}", size=5, at=("eu",))
     task = harness.submit(make_spec(data=(item,), residency=Residency(data_class="personal")))
     assert digest_of(item) == A
 
-    def may_send(passing: str | None) -> bool:
-        if passing is not None:
-            set_forwarder_jurisdiction(passing)
-        return egress(policy=law).may_send(task, A, "eu")
+    def may_send(forwarder: str | None) -> bool:
+        if forwarder is not None:
+            set_forwarder_jurisdiction(forwarder)
+        return egress(policy=policy).may_send(task, A, "eu")
 
     assert copy_context().run(may_send, None)
     assert copy_context().run(may_send, "DE/DE-BY")

@@ -1,4 +1,4 @@
-"""The keys that several replicas share are made once, whoever comes first."""
+"""Creation of the keys that replicas share."""
 
 from pathlib import Path
 
@@ -7,8 +7,8 @@ from intertie.pki.files import make_private_directory, write_private
 from tests.support.clock import SeededIds
 
 
-class Overtaken(SeededIds):
-    """Another replica makes each key just before this one does."""
+class RacingIds(SeededIds):
+    """Simulates another replica that writes each key just before this one does."""
 
     directory: Path
     made = 0
@@ -20,9 +20,9 @@ class Overtaken(SeededIds):
         return super().token_hex(nbytes)
 
 
-def test_two_replicas_that_start_at_once_go_by_the_same_keys(tmp_path: Path) -> None:
+def test_concurrent_replicas_use_the_same_keys(tmp_path: Path) -> None:
     make_private_directory(tmp_path)
-    ids = Overtaken(1)
+    ids = RacingIds(1)
     ids.directory = tmp_path
     second = load_keys(tmp_path, "intertie.example", ids)
     first = load_keys(tmp_path, "intertie.example", SeededIds(2))

@@ -1,4 +1,4 @@
-"""The end of a node's stream is told, however the stream ends."""
+"""Cleanup of agent sessions, and routing of log reads."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -32,14 +32,14 @@ HELLO = AgentHello(
 NODE = Identity(None, Role.NODE, None, "eu", "n1", "1", 0, 1 << 50)
 
 
-class Ears:
-    """A core that only remembers what it was told."""
+class RecordingSink:
+    """Records the events that are posted to the core."""
 
     def __init__(self) -> None:
-        self.told: list[object] = []
+        self.events: list[object] = []
 
     def post(self, event: object) -> None:
-        self.told.append(event)
+        self.events.append(event)
 
     async def wait_for_backlog(self, max_events: int) -> None:
         del max_events
@@ -50,13 +50,13 @@ async def stream() -> AsyncIterator[pb.AttachRequest]:
     await asyncio.Event().wait()
 
 
-async def test_a_node_is_gone_also_when_its_stream_is_cancelled_twice() -> None:
-    ears = Ears()
-    links = AgentSessions(
+async def test_node_is_disconnected_even_if_its_stream_is_cancelled_twice() -> None:
+    sink = RecordingSink()
+    sessions = AgentSessions(
         SystemClock(), takeover_after_ms=1_000, max_nodes=10, alarm=lambda _: None
     )
     servicer: Any = AgentSessionServicer(
-        ears, links, jurisdiction="DE", hello_timeout_s=5, idle_timeout_s=60
+        sink, sessions, jurisdiction="DE", hello_timeout_s=5, idle_timeout_s=60
     )
 
     async def serve() -> None:
@@ -66,24 +66,24 @@ async def test_a_node_is_gone_also_when_its_stream_is_cancelled_twice() -> None:
                 pass
 
     serving = asyncio.create_task(serve())
-    await eventually(lambda: len(links) == 1, what="the link")
+    await eventually(lambda: len(sessions) == 1, what="the session")
     serving.cancel()
-    await asyncio.sleep(0)  # it waits for its reader now
+    await asyncio.sleep(0)  # The handler is now waiting for its receiver task.
     serving.cancel()
     await asyncio.wait([serving])
-    assert [type(event) for event in ears.told] == [NodeConnected, NodeDisconnected]
-    assert len(links) == 0
+    assert [type(event) for event in sink.events] == [NodeConnected, NodeDisconnected]
+    assert len(sessions) == 0
 
 
-async def test_a_node_cannot_answer_a_log_read_sent_to_another_node() -> None:
-    links = AgentSessions(
+async def test_node_cannot_answer_a_read_sent_to_another_node() -> None:
+    sessions = AgentSessions(
         SystemClock(), takeover_after_ms=1_000, max_nodes=10, alarm=lambda _: None
     )
-    links.open(HELLO)
+    sessions.open(HELLO)
     request = AgentRead(id=0, task="t", run=1, stream="stdout", offset=0, limit=9, wait_ms=0)
-    reading = asyncio.create_task(links.read("n1", request))
+    reading = asyncio.create_task(sessions.read("n1", request))
     await asyncio.sleep(0)
     for node in ("n2", "n1"):
         reply = AgentByteChunk(id=1, data=node.encode(), offset=0, next_offset=2, final=True)
-        links.on_response(node, reply)
+        sessions.on_response(node, reply)
     assert (await reading).data == b"n1"

@@ -1,0 +1,33 @@
+"""Sending the ban list to regions."""
+
+from types import SimpleNamespace
+from typing import Any
+
+from federation.server.region.bans import BanPublisher
+from federation.server.region.validation import BANS
+from intertie.model.federation_session import BanList
+from intertie.pki.bans import ETCD, Bans
+
+
+class FakeSession:
+    """A fake session of a region that supports bans."""
+
+    hello = SimpleNamespace(region="eu", features=(BANS,))
+
+    def __init__(self) -> None:
+        self.sent: list[Any] = []
+
+    def send(self, message: Any) -> None:
+        self.sent.append(message)
+
+
+def test_ban_list_is_not_sent_before_it_is_loaded() -> None:
+    bans, session = Bans(), FakeSession()
+    sessions: Any = [session]
+    publisher = BanPublisher(
+        bans, sessions, "intertie.example", is_loaded=lambda: bans.has_source(ETCD)
+    )
+    publisher.send(session)  # type: ignore[arg-type]  # a fake
+    assert not session.sent
+    bans.replace(["0ab"], [], source=ETCD)
+    assert session.sent == [BanList(ids=(), serials=("ab",))]
