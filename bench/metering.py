@@ -28,7 +28,7 @@ from federation.adapters.mirror.log import PAGE
 from federation.adapters.mirror.reader import MirrorReader
 from federation.adapters.mirror.rows import SHARD as SHARD_OF_LOGS
 from federation.adapters.mirror.rows import put_entry
-from federation.domain.core import GRANT
+from federation.domain.rows import GRANT
 from federation.domain.tasks.ledger import SETTLEMENT, Reservation
 from federation.server.metering.logs import LogDirectory, MeteringLogs
 from federation.server.metering.statements import Statements

@@ -18,10 +18,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from bench.harness import Figure, Report, quantile, report
-from federation.domain.regions.fleet import Fleet, Timing
+from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.router import Router
 from federation.domain.routing.sampling import draw_cumulated
 from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.timing import Timing
 from intertie.clock import SystemClock
 from intertie.model.federation_session import RegionHello
 from intertie.model.pool import NodeClass, Summary

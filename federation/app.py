@@ -24,20 +24,14 @@ from federation.adapters.replica_locations import read_locations
 from federation.adapters.restore.etcd_monitor import EtcdMonitor
 from federation.adapters.retention import make_sweepers
 from federation.config import Config
-from federation.domain.core import (
-    DONE,
-    GRANT,
-    LIVE,
-    REGION,
-    FederationCore,
-)
-from federation.domain.events import PolicyChanged
+from federation.domain.core import FederationCore
+from federation.domain.events import AdmitRegion, PolicyChanged
 from federation.domain.regions.registry import RegionRecord
-from federation.domain.regions.states import AdmitRegion
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.prices import Prices
+from federation.domain.rows import DONE, GRANT, LIVE, REGION
 from federation.domain.tasks.blobs import BLOB
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.server.blob_access import BlobAccess

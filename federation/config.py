@@ -9,7 +9,7 @@ from pathlib import Path
 from pydantic import Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from federation.domain.regions.fleet import MAX_GRANT_MS, Timing
+from federation.domain.timing import MAX_GRANT_MS, Timing
 from intertie.blobs.store import BlobLimits
 from intertie.config import (
     Bytes,

@@ -11,12 +11,13 @@ from functools import partial
 from bench.week.region import Attempt
 from bench.week.simulate import CHECKPOINT_S, REPLICAS, Week
 from bench.week.world import EU, NODE_DEVICES, Job, Site, is_allowed, is_near
-from federation.domain.regions.fleet import Fleet, Timing
+from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.ranking import bearable, ranked
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.timing import Timing
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import Offer, RegionHello
 from intertie.model.money import Money

@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from hashlib import sha256
 
-from federation.domain.events import SendAssignment
+from federation.domain.effects import SendAssignment
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import SignedGrant, sign_grants
 from intertie.model.federation_session import Assign, Assignment
@@ -82,7 +82,7 @@ def _build_assignment(effect: SendAssignment, signed: SignedGrant, specs: SpecCa
         places=effect.places,
         relays=task.relays,
         deadline_ms=effect.deadline_ms,
-        last_seen=effect.last_heard,
+        last_seen=effect.last_seen,
     )
     return Assign(
         assignment=assignment,

@@ -3,9 +3,14 @@
 from collections.abc import Callable, Sequence
 
 from federation.adapters.assignments import SpecCache, build_assignments
-from federation.domain.events import ReadGrant, Send, SendAssignment
-from federation.domain.regions.states import CloseSession
-from federation.domain.restore.generation import FederationAlarm, PublishMark
+from federation.domain.effects import (
+    CloseSession,
+    FederationAlarm,
+    PublishMark,
+    ReadGrant,
+    Send,
+    SendAssignment,
+)
 from intertie.metering.dsse import StatementSigner
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import FromFederation, HighWater

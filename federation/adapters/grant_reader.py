@@ -3,8 +3,9 @@
 import asyncio
 from collections.abc import Callable
 
-from federation.domain.core import GRANT
-from federation.domain.events import GrantRead, ReadGrant
+from federation.domain.effects import ReadGrant
+from federation.domain.events import GrantRead
+from federation.domain.rows import GRANT
 from intertie.ports import Store, StoreUnavailableError
 from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger

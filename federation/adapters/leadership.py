@@ -7,7 +7,7 @@ after another replica has taken over.
 import asyncio
 from contextlib import suppress
 
-from federation.domain.regions.leases import PlannedStop
+from federation.domain.events import PlannedStop
 from intertie.errors import IntertieError
 from intertie.ports import FencedError, ShardCommit, StoreUnavailableError
 from intertie.runtime.background import wait_first

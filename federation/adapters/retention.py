@@ -6,9 +6,10 @@ from contextlib import aclosing
 from itertools import islice
 
 from federation.config import Config
-from federation.domain.core import DONE, REQUESTS, SPEC
+from federation.domain.events import PurgeDecisions, PurgeTasks
 from federation.domain.routing.decisions import DECISION, KEEP_MS
-from federation.domain.tasks.purge import PurgeDecisions, PurgeTasks, created_ms_of
+from federation.domain.rows import DONE, REQUESTS, SPEC
+from federation.domain.tasks.purge import created_ms_of
 from intertie.blobs.collector import BlobCollector, ReleaseBlob
 from intertie.blobs.store import BlobStore
 from intertie.model.decision import Decision

@@ -1,1 +1,1 @@
-"""What a federation replica decides, as pure code: routing, epochs, grants, leases."""
+"""The decisions of a federation replica, as pure code. Start reading at `core.py`."""

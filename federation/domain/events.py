@@ -1,33 +1,31 @@
-"""What happens to the federation: events in, outward effects out.
+"""The events that the federation's core handles.
 
-Events come from clients (with a `correlation_id` for the answer), from links, and from time.
-Messages of regions are the values of `intertie.model.federation_session`, wrapped with the link
-that they came by.
+They come from clients, administrators, region sessions and background jobs. An event with a
+`correlation_id` is a request: the core answers it with a `Reply` or a `Fail` that has the same ID.
 """
 
-from collections.abc import Mapping
-
 from federation.domain.routing.what_if import NOTHING, WhatIf
-from intertie.model.federation_session import (
-    FederationHello,
-    FromFederation,
-    FromRegion,
-    HighWater,
-    LastSeenRun,
-    RegionHello,
-)
+from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
+from intertie.model.retry import RetryLimits
 from intertie.model.spec import TaskSpec
+from intertie.model.states import RegionState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
 from intertie.residency import Policy
-from intertie.values import Value, field
+from intertie.values import Value
+
+# --- tasks ---------------------------------------------------------------------------------------
 
 
 class CreateTask(Value, frozen=True, kw_only=True):
-    """A client submits. `ids` are fresh task ids, one per task of an array (one if it is none).
+    """Submit a task or an array. The reply is the first task.
 
-    `spec_sha256` names the shared spec of an array. `principal` is the opaque id of who acts, for
-    usage; `actor` is the identity, for the task's own events.
+    Attributes:
+        ids: New task IDs: one for each member of an array, otherwise exactly one.
+        spec_sha256: Identifies the shared spec of an array.
+        principal: Opaque ID of the submitter, for usage records.
+        actor: Identity of the submitter, for the task's events.
+        source: The task that `spec.resume_from` names.
     """
 
     correlation_id: int
@@ -42,11 +40,13 @@ class CreateTask(Value, frozen=True, kw_only=True):
     fail_if_unmatched: bool = False
     relays: tuple[str, ...] = ()
     source: Task | None = None
-    """The task that `spec.resume_from` names."""
 
 
-class CancelTask(Value, frozen=True, kw_only=True):
-    """A client asks that a task end."""
+class TaskRequest(Value, frozen=True, kw_only=True):
+    """The fields of every request about an existing task. The reply is the changed task.
+
+    If `etag` is set, it must be the task's current version.
+    """
 
     correlation_id: int
     id: str
@@ -58,14 +58,24 @@ class CancelTask(Value, frozen=True, kw_only=True):
     etag: str = ""
 
 
-class PolicyChanged(Value, frozen=True, kw_only=True):
-    """Another version of the residency policy holds."""
+class CancelTask(TaskRequest, frozen=True, kw_only=True):
+    """Cancel a task."""
 
-    policy: Policy
+
+class RetryTask(TaskRequest, frozen=True, kw_only=True):
+    """Retry a task. `failed` is the stored row of a FAILED task, which is no longer in memory."""
+
+    failed: Task | None = None
+    limits: RetryLimits = RetryLimits()
+    previous_checkpoint: bool = False
+
+
+class FenceRun(TaskRequest, frozen=True, kw_only=True):
+    """`actor` attests that no process of the task's primary run is alive; `reason` is the proof."""
 
 
 class PlanTask(Value, frozen=True, kw_only=True):
-    """A client asks what would happen to a spec, as things are or as they might be."""
+    """Ask where a spec would run, now or in a what-if scenario. The reply is a `Plan`."""
 
     correlation_id: int
     spec: TaskSpec
@@ -73,8 +83,39 @@ class PlanTask(Value, frozen=True, kw_only=True):
     what_if: WhatIf = NOTHING
 
 
+class GrantRead(Value, frozen=True, kw_only=True):
+    """The result of `ReadGrant`: the grant of a run, with the same bytes as when first sent."""
+
+    task: str
+    epoch: Epoch
+    grant: bytes
+
+
+class PurgeTasks(Value, frozen=True, kw_only=True):
+    """Delete expired final tasks of a shard, and shared specs that no final task refers to.
+
+    The reply is the number of rows.
+    """
+
+    correlation_id: int
+    shard: int
+    tasks: tuple[str, ...] = ()
+    specs: tuple[str, ...] = ()
+
+
+class PurgeDecisions(Value, frozen=True, kw_only=True):
+    """Delete expired routing decisions of a shard. The reply is the number of rows."""
+
+    correlation_id: int
+    shard: int
+    decisions: tuple[str, ...]
+
+
+# --- blobs ---------------------------------------------------------------------------------------
+
+
 class RetainBlob(Value, frozen=True, kw_only=True):
-    """A project has shown that it has a blob, or asked for its own again: keep it for a while."""
+    """Record that a project has uploaded a blob or used it again, which extends its retention."""
 
     correlation_id: int
     project: str
@@ -83,9 +124,9 @@ class RetainBlob(Value, frozen=True, kw_only=True):
 
 
 class PurgeBlob(Value, frozen=True, kw_only=True):
-    """Nobody asked for these rows of a blob for long; answered with whether they are gone.
+    """Delete expired owner rows of a blob, unless a live task needs the blob.
 
-    They stay while a live task needs the blob.
+    The reply is whether the rows were deleted.
     """
 
     correlation_id: int
@@ -94,18 +135,19 @@ class PurgeBlob(Value, frozen=True, kw_only=True):
 
 
 class AdoptBlobs(Value, frozen=True, kw_only=True):
-    """Once for a store that was made before who uploaded what was kept.
-
-    The projects of live tasks count as having uploaded what these need.
-    """
+    """Migrate a store without owner rows: make projects the owners of their live tasks' blobs."""
 
     correlation_id: int
 
 
-class SessionOpened(Value, frozen=True, kw_only=True):
-    """A region attaches; the stream waits for the answer. `session` tells it from earlier ones.
+# --- regions -------------------------------------------------------------------------------------
 
-    `welcome` is sent first if the region is admitted.
+
+class SessionOpened(Value, frozen=True, kw_only=True):
+    """A region has connected and waits for the reply.
+
+    Sessions are numbered in increasing order. If the region is accepted, `welcome` is the first
+    message that it receives.
     """
 
     correlation_id: int
@@ -115,18 +157,86 @@ class SessionOpened(Value, frozen=True, kw_only=True):
 
 
 class SessionClosed(Value, frozen=True, kw_only=True):
-    """A region's stream ended."""
+    """The session of a region has ended."""
 
     session: int
     region: str
 
 
 class MessageReceived(Value, frozen=True, kw_only=True):
-    """A message of a region."""
+    """A region has sent a message."""
 
     session: int
     region: str
     message: FromRegion
+
+
+class AdmitRegion(Value, frozen=True, kw_only=True):
+    """An administrator has approved a region, so it may connect. The reply is its record."""
+
+    correlation_id: int
+    region: str
+    jurisdiction: str
+    actor: str
+
+
+class ChangeRegion(Value, frozen=True, kw_only=True):
+    """Make a region ACTIVE, CORDONED or REMOVED. The reply is its record.
+
+    A cordon expires after `for_ms`, or never if that is 0.
+    """
+
+    correlation_id: int
+    region: str
+    to: RegionState
+    reason: str
+    actor: str
+    for_ms: int = 0
+
+
+class CreateDrain(Value, frozen=True, kw_only=True):
+    """Drain a region. The reply is the drain.
+
+    Attributes:
+        id: Derived from the request ID, so a repeated request finds the same drain.
+        wait_ms: How long to wait for runs that may not be interrupted; 0 means no limit.
+        leave: Whether the region leaves the federation when it is empty.
+    """
+
+    correlation_id: int
+    region: str
+    id: str
+    reason: str
+    actor: str
+    wait_ms: int = 0
+    leave: bool = False
+
+
+class CancelDrain(Value, frozen=True, kw_only=True):
+    """Cancel a running drain. The reply is the drain."""
+
+    correlation_id: int
+    region: str
+    id: str
+    reason: str
+    actor: str
+
+
+class AcknowledgeCircuitBreaker(Value, frozen=True, kw_only=True):
+    """An administrator confirms that the unreachable regions are down, so their runs may move."""
+
+    correlation_id: int
+    reason: str
+    actor: str
+
+
+# --- this replica --------------------------------------------------------------------------------
+
+
+class PolicyChanged(Value, frozen=True, kw_only=True):
+    """A new version of the residency policy is in force."""
+
+    policy: Policy
 
 
 class EtcdObserved(Value, frozen=True, kw_only=True):
@@ -137,48 +247,33 @@ class EtcdObserved(Value, frozen=True, kw_only=True):
     mark: HighWater | None = None
 
 
-class Send(Value, frozen=True, kw_only=True):
-    """Outward: a message to a region, by the link that stood when it was decided, and by no other.
+class PlannedStop(Value, frozen=True, kw_only=True):
+    """This replica is about to stop. The reply is the number of leases that were extended."""
 
-    The core fills `session` in: 0 = the region had none, and the message is lost. What is lost is
-    repaired by digests.
-    """
-
-    region: str
-    message: FromFederation
-    session: int = 0
+    correlation_id: int
 
 
-class SendAssignment(Value, frozen=True, kw_only=True):
-    """Outward: send the newest run of a task to its region, with its signed grant.
-
-    Encoding the spec and signing `grant` (its canonical bytes) are the shell's. `places`,
-    `deadline_ms` and `last_heard` as in `Assignment`, `session` as in `Send`.
-    """
-
-    task: Task
-    grant: bytes
-    offer: str
-    local_retries: int
-    shard_epoch: int
-    places: Mapping[str, str] = field(default_factory=dict)
-    deadline_ms: int = 0
-    last_heard: LastSeenRun | None = None
-    session: int = 0
-
-
-class ReadGrant(Value, frozen=True, kw_only=True):
-    """Outward: read a stored grant; `GrantRead` is the answer. Lost if the store is away."""
-
-    task: str
-    epoch: Epoch
-    shard: int
-    sha256: str
-
-
-class GrantRead(Value, frozen=True, kw_only=True):
-    """The stored grant of a run, byte for byte as it was first sent."""
-
-    task: str
-    epoch: Epoch
-    grant: bytes
+Event = (
+    CreateTask
+    | CancelTask
+    | RetryTask
+    | FenceRun
+    | PlanTask
+    | GrantRead
+    | PurgeTasks
+    | PurgeDecisions
+    | RetainBlob
+    | PurgeBlob
+    | AdoptBlobs
+    | SessionOpened
+    | SessionClosed
+    | MessageReceived
+    | AdmitRegion
+    | ChangeRegion
+    | CreateDrain
+    | CancelDrain
+    | AcknowledgeCircuitBreaker
+    | PolicyChanged
+    | EtcdObserved
+    | PlannedStop
+)

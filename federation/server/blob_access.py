@@ -85,13 +85,13 @@ class BlobAccess:
     def _may_fetch(self, region: str, sha256: str) -> bool:
         """Return whether a live task in the region needs the blob and residency allows it."""
         core = self._tasks.core
-        needs = core.blobs.needs
+        needs = core.blob_usage
         if not needs.is_needed_at(region, sha256):
             return False
-        here = [t for t in needs.classified.get(sha256, ()) if core.tasks[t].region == region]
+        here = [t for t in needs.classified.get(sha256, ()) if core.tasks.live[t].region == region]
         if len(here) < needs.counts()[sha256][region]:
             return True  # Another task needs the blob and gives it no data class.
-        return any(self._may_send(core.tasks[id_], sha256, region) for id_ in here)
+        return any(self._may_send(core.tasks.live[id_], sha256, region) for id_ in here)
 
     async def record_upload(self, identity: Identity, sha256: str, size: int) -> None:
         """Record that a project uploaded a blob. The caller must hold the blob's lock."""

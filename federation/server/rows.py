@@ -2,14 +2,14 @@
 
 from collections.abc import Callable, Mapping
 
-from federation.domain.core import LIVE, PROJECT, REGION, SPEC
-from federation.domain.payers import ProjectRecord
 from federation.domain.regions.drains import DRAIN, Drain
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.restore.generation import GENERATION, Generation
 from federation.domain.routing.history import Record
 from federation.domain.routing.history_writer import HISTORY
+from federation.domain.rows import LIVE, PROJECT, REGION, SPEC
 from federation.domain.tasks.ledger import RESERVATION, SPENT, Reservation, Spent
+from federation.domain.tasks.payers import ProjectRecord
 from federation.domain.tasks.price_changes import ANNOUNCED, AnnouncedPrices
 from federation.server.task.reader import decode_spec, decode_task
 from intertie.store.codec import decoder

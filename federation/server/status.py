@@ -45,7 +45,7 @@ def add_status(
         common.certificate(id_, server.identity),
         common.clock(id_, server.clock_trust),
         common.backup(id_, state, deps.commit_loop.store),
-        common.circuit_breaker(id_, lambda: deps.tasks.core.recovery.guard.status()),
+        common.circuit_breaker(id_, lambda: deps.tasks.core.circuit_breaker.status()),
         common.alarms(id_, metrics),
         RegionConditions(deps.commit_loop, deps.tasks, deps.sessions, deps.logs, deps.trust_domain),
     )

@@ -9,17 +9,9 @@ import random
 from collections.abc import Callable, Iterable
 
 from federation.domain.core import FederationCore
-from federation.domain.events import (
-    GrantRead,
-    MessageReceived,
-    ReadGrant,
-    Send,
-    SendAssignment,
-    SessionClosed,
-    SessionOpened,
-)
-from federation.domain.regions.fleet import Timing as FederationTiming
-from federation.domain.tasks.explain import wait_of
+from federation.domain.effects import ReadGrant, Send, SendAssignment
+from federation.domain.events import GrantRead, MessageReceived, SessionClosed, SessionOpened
+from federation.domain.timing import Timing as FederationTiming
 from intertie.metering.grant import parse_grant
 from intertie.model.agent_session import (
     AckRun,
@@ -314,7 +306,7 @@ class SingleRegion:
             principal="p",
             payer=effect.task.project,
             checkpoint=effect.task.checkpoint,
-            last_seen=effect.last_heard,
+            last_seen=effect.last_seen,
         )
         grant = parse_grant(effect.grant)
         self.region.push(
@@ -488,7 +480,7 @@ class SingleRegion:
         """Return the reason why an active task is waiting, as the API would report it."""
         core = self.federation.core
         assert isinstance(core, FederationCore)
-        return wait_of(core, self.task(id_), self.now)
+        return core.explainer.wait_of(self.task(id_), self.now)
 
     def records(self, kind: str) -> list[dict[str, object]]:
         """Return the region's pending metering records of one kind."""

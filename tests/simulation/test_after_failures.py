@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from federation.domain.tasks.retries import RetryTask
+from federation.domain.events import RetryTask
 from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec, Tolerance
 from intertie.model.states import RunState, TaskState

@@ -6,23 +6,21 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from federation.domain.core import DONE, GRANT, LIVE, FederationCore
+from federation.domain.core import FederationCore
+from federation.domain.effects import ReadGrant, Send, SendAssignment
 from federation.domain.events import (
     CancelTask,
     CreateTask,
     GrantRead,
     MessageReceived,
-    ReadGrant,
-    Send,
-    SendAssignment,
     SessionClosed,
     SessionOpened,
 )
-from federation.domain.regions.fleet import Timing
 from federation.domain.routing.prices import NO_PRICES, Prices
+from federation.domain.rows import DONE, GRANT, LIVE
 from federation.domain.tasks.blobs import blobs_of
-from federation.domain.tasks.explain import wait_of
 from federation.domain.tasks.lifecycle import needs_duplicate
+from federation.domain.timing import Timing
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import (
     AssignAck,
@@ -96,6 +94,7 @@ class CoreHarness:
     price_list: PriceList = NO_PRICES
     effects: list[object] = field(default_factory=list)
     features: tuple[str, ...] = ()
+    is_clock_confirmed: bool = True
     rows: dict[tuple[str, str], object] = field(default_factory=dict)
     core: FederationCore = field(init=False)
     _ids: SeededIds = field(init=False)
@@ -124,12 +123,13 @@ class CoreHarness:
             spec_digest=spec_sha256,
             max_open=self.max_open,
             replica="r1",
+            clock_holds=lambda: self.is_clock_confirmed,
             shard_epochs=dict.fromkeys(range(64), 1),
         )
 
     def handle(self, event: object) -> list[object]:
         """Handle one event; what follows from it."""
-        effects = list(self.core.handle(event, self.clock.now()))
+        effects: list[object] = list(self.core.handle(event, self.clock.now()))
         for effect in effects:
             match effect:
                 case Write():
@@ -333,7 +333,7 @@ class CoreHarness:
 
     def task(self, task: Task) -> Task:
         """The task as the core has it, or as it ended."""
-        live = self.core.tasks.get(task.id)
+        live = self.core.tasks.live.get(task.id)
         if live is not None:
             return live
         done = self.rows[DONE, task.id]
@@ -342,7 +342,7 @@ class CoreHarness:
 
     def wait_of(self, task: Task) -> Wait | None:
         """Why a task waits, as reads tell it."""
-        return wait_of(self.core, self.task(task), self.clock.now())
+        return self.core.explainer.wait_of(self.task(task), self.clock.now())
 
     def state(self, task: Task) -> TaskState:
         return self.task(task).state
@@ -355,23 +355,23 @@ class CoreHarness:
         """What must hold after every event."""
         core = self.core
         stored = {key for kind, key in self.rows if kind == LIVE}
-        assert stored == set(core.tasks)
+        assert stored == set(core.tasks.live)
         assert not stored & {key for kind, key in self.rows if kind == DONE}
-        for task in core.tasks.values():
+        for task in core.tasks.live.values():
             assert not task.is_final
             waits = task.state is TaskState.PENDING
             assert (task.id in core.queue) == waits or needs_duplicate(task)
-        held = {(region, task.id) for task in core.tasks.values() for region in task.regions}
-        assert held == {(region, id_) for region, ids in core.at_region.items() for id_ in ids}
-        assert sum(core.open.values()) == len(core.tasks)
-        for task in core.tasks.values():
+        held = {(region, task.id) for task in core.tasks.live.values() for region in task.regions}
+        assert held == {
+            (region, id_) for region, ids in core.tasks.at_region.items() for id_ in ids
+        }
+        assert sum(core.tasks.live_counts.values()) == len(core.tasks.live)
+        for task in core.tasks.live.values():
             assert task.spec is not None
             for _, sha256, _ in blobs_of(task.spec):
-                assert all(
-                    core.blobs.needs.is_needed_at(at, sha256) for at in task.regions or ("",)
-                )
-        for sha256, regions in core.blobs.needs.counts().items():
-            needing = [t for t in core.tasks.values() if sha256 in _digests(t)]
+                assert all(core.blob_usage.is_needed_at(at, sha256) for at in task.regions or ("",))
+        for sha256, regions in core.blob_usage.counts().items():
+            needing = [t for t in core.tasks.live.values() if sha256 in _digests(t)]
             where = [region for t in needing for region in t.regions or ("",)]
             assert sorted(where) == sorted(Counter(regions).elements())
 

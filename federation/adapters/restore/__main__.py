@@ -14,7 +14,6 @@ from pathlib import Path
 from federation.adapters.etcd import connect_etcd
 from federation.adapters.restore.etcd_monitor import KEY, decode_mark
 from federation.config import Config
-from federation.domain.core import REGION
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.restore.generation import (
     GENERATION,
@@ -22,6 +21,7 @@ from federation.domain.restore.generation import (
     Generation,
     next_generation,
 )
+from federation.domain.rows import REGION
 from intertie.audit.entry import AuditEntry, Kind
 from intertie.audit.log import AuditLog
 from intertie.clock import SystemClock

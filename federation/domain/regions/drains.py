@@ -1,50 +1,48 @@
-"""Drains: emptying a region, as a resource with progress.
+"""Drain a region: move its runs away and track the progress.
 
-    RUNNING -> DONE        no run is left there; with `leave` the region is LEFT then
-            -> CANCELLED   by somebody, or because the region was cordoned, activated or removed
+    RUNNING -> DONE        no run is left; with `leave`, the region becomes LEFT
+            -> CANCELLED   on request, or because the region was cordoned, activated or removed
 
-A drain goes on without whoever began it, and over restarts. From its first moment the region gets
-no new task. What may move is sent away: runs that have not begun, and those of tasks that may be
-interrupted or moved. The others are waited for, until the deadline if there is one. Nothing but the
-region's own word ends a run, so a region that is unreachable is never drained, only waited for;
-unfinished work is never called complete.
+A drain is stored, so it continues after its client disconnects and after a restart. The region gets
+no new tasks. Runs that have not started are evicted, as are runs of interruptible and `move` tasks.
+Other runs may finish, until the drain's deadline if it has one. The drain does not mark runs as
+ended itself, so it waits for an unreachable region.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from enum import StrEnum
-from typing import TYPE_CHECKING
 
-from federation.domain.events import Send
-from federation.domain.regions.fleet import MS
+from federation.domain.effects import EffectBuffer
+from federation.domain.events import CancelDrain, CreateDrain
 from federation.domain.regions.registry import (
+    RegionRecord,
+    RegionRegistry,
     region_not_found,
     restricting_admin,
     restriction_error,
 )
-from federation.domain.tasks.lifecycle import LIVE_STATE
+from federation.domain.tasks.lifecycle import LIVE_STATE, is_movable, spec_of
+from federation.domain.tasks.store import TaskStore
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import CancelRun
-from intertie.model.states import OnDisconnect, RegionState, TaskState
+from intertie.model.states import RegionState, TaskState
 from intertie.model.task import Task
-from intertie.runtime.effects import Erase, Fail, Reply, Write
+from intertie.ports import NS_PER_MS
 from intertie.values import Value, changed
 
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
-
 DRAIN = "drain"
-"""Kind of the rows, in shard 0; their key is `region/id`."""
+"""Row kind of drains, in the global shard. The key is `region/id`."""
 
-LOOK_MS = 500
-ORDER_AGAIN_MS = 10_000
-"""A region is told again to evict a run that is still there, for the word may have been lost."""
+POLL_INTERVAL_MS = 500
+EVICTION_RESEND_MS = 10_000
+"""An eviction is repeated at this interval, because the message may have been lost."""
 
 MAX_KEPT = 20
-"""Drains of one region that are remembered: the newest."""
+"""How many drains are kept per region. Older ones are deleted."""
 
 
 class DrainState(StrEnum):
-    """How far a drain is."""
+    """The state of a drain."""
 
     RUNNING = "RUNNING"
     DONE = "DONE"
@@ -52,9 +50,9 @@ class DrainState(StrEnum):
 
 
 class Drain(Value, frozen=True, kw_only=True):
-    """One drain. Instants in UTC ms; `deadline_ms` 0 = wait for ever.
+    """A stored drain. Times are UTC ms, and a `deadline_ms` of 0 means no deadline.
 
-    `guests` counts the runs at the start; how many are left is read from the region's tasks.
+    `guests` is the number of runs at the start. The remaining number comes from the task store.
     """
 
     region: str
@@ -70,77 +68,56 @@ class Drain(Value, frozen=True, kw_only=True):
 
     @property
     def key(self) -> str:
-        """Of its row."""
+        """The key of the drain's row."""
         return f"{self.region}/{self.id}"
 
 
-class CreateDrain(Value, frozen=True, kw_only=True):
-    """Somebody drains a region; `id` comes from the request, so a repetition meets the first."""
-
-    correlation_id: int
-    region: str
-    id: str
-    reason: str
-    actor: str
-    wait_ms: int = 0
-    leave: bool = False
-
-
-class CancelDrain(Value, frozen=True, kw_only=True):
-    """Somebody ends a drain half-way."""
-
-    correlation_id: int
-    region: str
-    id: str
-    reason: str
-    actor: str
-
-
 class Drains:
-    """See the module's text."""
+    """Runs the drains of all regions. `set_state` is `RegionStates.transition`."""
 
-    def __init__(self, core: "FederationCore") -> None:
-        self._core = core
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        registry: RegionRegistry,
+        tasks: TaskStore,
+        set_state: Callable[[str, RegionState, str, str], None],
+    ) -> None:
+        self._effects = effects
+        self._registry = registry
+        self._tasks = tasks
+        self._set_state = set_state
+        self._next_eviction_ns: dict[str, int] = {}
         self.by_key: dict[str, Drain] = {}
-        self._due: int | None = None
-        self._ordered: dict[str, int] = {}
-
-    @property
-    def deadline(self) -> int | None:
-        """When to look again, as boot_ns; None while no drain runs."""
-        return self._due
+        self.deadline: int | None = None
+        """When to poll again (boot_ns), or None while no drain is running."""
 
     def load(self, drain: Drain) -> None:
-        """Take over a stored one."""
+        """Load a stored drain."""
         assert drain.key not in self.by_key, "a row is loaded once"
         self.by_key[drain.key] = drain
         self._schedule()
 
-    # --- decisions -------------------------------------------------------------------------------
-
     def create(self, event: CreateDrain) -> None:
-        """Begin; the same request again gives the same drain."""
-        core, key = self._core, f"{event.region}/{event.id}"
-        standing = self.by_key.get(key)
-        if standing is not None:
-            core.emit(Reply(event.correlation_id, standing))
+        """Start a drain. A repeated request returns the existing one."""
+        effects, key = self._effects, f"{event.region}/{event.id}"
+        if key in self.by_key:
+            effects.reply(event.correlation_id, self.by_key[key])
             return
-        refused = self._refusal(event.region)
-        if refused is not None:
-            core.emit(Fail(event.correlation_id, refused))
+        if rejection := self._check_drainable(event.region):
+            effects.fail(event.correlation_id, rejection)
             return
-        record = core.records[event.region]
+        record = self._registry.records[event.region]
         if record.state is not RegionState.DRAINING:
-            core.states.set(record, RegionState.DRAINING, event.reason, event.actor)
+            self._set_state(event.region, RegionState.DRAINING, event.reason, event.actor)
         else:
-            core.write_region(changed(record, restricted_by=restricting_admin(record, event.actor)))
-        assert core.records[event.region].state is RegionState.DRAINING, "no new tasks from here on"
-        assert event.wait_ms >= 0, "a deadline lies ahead"
-        now_ms = core.now.utc_ms
+            restricted_by = restricting_admin(record, event.actor)
+            self._registry.write(changed(record, restricted_by=restricted_by))
+        assert event.wait_ms >= 0, "the deadline cannot be in the past"
+        now_ms = effects.now.utc_ms
         drain = Drain(
             region=event.region,
             id=event.id,
-            guests=len(core.at_region.get(event.region, ())),
+            guests=len(self._tasks.at_region.get(event.region, ())),
             deadline_ms=now_ms + event.wait_ms if event.wait_ms else 0,
             leave=event.leave,
             reason=event.reason,
@@ -148,108 +125,101 @@ class Drains:
             created_ms=now_ms,
         )
         self._write(drain)
-        self._forget(event.region)
-        self._work(drain)
-        core.emit(Reply(event.correlation_id, self.by_key[key]))
+        self._purge_old(event.region)
+        self._reconcile(drain)
+        effects.reply(event.correlation_id, self.by_key[key])
 
     def cancel(self, event: CancelDrain) -> None:
-        """End it half-way; the region stays cordoned, and what was sent away does not come back."""
-        core = self._core
+        """Cancel a drain. The region stays cordoned, and evicted runs do not come back."""
+        effects, records = self._effects, self._registry.records
         drain = self.by_key.get(f"{event.region}/{event.id}")
         if drain is None:
             name = f"regions/{event.region}/drains/{event.id}"
-            known = core.records if event.region not in core.records else ()
-            core.emit(Fail(event.correlation_id, region_not_found(event.region, known, name)))
+            known = records if event.region not in records else ()
+            effects.fail(event.correlation_id, region_not_found(event.region, known, name))
             return
         if drain.state is DrainState.RUNNING:
-            record = core.records[event.region]
-            assert record.state is RegionState.DRAINING, "another decision would have ended it"
-            if refused := restriction_error(record, event.actor):
-                core.emit(Fail(event.correlation_id, refused))
+            if rejection := restriction_error(records[event.region], event.actor):
+                effects.fail(event.correlation_id, rejection)
                 return
-            core.states.set(record, RegionState.CORDONED, event.reason, event.actor)
+            self._set_state(event.region, RegionState.CORDONED, event.reason, event.actor)
             drain = self.by_key[drain.key]
-            assert drain.state is DrainState.CANCELLED, "another decision ends a drain"
+            assert drain.state is DrainState.CANCELLED, "leaving DRAINING cancels the drain"
         elif drain.state is DrainState.DONE:
-            core.emit(Fail(event.correlation_id, _over(drain)))
+            effects.fail(event.correlation_id, _already_done_error(drain))
             return
-        core.emit(Reply(event.correlation_id, drain))
+        effects.reply(event.correlation_id, drain)
 
-    def overtaken(self, region: str) -> None:
-        """The region is not draining any more: what runs of its drains is over."""
-        for drain in self._running(region):
-            self._end(drain, DrainState.CANCELLED)
+    def on_region_change(self, before: RegionRecord | None, after: RegionRecord) -> None:
+        """Cancel the running drain of a region that is no longer DRAINING."""
+        was_draining = before is not None and before.state is RegionState.DRAINING
+        if was_draining and after.state is not RegionState.DRAINING:
+            for drain in self._running(after.id):
+                self._finish(drain, DrainState.CANCELLED)
 
-    def _refusal(self, region: str) -> IntertieError | None:
-        record = self._core.records.get(region)
+    def count_blocking_runs(self, drain: Drain) -> int:
+        """Return how many runs of a running drain may not be evicted yet."""
+        assert drain.state is DrainState.RUNNING, "the drain has ended"
+        tasks = (self._tasks.live[id_] for id_ in self._tasks.at_region.get(drain.region, ()))
+        return sum(
+            task.state is not TaskState.CANCELLING and not self._may_evict(drain, task)
+            for task in tasks
+        )
+
+    def tick(self) -> None:
+        """Advance every running drain."""
+        if self.deadline is None or self._effects.now.boot_ns < self.deadline:
+            return
+        for drain in self._running():
+            self._reconcile(drain)
+        self._schedule()
+
+    def _check_drainable(self, region: str) -> IntertieError | None:
+        record = self._registry.records.get(region)
         if record is None:
-            return region_not_found(region, self._core.records)
+            return region_not_found(region, self._registry.records)
         running = next(iter(self._running(region)), None)
         if running is not None:
             return error(
                 Reason.ALREADY_EXISTS,
                 f"regions/{region} is being drained ({running.id}).",
-                remedy="Follow that one, or cancel it first.",
+                remedy="Follow that drain, or cancel it first.",
                 metadata={"resource": f"regions/{region}/drains/{running.id}"},
             )
         if record.state not in (RegionState.ACTIVE, RegionState.CORDONED, RegionState.DRAINING):
             return error(
                 Reason.WRONG_STATE,
-                f"regions/{region} is {record.state}; only a member is drained.",
+                f"regions/{region} is {record.state}; only a member can be drained.",
                 metadata={"state": record.state},
             )
         return None
 
-    # --- work ------------------------------------------------------------------------------------
-
-    def tick(self) -> None:
-        """Look at every drain that runs."""
-        if self._due is None or self._core.now.boot_ns < self._due:
-            return
-        for drain in self._running():
-            self._work(drain)
-        self._schedule()
-
-    def _work(self, drain: Drain) -> None:
-        """Send away what may go; end it when nothing is left."""
-        core = self._core
-        assert drain.state is DrainState.RUNNING, "a drain that ended sends nobody away"
-        left = sorted(core.at_region.get(drain.region, ()))
-        if not left:
-            self._end(drain, DrainState.DONE)
+    def _reconcile(self, drain: Drain) -> None:
+        """Evict the runs that may go, and finish the drain when the region is empty."""
+        assert drain.state is DrainState.RUNNING, "the drain has ended"
+        remaining = self._tasks.ids_at(drain.region)
+        if not remaining:
+            self._finish(drain, DrainState.DONE)
             if drain.leave:
-                record = core.records[drain.region]
-                core.states.set(record, RegionState.LEFT, drain.reason, drain.creator)
+                self._set_state(drain.region, RegionState.LEFT, drain.reason, drain.creator)
             return
-        again_ns = core.now.boot_ns + ORDER_AGAIN_MS * MS
-        for id_ in left:
-            task = core.tasks[id_]
-            due_ns = self._ordered.get(id_, 0)
-            if core.now.boot_ns >= due_ns and self._is_to_go(drain, task):
-                self._ordered[id_] = again_ns
-                core.emit(Send(region=drain.region, message=_eviction(task, drain)))
-        self._ordered = {i: at for i, at in self._ordered.items() if i in core.tasks}
+        now_ns, live = self._effects.now.boot_ns, self._tasks.live
+        for task_id in remaining:
+            is_due = now_ns >= self._next_eviction_ns.get(task_id, 0)
+            if is_due and self._may_evict(drain, live[task_id]):
+                self._next_eviction_ns[task_id] = now_ns + EVICTION_RESEND_MS * NS_PER_MS
+                self._effects.send(drain.region, _eviction(live[task_id], drain))
+        self._next_eviction_ns = {i: ns for i, ns in self._next_eviction_ns.items() if i in live}
         self._schedule()
 
-    def count_blocking_runs(self, drain: Drain) -> int:
-        """How many of the runs that are left may not be interrupted yet."""
-        assert drain.state is DrainState.RUNNING, "a drain that ended waits for nobody"
-        core = self._core
-        left = (core.tasks[id_] for id_ in core.at_region.get(drain.region, ()))
-        return sum(
-            not self._is_to_go(drain, t) for t in left if t.state is not TaskState.CANCELLING
-        )
-
-    def _is_to_go(self, drain: Drain, task: Task) -> bool:
-        assert task.spec is not None, "a live task holds its spec"
+    def _may_evict(self, drain: Drain, task: Task) -> bool:
         if task.state is TaskState.CANCELLING:
-            return False  # it ends anyhow, and its own order stands
-        overdue = bool(drain.deadline_ms) and self._core.now.utc_ms >= drain.deadline_ms
-        tolerance = task.spec.tolerance
-        may_move = tolerance.interruptible or tolerance.on_disconnect is OnDisconnect.MOVE
+            return False  # It is already stopping, and an eviction must not replace the cancel.
+        is_overdue = bool(drain.deadline_ms) and self._effects.now.utc_ms >= drain.deadline_ms
+        may_move = spec_of(task).tolerance.interruptible or is_movable(task)
         run = task.run_at(drain.region)
         assert run is not None, "a task at a region has a run there"
-        return overdue or may_move or LIVE_STATE[run.state] is TaskState.ASSIGNED
+        return is_overdue or may_move or LIVE_STATE[run.state] is TaskState.ASSIGNED
 
     def _running(self, region: str | None = None) -> list[Drain]:
         return [
@@ -258,44 +228,44 @@ class Drains:
             if drain.state is DrainState.RUNNING and region in (None, drain.region)
         ]
 
-    def _end(self, drain: Drain, state: DrainState) -> None:
+    def _finish(self, drain: Drain, state: DrainState) -> None:
         assert drain.state is DrainState.RUNNING, "a drain ends once"
-        left = self._core.at_region.get(drain.region)
-        assert state is not DrainState.DONE or not left, "unfinished work is never called complete"
-        self._write(changed(drain, state=state, ended_ms=self._core.now.utc_ms))
+        remaining = self._tasks.at_region.get(drain.region)
+        assert state is not DrainState.DONE or not remaining, "the region still has runs"
+        self._write(changed(drain, state=state, ended_ms=self._effects.now.utc_ms))
 
     def _write(self, drain: Drain) -> None:
         self.by_key[drain.key] = drain
-        self._core.emit(Write(0, DRAIN, drain.key, drain))
+        self._effects.write_global(DRAIN, drain.key, drain)
         self._schedule()
 
-    def _forget(self, region: str) -> None:
-        mine = [drain for drain in self.by_key.values() if drain.region == region]
-        for drain in newest_first(mine)[MAX_KEPT:]:
+    def _purge_old(self, region: str) -> None:
+        drains = [drain for drain in self.by_key.values() if drain.region == region]
+        for drain in newest_first(drains)[MAX_KEPT:]:
             del self.by_key[drain.key]
-            self._core.emit(Erase(0, DRAIN, drain.key))
+            self._effects.erase_global(DRAIN, drain.key)
 
     def _schedule(self) -> None:
-        running = bool(self._running())
-        self._due = self._core.now.boot_ns + LOOK_MS * MS if running else None
+        due_ns = self._effects.now.boot_ns + POLL_INTERVAL_MS * NS_PER_MS
+        self.deadline = due_ns if self._running() else None
 
 
 def newest_first(drains: Iterable[Drain]) -> list[Drain]:
-    """In the order of lists."""
+    """Sort drains in the order in which the API lists them."""
     return sorted(drains, key=lambda drain: (drain.created_ms, drain.id), reverse=True)
 
 
 def _eviction(task: Task, drain: Drain) -> CancelRun:
     run = task.run_at(drain.region)
-    assert run is not None, "a drain sends its own region's runs away"
-    why = f"{drain.region} is being drained: {drain.reason}"
-    return CancelRun(task=str(task.name), epoch=run.token.epoch, reason=why, evict=True)
+    assert run is not None, "a task at a region has a run there"
+    reason = f"{drain.region} is being drained: {drain.reason}"
+    return CancelRun(task=str(task.name), epoch=run.token.epoch, reason=reason, evict=True)
 
 
-def _over(drain: Drain) -> IntertieError:
+def _already_done_error(drain: Drain) -> IntertieError:
     return error(
         Reason.WRONG_STATE,
         f"regions/{drain.region}/drains/{drain.id} is done; nothing is left to cancel.",
-        remedy="Send the region tasks again (intertie region uncordon).",
+        remedy="To let the region receive tasks again, run intertie region uncordon.",
         metadata={"state": drain.state},
     )

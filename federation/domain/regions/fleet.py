@@ -5,39 +5,17 @@ lease, so it counts the longest one that it ever granted to a region (which is d
 `region_record`) as granted at its own start (safety.md: a restarted grantor waits L_max).
 """
 
+from federation.domain.timing import Timing
 from intertie.model.federation_session import RegionHello
 from intertie.model.pool import Summary
 from intertie.model.states import Reachability, RegionState
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 from intertie.values import Value, changed
-
-MS = 1_000_000
-"""Nanoseconds of a millisecond."""
-MAX_GRANT_MS = 24 * 3_600_000
-"""No grant reaches further ahead than this."""
 
 _IGNORED_BY_ROUTING = frozenset(
     {"last_seen_ns", "inventory_id", "inventory_requested_ns", "unreachable_since_ns", "is_unknown"}
 )
 """Fields of a member that change often and that no verdict looks at."""
-
-
-class Timing(Value, frozen=True, kw_only=True):
-    """Intervals in ms, see the configuration for what each is for."""
-
-    lease_ms: int = 600_000
-    delta_ms: int = 1_000
-    drift: float = 1e-3
-    unknown_after_ms: int = 12_000
-    offer_wait_ms: int = 1_000
-    hold_ms: int = 3_000
-    summary_max_age_ms: int = 30_000
-    inventory_interval_ms: int = 60_000
-    grant_ahead_ms: int = MAX_GRANT_MS
-
-    def lease_wait_ms(self, lease_ms: int) -> int:
-        """How long after granting a lease its grantor may act as if it were over."""
-        return int(lease_ms * (1 + 2 * self.drift)) + self.delta_ms
 
 
 class Member(Value, frozen=True, kw_only=True):
@@ -109,12 +87,22 @@ class Fleet:
         after = changed(member, **changes)
         self.members[member.hello.region] = after
         if not changes.keys() <= _IGNORED_BY_ROUTING:
-            stale_before_ns = after.summary_ns - self._timing.summary_max_age_ms * MS
+            stale_before_ns = after.summary_ns - self._timing.summary_max_age_ms * NS_PER_MS
             is_same = member.summary_ns >= stale_before_ns and _routing_inputs(
                 member
             ) == _routing_inputs(after)
             (self._load_changed if is_same else self._changed).add(member.hello.region)
         return after
+
+    def apply_summary(self, region: str, summary: Summary, now: Now) -> bool:
+        """Keep a region's summary. Return False if it is outdated and was ignored."""
+        member = self.members[region]
+        if summary.incarnation != member.hello.incarnation:
+            return False
+        if member.summary is not None and summary.revision < member.summary.revision:
+            return False
+        self.update(member, summary=summary, summary_ns=now.boot_ns, inflight=0)
+        return True
 
     def mark_changed(self, region: str) -> None:
         """Something of a region changed that routing looks at."""
@@ -152,11 +140,11 @@ class Fleet:
         """The boot_ns from which no run of the region that obeys its lease can still live."""
         expiry_ns = self._lease_expiry.get(region)
         if expiry_ns is None:
-            return self.started_ns + self._timing.lease_wait_ms(self._timing.lease_ms) * MS
+            return self.started_ns + self._timing.lease_wait_ms(self._timing.lease_ms) * NS_PER_MS
         return expiry_ns
 
     def _record_lease(self, region: str, at_ns: int, lease_ms: int) -> None:
-        expiry_ns = at_ns + self._timing.lease_wait_ms(lease_ms) * MS
+        expiry_ns = at_ns + self._timing.lease_wait_ms(lease_ms) * NS_PER_MS
         self._lease_expiry[region] = max(expiry_ns, self.lease_expiry_ns(region))
 
     def unreachable_since(self, region: str) -> int | None:

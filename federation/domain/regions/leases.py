@@ -1,56 +1,81 @@
-"""A planned stop: the regions' leases are made longer first, so that no `move` run ends meanwhile.
+"""Grant leases to regions. A run with `on_disconnect: move` stops when its lease expires.
 
-Each attached region is granted, for the renewal that it sent last, a lease that is longer by as
-much as a lease lasts. How long is durable before it leaves, as with every lease: whoever starts
-next waits for it. And as every lease it leaves only while the shards are ours. Regions that are out
-of touch get nothing.
+A new leader waits for the longest lease that a region may hold, counted from its own start, before
+it reschedules that region's runs (docs/safety.md). Two rules make this safe:
+
+- The length of a lease is stored before the lease is sent.
+- A lease is sent only after the store has confirmed that this replica is still the leader.
 """
 
-from typing import TYPE_CHECKING
-
-from intertie.runtime.effects import CheckOwnership, Reply
-from intertie.values import Value, changed
-
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
-
-TIMES = 2
-"""How many times its usual length a lease has over a planned stop."""
-
-
-class PlannedStop(Value, frozen=True, kw_only=True):
-    """The replica is about to stop; answered with how many regions got a longer lease."""
-
-    correlation_id: int
+from federation.domain.effects import EffectBuffer
+from federation.domain.events import PlannedStop
+from federation.domain.regions.fleet import Fleet
+from federation.domain.regions.registry import RegionRegistry
+from federation.domain.restore.generation import Generations
+from federation.domain.restore.resync_tracker import ResyncTracker
+from federation.domain.timing import Timing
+from intertie.model.federation_session import LeaseGrant
+from intertie.ports import NS_PER_MS
+from intertie.values import changed
 
 
-class Stopping:
-    """See the module's text."""
+class Leases:
+    """Answers lease renewals, and extends leases before a planned stop."""
 
-    def __init__(self, core: "FederationCore") -> None:
-        self._core = core
-        self._renewals: dict[str, int] = {}
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        timing: Timing,
+        fleet: Fleet,
+        registry: RegionRegistry,
+        generations: Generations,
+        resync: ResyncTracker,
+    ) -> None:
+        self._effects = effects
+        self._timing = timing
+        self._fleet = fleet
+        self._registry = registry
+        self._generations = generations
+        self._resync = resync
+        self._last_renewal: dict[str, int] = {}
 
-    def renewed(self, region: str, seq: int) -> None:
-        """A region's newest renewal: a longer lease answers it again."""
-        self._renewals[region] = seq
+    def renew(self, region: str, seq: int) -> None:
+        """Grant a lease in answer to the renewal with sequence number `seq`."""
+        now, lease_ms = self._effects.now, self._timing.lease_ms
+        record = self._registry.records[region]
+        # The stored maximum may shrink only after longer leases from before the start expired.
+        expiry_ns = self._fleet.started_ns + self._timing.lease_wait_ms(record.lease_ms) * NS_PER_MS
+        if lease_ms > record.lease_ms or (lease_ms < record.lease_ms and now.boot_ns >= expiry_ns):
+            self._registry.write(changed(record, lease_ms=lease_ms))
+        self._effects.require_leadership()
+        self._last_renewal[region] = seq
+        self._fleet.record_lease(region, now)
+        self._send(region, seq, lease_ms)
 
-    def ordered(self, event: PlannedStop) -> None:
-        """Extend the leases of all that are attached."""
-        core = self._core
-        lease_ms = TIMES * core.timing.lease_ms
-        extended = 0
-        if core.is_shared:
-            core.emit(CheckOwnership(0))
-        for region, member in sorted(core.fleet.members.items()):
-            seq = self._renewals.get(region)
+    def extend_for_stop(self, event: PlannedStop) -> None:
+        """Answer each connected region's last renewal again, with a longer lease.
+
+        This keeps `move` runs alive while the federation restarts.
+        """
+        lease_ms, extended = self._timing.planned_stop_lease_ms, 0
+        self._effects.require_leadership()
+        for region, member in sorted(self._fleet.members.items()):
+            seq = self._last_renewal.get(region)
             if not member.session or seq is None:
                 continue
-            record = core.records[region]
+            record = self._registry.records[region]
             if record.lease_ms < lease_ms:
-                core.write_region(changed(record, lease_ms=lease_ms))
-            core.fleet.record_extended_lease(region, core.now, lease_ms)
-            core.regions.send_lease(region, seq, lease_ms)
+                self._registry.write(changed(record, lease_ms=lease_ms))
+            self._fleet.record_extended_lease(region, self._effects.now, lease_ms)
+            self._send(region, seq, lease_ms)
             extended += 1
-        assert extended <= len(core.fleet.members), "a region has one lease"
-        core.emit(Reply(event.correlation_id, extended))
+        self._effects.reply(event.correlation_id, extended)
+
+    def _send(self, region: str, seq: int, lease_ms: int) -> None:
+        grant = LeaseGrant(
+            seq=seq,
+            lease_ms=lease_ms,
+            high_water=self._generations.mark(),
+            min_generation=self._resync.min_generation,
+        )
+        self._effects.send(region, grant)

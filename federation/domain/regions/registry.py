@@ -4,8 +4,10 @@ A region is one site (contract.md): where it is cannot change under its name, fo
 sent there because of it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
+from federation.domain.effects import EffectBuffer
+from federation.domain.rows import REGION
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RegionHello
 from intertie.model.states import RegionState
@@ -39,6 +41,45 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     resynced_generation: int = 1
     admitted_generation: int = 1
     restricted_by: str = ""
+
+
+RegionWatcher = Callable[[RegionRecord | None, RegionRecord], None]
+"""Receives a record before and after a change. `before` is None for a new region."""
+
+
+class RegionRegistry:
+    """Keeps the region records, stores their changes, and notifies watchers."""
+
+    def __init__(self, effects: EffectBuffer) -> None:
+        self.records: dict[str, RegionRecord] = {}
+        self._effects = effects
+        self._watchers: list[RegionWatcher] = []
+
+    def watch(self, watcher: RegionWatcher) -> None:
+        """Call `watcher` after every write. Watchers are called in the order of registration."""
+        self._watchers.append(watcher)
+
+    def write(self, record: RegionRecord) -> None:
+        """Store a new or changed record."""
+        before = self.records.get(record.id)
+        self.records[record.id] = record
+        self._effects.write_global(REGION, record.id, record)
+        for watcher in self._watchers:
+            watcher(before, record)
+
+
+def membership_error(record: RegionRecord | None) -> IntertieError | None:
+    """Return an error if the region has left the federation or was removed from it."""
+    if record is None or record.state not in (RegionState.LEFT, RegionState.REMOVED):
+        return None
+    has_left = record.state is RegionState.LEFT
+    return error(
+        Reason.PERMISSION_DENIED,
+        f"{record.id} {'left' if has_left else 'was removed from'} the federation"
+        f" ({record.state_reason}).",
+        remedy="Join again with a new token." if has_left else "Join under another region id.",
+        metadata={"region": record.id, "state": record.state},
+    )
 
 
 def region_not_found(region: str, known: Iterable[str], name: str = "") -> IntertieError:

@@ -1,244 +1,179 @@
-"""What is decided about regions: admitted, cordoned, draining, left, removed.
+"""Change the administrative state of regions: admit, cordon, activate and remove them.
 
-The table is in `intertie.model.states`. A decision is durable before it is answered, and counts at
-once: a region that is not ACTIVE gets no new task; one that LEFT or was REMOVED loses its link and
-may not attach again, whatever it says and however late its words arrive. REMOVED is for good; LEFT
-may be admitted again. What runs there is the drains' business, or that of silence.
+`intertie.model.states` lists the transitions. A change takes effect at once. Only an ACTIVE region
+gets new tasks. A region that is LEFT or REMOVED loses its session, and its late messages are
+ignored. A LEFT region can be admitted again; REMOVED is permanent. The region's runs are handled by
+`drains.py` and `unreachable.py`.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-from federation.domain.events import SessionClosed
-from federation.domain.payers import region_name_error
-from federation.domain.regions.drains import CancelDrain, CreateDrain, Drain, Drains
-from federation.domain.regions.fleet import MS
+from federation.domain.effects import CloseSession, EffectBuffer
+from federation.domain.events import AdmitRegion, ChangeRegion
+from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import (
     RegionRecord,
+    RegionRegistry,
+    membership_error,
     region_not_found,
     restricting_admin,
     restriction_error,
 )
+from federation.domain.restore.generation import Generations
+from federation.domain.tasks.payers import region_name_error
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.states import REGION_TRANSITIONS, RegionState
-from intertie.runtime.effects import Fail, Reply
-from intertie.runtime.timers import earliest
-from intertie.values import Value, changed
-
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
-
-_GONE = frozenset({RegionState.LEFT, RegionState.REMOVED})
+from intertie.ports import NS_PER_MS
+from intertie.values import changed
 
 
-class AdmitRegion(Value, frozen=True, kw_only=True):
-    """An administrator approved a region; it may attach from now on."""
+class RegionStates:
+    """Applies state changes to regions and ends cordons that have expired.
 
-    correlation_id: int
-    region: str
-    jurisdiction: str
-    actor: str
-
-
-class ChangeRegion(Value, frozen=True, kw_only=True):
-    """Somebody decides about a region: ACTIVE, CORDONED or REMOVED.
-
-    `for_ms`: a cordon ends by itself after so long, 0 = never.
+    Args:
+        effects: Receives replies.
+        fleet: The observed state of regions.
+        registry: The stored state of regions.
+        generations: Provides the generation in which a region is admitted.
+        replica: The actor that ends expired cordons.
+        is_project: Returns whether a name belongs to a project.
+        end_session: Ends the session with a given number of a region.
+        wake_queue: Takes the time (boot_ns) and lets queued tasks look for a region again.
     """
 
-    correlation_id: int
-    region: str
-    to: RegionState
-    reason: str
-    actor: str
-    for_ms: int = 0
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        fleet: Fleet,
+        registry: RegionRegistry,
+        generations: Generations,
+        *,
+        replica: str,
+        is_project: Callable[[str], bool],
+        end_session: Callable[[str, int], None],
+        wake_queue: Callable[[int], None],
+    ) -> None:
+        self._effects = effects
+        self._fleet = fleet
+        self._registry = registry
+        self._generations = generations
+        self._replica = replica
+        self._is_project = is_project
+        self._end_session = end_session
+        self._wake_queue = wake_queue
+        self.deadline: int | None = None
+        """When the next cordon expires (boot_ns)."""
 
-
-class CloseSession(Value, frozen=True, gc=True, kw_only=True):
-    """Outward: end the region's link, for it may not be here any more."""
-
-    region: str
-    error: IntertieError
-
-
-class States:
-    """See the module's text."""
-
-    def __init__(self, core: "FederationCore") -> None:
-        self._core = core
-        self.drains = Drains(core)
-        self._due_ns: int | None = None
-
-    def handle(self, event: object) -> bool:
-        """Apply an event of this module; False if it is none."""
-        match event:
-            case AdmitRegion():
-                self._admit(event)
-            case ChangeRegion():
-                self._change(event)
-            case CreateDrain():
-                self.drains.create(event)
-            case CancelDrain():
-                self.drains.cancel(event)
-            case _:
-                return False
-        return True
-
-    @property
-    def deadline(self) -> int | None:
-        """When there is something to look at, as boot_ns."""
-        return earliest(self.drains.deadline, self._due_ns)
-
-    def tick(self) -> None:
-        """Look."""
-        self.drains.tick()
-        if self._due_ns is not None and self._due_ns <= self._core.now.boot_ns:
-            self._end_cordons()
-            self._schedule()
-
-    def _end_cordons(self) -> None:
-        """Let regions have tasks again whose cordon was for a time that is over."""
-        core = self._core
-        for record in list(core.records.values()):
-            if _is_for_a_time(record) and record.until_ms <= core.now.utc_ms:
-                self.set(record, RegionState.ACTIVE, "the cordon is over", core.replica)
-
-    def _schedule(self) -> None:
-        core = self._core
-        dues = [r.until_ms for r in core.records.values() if _is_for_a_time(r)]
-        left_ms = min(dues, default=0) - core.now.utc_ms
-        self._due_ns = core.now.boot_ns + max(1, left_ms) * MS if dues else None
-
-    def load(self, value: object) -> None:
-        """Take over a stored value, if it is ours."""
-        if isinstance(value, RegionRecord):
-            self._schedule()
-        if isinstance(value, Drain):
-            self.drains.load(value)
-
-    def _admit(self, event: AdmitRegion) -> None:
-        """Make a region known; again is no harm."""
-        core = self._core
-        record = core.records.get(event.region)
-        refused = (
-            membership_error(record) if record and record.state is RegionState.REMOVED else None
+    def admit(self, event: AdmitRegion) -> None:
+        """Admit a new region, or one that has left. This is idempotent."""
+        records = self._registry.records
+        record = records.get(event.region)
+        is_removed = record is not None and record.state is RegionState.REMOVED
+        rejection = (
+            (membership_error(record) if is_removed else None)
+            or _jurisdiction_error(record, event)
+            or region_name_error(event.region, self._is_project)
         )
-        refused = refused or self._elsewhere(record, event)
-        refused = refused or region_name_error(event.region, core.projects | core.open.keys())
-        if refused is not None:
-            core.emit(Fail(event.correlation_id, refused))
+        if rejection is not None:
+            self._effects.fail(event.correlation_id, rejection)
             return
         if record is None:
             record = RegionRecord(
                 id=event.region,
                 jurisdiction=event.jurisdiction,
-                joined_ms=core.now.utc_ms,
-                admitted_generation=core.recovery.generations.current.number,
+                joined_ms=self._effects.now.utc_ms,
+                admitted_generation=self._generations.current.number,
+                state_actor=event.actor,
+                state_reason="approved",
             )
-            core.write_region(changed(record, state_actor=event.actor, state_reason="approved"))
+            self._registry.write(record)
         elif record.state is RegionState.LEFT:
-            self.set(record, RegionState.REQUESTED, "asks to join again", event.actor)
-            record = core.records[event.region]
-            self.set(record, RegionState.ACTIVE, "approved", event.actor)
-        core.emit(Reply(event.correlation_id, core.records[event.region]))
+            self.transition(event.region, RegionState.REQUESTED, "asks to join again", event.actor)
+            self.transition(event.region, RegionState.ACTIVE, "approved", event.actor)
+        self._effects.reply(event.correlation_id, records[event.region])
 
-    def _change(self, event: ChangeRegion) -> None:
-        """Decide; the same decision again is no harm."""
-        core = self._core
-        record = core.records.get(event.region)
+    def change(self, event: ChangeRegion) -> None:
+        """Apply a requested state. This is idempotent."""
+        effects, records = self._effects, self._registry.records
+        record = records.get(event.region)
         if record is None:
-            core.emit(Fail(event.correlation_id, region_not_found(event.region, core.records)))
+            effects.fail(event.correlation_id, region_not_found(event.region, records))
             return
-        if refused := restriction_error(record, event.actor):
-            core.emit(Fail(event.correlation_id, refused))
+        if rejection := restriction_error(record, event.actor):
+            effects.fail(event.correlation_id, rejection)
             return
         if record.state is not event.to:
             if event.to not in REGION_TRANSITIONS[record.state]:
-                core.emit(Fail(event.correlation_id, _wrong(record, event.to)))
+                effects.fail(event.correlation_id, _transition_error(record, event.to))
                 return
-            self.set(record, event.to, event.reason, event.actor)
+            self.transition(event.region, event.to, event.reason, event.actor)
         if event.to is RegionState.CORDONED:
-            until_ms = core.now.utc_ms + event.for_ms if event.for_ms else 0
+            until_ms = effects.now.utc_ms + event.for_ms if event.for_ms else 0
             restricted_by = restricting_admin(record, event.actor)
-            core.write_region(
-                changed(core.records[event.region], until_ms=until_ms, restricted_by=restricted_by)
+            self._registry.write(
+                changed(records[event.region], until_ms=until_ms, restricted_by=restricted_by)
             )
-            self._schedule()
-        core.emit(Reply(event.correlation_id, core.records[event.region]))
+            self.schedule_cordon_expiry()
+        effects.reply(event.correlation_id, records[event.region])
 
-    def set(self, record: RegionRecord, to: RegionState, reason: str, actor: str) -> None:
-        """Move a region to a state, with all that follows at once."""
-        core = self._core
-        assert self._core.records.get(record.id) is record, "a change of an outdated record"
+    def transition(self, region: str, to: RegionState, reason: str, actor: str) -> None:
+        """Store a region's new state, and close its session if it is no longer a member."""
+        record, now = self._registry.records[region], self._effects.now
         assert to in REGION_TRANSITIONS[record.state], f"region {record.state} -> {to}"
         after = changed(
             record,
             state=to,
             state_reason=reason,
             state_actor=actor,
-            state_ms=core.now.utc_ms,
+            state_ms=now.utc_ms,
             until_ms=0,
             restricted_by="" if to is RegionState.ACTIVE else restricting_admin(record, actor),
         )
-        core.write_region(after)
-        if record.state is RegionState.DRAINING:
-            self.drains.overtaken(record.id)
-        member = core.fleet.members.get(record.id)
+        self._registry.write(after)
+        member = self._fleet.members.get(region)
         if member is not None:
-            core.fleet.update(member, state=to, state_reason=reason)
-        if to in _GONE:
-            why = membership_error(after)
-            assert why is not None, "a region that is gone"
-            self._shut_out(record.id)
-            core.emit(CloseSession(region=record.id, error=why))
-            left = core.fleet.members.get(record.id)
-            assert left is None or not left.session, "a region that is gone is heard no more"
+            self._fleet.update(member, state=to, state_reason=reason)
+        if not_a_member := membership_error(after):
+            # End the session here first, so that messages already in flight are ignored.
+            if session := self._fleet.session_of(region):
+                self._end_session(region, session)
+            self._effects.emit(CloseSession(region=region, error=not_a_member))
         elif to is RegionState.ACTIVE:
-            core.queue.wake(core.now.boot_ns)
+            self._wake_queue(now.boot_ns)
 
-    def mark(self, region: str) -> None:
-        """Tell the fleet what was decided about a region that just attached."""
-        member, record = self._core.fleet.members[region], self._core.records[region]
-        assert member.session, "only a region that has a link is marked"
-        assert membership_error(record) is None, "a region that is gone has attached"
-        self._core.fleet.update(member, state=record.state, state_reason=record.state_reason)
+    def tick(self) -> None:
+        """Activate the regions whose cordon has expired."""
+        now = self._effects.now
+        if self.deadline is None or self.deadline > now.boot_ns:
+            return
+        for record in self._timed_cordons():
+            if record.until_ms <= now.utc_ms:
+                self.transition(record.id, RegionState.ACTIVE, "the cordon expired", self._replica)
+        self.schedule_cordon_expiry()
 
-    def _shut_out(self, region: str) -> None:
-        """Hear nothing more by the link that stands, whatever is on its way."""
-        member = self._core.fleet.members.get(region)
-        if member is not None and member.session:
-            self._core.regions.down(SessionClosed(session=member.session, region=region))
+    def schedule_cordon_expiry(self) -> None:
+        """Recompute `deadline` from the stored cordons."""
+        now, expiries = self._effects.now, [record.until_ms for record in self._timed_cordons()]
+        left_ms = min(expiries, default=0) - now.utc_ms
+        self.deadline = now.boot_ns + max(1, left_ms) * NS_PER_MS if expiries else None
 
-    def _elsewhere(self, record: RegionRecord | None, event: AdmitRegion) -> IntertieError | None:
-        if record is None or record.jurisdiction in ("", event.jurisdiction):
-            return None
-        return error(
-            Reason.PERMISSION_DENIED,
-            f"{event.region} asks to join in {event.jurisdiction}; it was in "
-            f"{record.jurisdiction}.",
-            remedy="A region is one site: another site joins under another id.",
-            metadata={"region": event.region},
-        )
+    def _timed_cordons(self) -> list[RegionRecord]:
+        records = self._registry.records.values()
+        return [r for r in records if r.state is RegionState.CORDONED and r.until_ms > 0]
 
 
-def _is_for_a_time(record: RegionRecord) -> bool:
-    return record.state is RegionState.CORDONED and record.until_ms > 0
-
-
-def membership_error(record: RegionRecord | None) -> IntertieError | None:
-    """Why a region may not attach: it left, or was removed."""
-    if record is None or record.state not in _GONE:
+def _jurisdiction_error(record: RegionRecord | None, event: AdmitRegion) -> IntertieError | None:
+    if record is None or record.jurisdiction in ("", event.jurisdiction):
         return None
-    left = record.state is RegionState.LEFT
     return error(
         Reason.PERMISSION_DENIED,
-        f"{record.id} {'left' if left else 'was removed from'} the federation"
-        f" ({record.state_reason}).",
-        remedy="Join again with a new token." if left else "Join under another region id.",
-        metadata={"region": record.id, "state": record.state},
+        f"{event.region} asks to join in {event.jurisdiction}; it was in {record.jurisdiction}.",
+        remedy="A region is one site. Join another site under another region id.",
+        metadata={"region": event.region},
     )
 
 
-def _wrong(record: RegionRecord, to: RegionState) -> IntertieError:
+def _transition_error(record: RegionRecord, to: RegionState) -> IntertieError:
     allowed = ", ".join(sorted(REGION_TRANSITIONS[record.state])) or "nothing"
     return error(
         Reason.WRONG_STATE,

@@ -1,211 +1,97 @@
-"""After a restore of our store, regions tell what it has forgotten: runs, results and grants.
+"""Recover runs, results and grants from regions after the federation's store was restored.
 
-Once in a generation each region is asked for all runs that it keeps, before its first digest. A
-grant that we signed proves an assignment: it is stored again, and a run that is newer than what the
-copy knows of its task becomes the task's run. Until all have told, a task of the copy may live or
-have ended anywhere, so it is not given out; one that may move by silence waits no longer than a
-lease. No run of before begins meanwhile (ADR 10). Must not verify signatures: the shell has.
+A grant that the federation signed proves an assignment. The grant is stored again, and a run that
+is newer than its task in the backup becomes the task's run (ADR 10). The server has verified the
+signatures. `resync_tracker.py` tracks the progress.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-from federation.domain.events import Send
-from federation.domain.regions.leases import TIMES
-from federation.domain.regions.registry import RegionRecord
-from federation.domain.regions.states import membership_error
-from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.effects import EffectBuffer
+from federation.domain.regions.registry import RegionRegistry
+from federation.domain.regions.runs import RunTracker
+from federation.domain.restore.resync_tracker import ResyncTracker
+from federation.domain.routing.router import Router
 from federation.domain.tasks import lifecycle
-from federation.domain.tasks.assignment import stored
-from federation.domain.tasks.queue import NEVER, DelayedTask
+from federation.domain.tasks.assignment import store_grant
+from federation.domain.tasks.ledger import Ledger
+from federation.domain.tasks.store import TaskStore
 from intertie.metering.grant import grant_sha256, parse_grant
-from intertie.model.federation_session import (
-    RESTORES,
-    RegionHello,
-    ResyncPage,
-    ResyncRequest,
-    ResyncRun,
-    RunUpdate,
-)
-from intertie.model.names import TaskName, order_of_id
-from intertie.model.states import OnDisconnect, Outcome, RegionState, TaskState, WaitReason
-from intertie.model.task import Run, Task, Wait
-from intertie.model.token import Epoch, Token
+from intertie.model.federation_session import ResyncPage, ResyncRun
+from intertie.model.names import TaskName
+from intertie.model.states import Outcome
+from intertie.model.task import Run, Task
+from intertie.model.token import Token
 from intertie.model.validate import resource_requests
-from intertie.values import changed
-
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
-
-_NAMED = 5
-"""Regions that a task names as those it waits for."""
 
 
-class Recalling:
-    """See the module's text."""
+class FederationResync:
+    """Applies resync pages. `request_next` asks a region for its next page or its inventory."""
 
-    def __init__(self, core: "FederationCore") -> None:
-        self._core = core
-        self._pages: dict[str, str] = {}
-        """The page that each region which is telling was last asked for."""
-        self._held: set[str] = set()
-        self._awaited: list[str] | None = None
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        registry: RegionRegistry,
+        tasks: TaskStore,
+        ledger: Ledger,
+        router: Router,
+        runs: RunTracker,
+        tracker: ResyncTracker,
+        request_next: Callable[[str], None],
+    ) -> None:
+        self._effects = effects
+        self._registry = registry
+        self._tasks = tasks
+        self._ledger = ledger
+        self._router = router
+        self._runs = runs
+        self._tracker = tracker
+        self._request_next = request_next
 
-    def with_lost_leases(self, record: RegionRecord) -> RegionRecord:
-        """A stored record, with the lease that a planned stop may have granted since the copy."""
-        if not self._is_earlier(record.resynced_generation):
-            return record
-        return changed(record, lease_ms=max(record.lease_ms, TIMES * self._core.timing.lease_ms))
-
-    # --- asking ----------------------------------------------------------------------------------
-
-    def attached(self, hello: RegionHello) -> None:
-        """A region came: it begins to tell, unless it has in this generation, or cannot."""
-        if not self._is_earlier(self._core.records[hello.region].resynced_generation):
+    def on_page(self, region: str, page: ResyncPage) -> None:
+        """Recover the runs of a page that predate the restore, and request what comes next."""
+        if not self._tracker.expects_page(region, page.page):
             return
-        self._pages[hello.region] = ""
-        if RESTORES not in hello.features:
-            self._has_told(hello.region)
-        self.look_again(hello.region)
+        for reported in page.runs:
+            if self._tracker.predates_restore(reported.update.token.epoch.generation):
+                self._recover(region, reported)
+        self._tracker.advance(region, page.next)
+        self._request_next(region)
 
-    def ask(self, region: str) -> bool:
-        """Ask for the next page, or for it again; False if the region has told all."""
-        if region in self._pages:
-            self._core.emit(Send(region=region, message=ResyncRequest(page=self._pages[region])))
-        return region in self._pages
-
-    def heard(self, region: str, told: ResyncPage) -> None:
-        """A page has come."""
-        if self._pages.get(region) != told.page:
-            return
-        for run in told.runs:
-            if self._is_earlier(run.update.token.epoch.generation):
-                self._take(region, run)
-        self._pages[region] = told.next
-        if not told.next:
-            self._has_told(region)
-        self._core.regions.ask_digest(region)
-
-    def _has_told(self, region: str) -> None:
-        core = self._core
-        del self._pages[region]
-        number = core.recovery.generations.current.number
-        assert core.records[region].resynced_generation < number, (
-            "a region tells once in a generation"
-        )
-        core.write_region(changed(core.records[region], resynced_generation=number))
-
-    def _is_earlier(self, generation: int) -> bool:
-        return generation < self._core.recovery.generations.current.number
-
-    # --- runs ------------------------------------------------------------------------------------
-
-    @property
-    def min_generation(self) -> int:
-        """Of the runs that may begin: an earlier one may have a successor that nobody told of."""
-        return self._core.recovery.generations.current.number if self._who() else 0
-
-    def may_count(self, region: str, name: str, epoch: Epoch) -> bool:
-        """Whether a run that we do not know may yet turn out to be that of its task."""
-        task = self._core.tasks.get(TaskName.parse(name).id) if region in self._pages else None
-        return task is not None and epoch > task.epoch
-
-    def as_it_was(self, task: Task, end: RunUpdate) -> Task:
-        """A task whose run has ended, with a cancellation that only this end still tells of."""
-        is_cancel = end.outcome is Outcome.CANCELLED and end.cause == "submitter"
-        if not is_cancel or not self._is_earlier(end.token.epoch.generation):
-            return task
-        reason = task.cancel_reason or end.message
-        return changed(task, state=TaskState.CANCELLING, cancel_reason=reason)
-
-    def _take(self, region: str, told: ResyncRun) -> None:
-        core, update = self._core, told.update
-        id_ = TaskName.parse(update.task).id
-        if told.grant:
-            core.emit(stored(id_, told.grant))
-        task = core.tasks.get(id_)
-        if told.grant:
-            epoch, prices = update.token.epoch, core.router.prices.of(region)
+    def _recover(self, region: str, reported: ResyncRun) -> None:
+        update, epoch = reported.update, reported.update.token.epoch
+        task_id = TaskName.parse(update.task).id
+        task = self._tasks.live.get(task_id)
+        if reported.grant:
+            store_grant(self._effects, task_id, reported.grant)
             unpaid = task if task is not None and epoch > task.epoch else None
-            core.ledger.resync(unpaid, parse_grant(told.grant), epoch, prices, core.now)
+            grant, prices = parse_grant(reported.grant), self._router.prices.of(region)
+            self._ledger.resync(unpaid, grant, epoch, prices, self._effects.now)
         if task is None:
-            core.regions.settle(region, update, is_current=False)
+            self._runs.settle(region, update, is_current=False)
             return
-        if told.grant and update.token.epoch > task.epoch:
-            self._adopt(task, region, told)
-        core.regions.updated(region, update)
+        if reported.grant and epoch > task.epoch:
+            self._adopt(task, region, reported)
+        self._runs.on_update(region, update)
 
-    def _adopt(self, task: Task, region: str, told: ResyncRun) -> None:
-        core, epoch, grant = self._core, told.update.token.epoch, parse_grant(told.grant)
-        assert (grant.task, grant.region) == (task.id, region), "the shell has checked the grant"
-        assert task.spec is not None, "a live task holds its spec"
-        is_variant = -1 <= told.variant < len(resource_requests(task.spec))
-        if told.update.outcome is Outcome.SUPERSEDED or not is_variant:
+    def _adopt(self, task: Task, region: str, reported: ResyncRun) -> None:
+        """Make a reported run the task's run, and stop the runs that it replaced."""
+        epoch, grant = reported.update.token.epoch, parse_grant(reported.grant)
+        assert (grant.task, grant.region) == (task.id, region), "the server checks the grant"
+        is_valid_variant = -1 <= reported.variant < len(resource_requests(lifecycle.spec_of(task)))
+        if reported.update.outcome is Outcome.SUPERSEDED or not is_valid_variant:
             return
         run = Run(
             n=epoch.n,
             token=Token(epoch, 0),
             region=region,
-            jurisdiction=core.records[region].jurisdiction,
-            variant=told.variant,
+            jurisdiction=self._registry.records[region].jurisdiction,
+            variant=reported.variant,
             assigned_ms=grant.assigned_ms,
-            grant_sha256=grant_sha256(told.grant),
+            grant_sha256=grant_sha256(reported.grant),
         )
-        after = lifecycle.adopt_run(task, run, core.now.utc_ms)
-        core.change(task, after, "RECALLED", region, "assigned after the restored copy was made")
-        for before in filter(None, map(task.run_at, task.regions)):
-            core.regions.not_ours(before.region, str(task.name), before.token, before.state)
-
-    # --- tasks that wait -------------------------------------------------------------------------
-
-    def holds(self, task: Task) -> bool:
-        """Whether a region that has not told yet may know more of a task than we do."""
-        if not self._is_earlier(task.epoch.generation):
-            return False
-        return bool(self._who()) and self._core.now.boot_ns < self._until_ns(task)
-
-    def hold(self, task: Task, scheduling_class: SchedulingClass) -> None:
-        """Let such a task wait apart."""
-        assert self._who(), "it waits for somebody"
-        self._held.add(task.id)
-        who = ", ".join(self._who()[:_NAMED])
-        wait = Wait(
-            reason=WaitReason.STALE,
-            detail=f"the federation was restored, and it may have run since at {who}",
-            since_ms=self._core.recovery.generations.current.since_ms,
-            next="each region tells what it was assigned, or an administrator removes it",
-        )
-        self._core.queue.add_delayed(
-            task.id, DelayedTask(scheduling_class, self._until_ns(task), wait)
-        )
-
-    def look_again(self, region: str) -> None:
-        """Something is new of a region: tasks may wait for others now, or for none."""
-        if region not in self._pages and region not in (self._awaited or ()):
-            return
-        core, self._awaited = self._core, None
-        held, self._held = self._held, set()
-        waiting = [task for task in core.tasks.values() if task.id in core.queue]
-        # Also those that were let go: a region may come late, or be unknown to the copy.
-        ids = [task.id for task in waiting if task.id in held or self.holds(task)]
-        for id_ in sorted(ids, key=order_of_id):
-            core.seek(core.tasks[id_], core.queue.pop(id_))
-
-    def _who(self) -> list[str]:
-        """Regions that may have been assigned something before the restore, and have not told."""
-        if self._awaited is None:
-            self._awaited = sorted(
-                record.id
-                for record in self._core.records.values()
-                if self._is_earlier(record.resynced_generation)
-                and record.state is not RegionState.REQUESTED
-                and membership_error(record) is None
-                and (self._is_earlier(record.admitted_generation) or record.seen_ms)
-            )
-        return self._awaited
-
-    def _until_ns(self, task: Task) -> int:
-        assert task.spec is not None, "a live task holds its spec"
-        is_stay = task.spec.tolerance.on_disconnect is OnDisconnect.STAY
-        if is_stay or any(map(self._core.fleet.session_of, self._who())):
-            return NEVER  # a region that is telling gets leases meanwhile
-        return max(map(self._core.fleet.lease_expiry_ns, self._who()))
+        after = lifecycle.adopt_run(task, run, self._effects.now.utc_ms)
+        message = "assigned after the restored backup was taken"
+        self._tasks.update(task, after, "RESYNCED", message, actor=region)
+        for old in filter(None, map(task.run_at, task.regions)):
+            self._runs.stop_stale_run(old.region, str(task.name), old.token, old.state)

@@ -1,57 +1,58 @@
-"""A region whose store was restored is sent the runs that it lacks, with what we last heard.
+"""Resync a region whose own store was restored (ADR 10).
 
-Its digest says that it is one. It begins nothing and disowns nothing until `ResyncDone`, which
-follows the first digest that lacks no run (ADR 10). Must not judge what became of a run.
+Such a region flags its inventory as restored. The federation resends every run that the inventory
+lacks, with its last known state. The region neither starts runs nor stops orphans until it receives
+`ResyncDone`, which follows the first complete inventory.
 """
 
-from typing import TYPE_CHECKING
-
-from federation.domain.events import Send
-from federation.domain.regions.fleet import MS
+from federation.domain.effects import EffectBuffer
+from federation.domain.regions.fleet import Fleet
+from federation.domain.timing import Timing
 from intertie.model.federation_session import LastSeenRun, ResyncDone, RunInventory
 from intertie.model.states import RunState
 from intertie.model.task import Run
+from intertie.ports import NS_PER_MS
 
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
-
-AGAIN_MS = 1_000
-"""After which such a region is asked for its next digest."""
-ROUNDS = 60
-"""Digests in a row that lack as many: a run that it cannot take must not hold up all others."""
+INVENTORY_INTERVAL_MS = 1_000
+"""How often a region is asked for its inventory during a resync."""
+MAX_STALLED_ROUNDS = 60
+"""Stop after so many inventories without progress, so that one run cannot block all others."""
 
 
-class Reminders:
-    """See the module's text."""
+class RegionResync:
+    """Tracks the progress of restored regions and ends their resync."""
 
-    def __init__(self, core: "FederationCore") -> None:
-        self._core = core
-        self._lacking: dict[str, tuple[int, int]] = {}
-        """By region: how many runs, and in how many digests in a row."""
+    def __init__(self, effects: EffectBuffer, timing: Timing, fleet: Fleet) -> None:
+        self._effects = effects
+        self._timing = timing
+        self._fleet = fleet
+        self._progress: dict[str, tuple[int, int]] = {}
+        """By region: the number of absent runs, and how many inventories in a row had it."""
 
-    def compared(self, region: str, digest: RunInventory, lacking: int) -> None:
-        """A digest was answered; it lacked so many runs."""
-        assert digest.last, "a digest counts when it is whole"
-        core = self._core
-        before, rounds = self._lacking.pop(region, (0, 0))
-        if not digest.restored:
+    def on_inventory(self, region: str, last_page: RunInventory, absent: int) -> None:
+        """Continue or end a resync after an inventory that lacked `absent` runs."""
+        assert last_page.last, "the inventory is incomplete"
+        absent_before, rounds = self._progress.pop(region, (0, 0))
+        if not last_page.restored:
             return
-        rounds = rounds + 1 if lacking == before else 1
-        if not lacking or rounds > ROUNDS:
-            core.emit(Send(region=region, message=ResyncDone(inventory_id=digest.id)))
+        rounds = rounds + 1 if absent == absent_before else 1
+        if not absent or rounds > MAX_STALLED_ROUNDS:
+            self._effects.send(region, ResyncDone(inventory_id=last_page.id))
             return
-        self._lacking[region] = (lacking, rounds)
-        asked_ns = core.now.boot_ns - max(0, core.timing.inventory_interval_ms - AGAIN_MS) * MS
-        core.fleet.update(core.fleet.members[region], inventory_requested_ns=asked_ns)
+        self._progress[region] = (absent, rounds)
+        # Backdate the last request, so that the next one is due sooner.
+        backdate_ms = max(0, self._timing.inventory_interval_ms - INVENTORY_INTERVAL_MS)
+        requested_ns = self._effects.now.boot_ns - backdate_ms * NS_PER_MS
+        self._fleet.update(self._fleet.members[region], inventory_requested_ns=requested_ns)
 
-    def is_due(self, region: str) -> bool:
-        """Whether a region is being reminded."""
-        return region in self._lacking
+    def is_active(self, region: str) -> bool:
+        """Return whether a region is being resynced."""
+        return region in self._progress
 
 
-def last_heard(run: Run) -> LastSeenRun:
-    """What a region is told of a run that it may have forgotten."""
-    assert run.state is not RunState.ENDED, "nobody is reminded of what is over"
+def last_seen_run(run: Run) -> LastSeenRun:
+    """Return the last known state of a live run, for a region that may have lost it."""
+    assert run.state is not RunState.ENDED, "ended runs are not resent"
     return LastSeenRun(
         token=run.token,
         accepted=run.state is not RunState.ASSIGNED,

@@ -2,10 +2,10 @@
 explain, routing, and a question of the form "what if".
 """
 
-from federation.domain.regions.fleet import Timing
 from federation.domain.routing.history import History
 from federation.domain.routing.latency import UNMEASURED, Latencies
 from federation.domain.routing.prices import Prices
+from federation.domain.timing import Timing
 from intertie.ports import Now
 from intertie.residency import EMPTY_POLICY, Policy
 from intertie.values import Value, field

@@ -7,7 +7,7 @@ filter is a row here and a column there.
 
 from collections.abc import Callable
 
-from federation.domain.regions.fleet import MS, Member
+from federation.domain.regions.fleet import Member
 from federation.domain.routing.duration import closes_ms, expected, in_time
 from federation.domain.routing.facts import Facts
 from federation.domain.routing.fitting import show_classes, show_shape
@@ -20,6 +20,7 @@ from intertie.model.pool import NodeClass
 from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import Check
 from intertie.model.units import format_millis
+from intertie.ports import NS_PER_MS
 from intertie.residency import day_of, decide
 from intertie.values import Value
 
@@ -71,11 +72,11 @@ def _reachable(s: Subject) -> tuple[str, str, bool]:
     member, facts = s.member, s.facts
     need = f"a summary younger than {facts.timing.summary_max_age_ms / 1000:g} s"
     if not member.session:
-        silent_s = max(0, facts.now.boot_ns - member.last_seen_ns) // (1000 * MS)
+        silent_s = max(0, facts.now.boot_ns - member.last_seen_ns) // (1000 * NS_PER_MS)
         return "a connection", f"been unreachable for {format_millis(silent_s * 1000)}", False
     if member.summary is None:
         return need, "no summary yet", False
-    age_ms = (facts.now.boot_ns - member.summary_ns) / MS
+    age_ms = (facts.now.boot_ns - member.summary_ns) / NS_PER_MS
     if not member.summary.accepting:
         return "a region that accepts tasks", "one that is not accepting", False
     return need, f"{age_ms / 1000:.1f} s", age_ms <= facts.timing.summary_max_age_ms

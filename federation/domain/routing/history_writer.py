@@ -1,58 +1,47 @@
-"""What ended runs taught is made durable, a few rows every ten seconds.
+"""Feed ended runs into the routing history, and store the changed rows every ten seconds.
 
-A crash forgets what was learned since: a rating is an estimate, no account.
+A crash loses the most recent changes. That is acceptable, because the history is only an estimate.
 """
 
-from typing import TYPE_CHECKING
-
-from federation.domain.regions.fleet import MS
-from federation.domain.routing.history import Record
+from federation.domain.effects import EffectBuffer
+from federation.domain.routing.router import Router
 from intertie.model.task import Task
-from intertie.runtime.effects import Write
+from intertie.ports import NS_PER_MS
 from intertie.values import changed
 
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
-
 HISTORY = "history"
-"""Kind of the rows, in shard 0."""
-EVERY_MS = 10_000
+"""Row kind of the history, in the global shard."""
+FLUSH_INTERVAL_MS = 10_000
 
 
-class Learning:
-    """See the module's text."""
+class HistoryWriter:
+    """Updates and stores the router's history."""
 
-    def __init__(self, core: "FederationCore") -> None:
-        self._core = core
-        self._due_ns: int | None = None
+    def __init__(self, effects: EffectBuffer, router: Router) -> None:
+        self._effects = effects
+        self._router = router
+        self.deadline: int | None = None
+        """When the changed rows are stored next (boot_ns)."""
 
-    @property
-    def deadline(self) -> int | None:
-        """When what was learned is next made durable, as boot_ns."""
-        return self._due_ns
-
-    def load(self, row: object) -> None:
-        """Take up a stored row, if it is one of history."""
-        if isinstance(row, Record):
-            self._core.router.history.load(row)
-
-    def changed(self, before: Task, after: Task) -> None:
-        """A task has changed: if its run has ended, learn from it."""
-        assert before.id == after.id, "a task keeps its id"
-        if before.duplicate_run is not None and after.duplicate_run is None and not after.is_final:
-            after = changed(after, runs=after.runs[:-1])  # told by the run that ended
-        run, was = after.run, before.run
-        if run is None or run.outcome is None or (was is not None and was.outcome is not None):
+    def on_task_change(self, before: Task | None, after: Task) -> None:
+        """Record the outcome if the change has ended a run."""
+        if before is None:
             return
-        self._core.router.learned(after, self._core.now)
-        if self._due_ns is None and self._core.router.history.has_news:
-            self._due_ns = self._core.now.boot_ns + EVERY_MS * MS
+        if before.duplicate_run is not None and after.duplicate_run is None and not after.is_final:
+            after = changed(after, runs=after.runs[:-1])  # Make the ended run the primary one.
+        run, previous = after.run, before.run
+        had_ended = previous is not None and previous.outcome is not None
+        if run is None or run.outcome is None or had_ended:
+            return
+        now = self._effects.now
+        self._router.learned(after, now)
+        if self.deadline is None and self._router.history.has_news:
+            self.deadline = now.boot_ns + FLUSH_INTERVAL_MS * NS_PER_MS
 
     def tick(self) -> None:
-        """Write what has changed."""
-        if self._due_ns is None or self._core.now.boot_ns < self._due_ns:
+        """Store the changed rows if that is due."""
+        if self.deadline is None or self._effects.now.boot_ns < self.deadline:
             return
-        self._due_ns = None
-        assert self._core.router.history.has_news, "a due date without news"
-        for record in self._core.router.history.rows():
-            self._core.emit(Write(0, HISTORY, record.key, record))
+        self.deadline = None
+        for record in self._router.history.rows():
+            self._effects.write_global(HISTORY, record.key, record)

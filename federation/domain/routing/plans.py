@@ -1,38 +1,39 @@
-"""Plan: what would happen to a spec, asked of the same code that routes, with offers that hold
-nothing.
+"""Answer `plan` requests: predict where a spec would run, with the code that routes real tasks.
 
-A plan may suppose that things were otherwise. A region that the supposition touches is judged by
-its summary alone: its own offer would be about the real world.
+Feasible regions are asked for offers that reserve nothing. A region that a what-if scenario changes
+is evaluated from its summary only, because its offer would describe its real state.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
-from federation.domain.events import PlanTask, Send
-from federation.domain.regions.fleet import MS
+from federation.domain.effects import EffectBuffer
+from federation.domain.events import PlanTask
+from federation.domain.regions.fleet import Fleet
+from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.loss import patience_ms
 from federation.domain.routing.offers import clamp_offer
 from federation.domain.routing.ranking import ranked
 from federation.domain.routing.remedies import NO_OFFER, remedy_for
+from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.verdicts import verdict
 from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks.admission import origin_error
-from intertie.errors import invalid
+from federation.domain.tasks.store import TaskStore
+from federation.domain.timing import Timing
+from intertie.errors import IntertieError, invalid
 from intertie.model.decision import OfferPart
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.states import WaitReason
 from intertie.model.task import Check, Plan, Verdict
-from intertie.runtime.effects import Fail, Reply
+from intertie.ports import NS_PER_MS
 from intertie.values import changed
-
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
 
 
 @dataclass(slots=True)
-class _Asked:
-    """A plan that waits for offers."""
+class _PendingPlan:
+    """A plan that waits for the offers of `regions` until `until_ns`."""
 
     correlation_id: int
     scheduling_class: SchedulingClass
@@ -43,138 +44,145 @@ class _Asked:
     offers: dict[str, Offer] = field(default_factory=dict)
 
 
-class Plans:
-    """The plans that wait for offers."""
+class Planner:
+    """Collects offers for plans. `request_ids` is shared with the offer rounds."""
 
-    def __init__(self, core: "FederationCore") -> None:
-        self._core = core
-        self._asked: dict[str, _Asked] = {}
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        timing: Timing,
+        fleet: Fleet,
+        router: Router,
+        registry: RegionRegistry,
+        tasks: TaskStore,
+        request_ids: Iterator[int],
+    ) -> None:
+        self._effects = effects
+        self._timing = timing
+        self._fleet = fleet
+        self._router = router
+        self._registry = registry
+        self._tasks = tasks
+        self._request_ids = request_ids
+        self._pending: dict[str, _PendingPlan] = {}
 
     @property
     def deadline(self) -> int | None:
-        """When the next plan is answered with what has come, as boot_ns."""
-        return min(asked.until_ns for asked in self._asked.values()) if self._asked else None
+        """When the next plan stops waiting for offers (boot_ns)."""
+        return min(plan.until_ns for plan in self._pending.values()) if self._pending else None
 
-    def ask(self, event: PlanTask) -> None:
-        """Give a verdict per region; ask those that could run it what they would offer now."""
-        core, what_if = self._core, event.what_if
-        unknown = what_if.unknown(core.fleet.members)
-        if unknown:
-            fault = invalid("what_if", f"there is no region {', '.join(unknown)}")
-            core.emit(Fail(event.correlation_id, fault))
+    def plan(self, event: PlanTask) -> None:
+        """Evaluate every region, and ask the feasible ones for an offer."""
+        if rejection := self._validate(event):
+            self._effects.fail(event.correlation_id, rejection)
             return
-        idle = what_if.idle(core.fleet.members)
-        if idle:
-            fault = invalid("what_if", f"{', '.join(idle)} has no devices: this changes nothing")
-            core.emit(Fail(event.correlation_id, fault))
-            return
-        wrong = origin_error(event.spec, core.records)
-        if wrong is not None:
-            core.emit(Fail(event.correlation_id, wrong))
-            return
-        scheduling_class = core.router.classes.of(event.spec, (), event.project)
-        facts = core.router.facts(core.now, what_if)
-        members = sorted(what_if.members(core.fleet.members).items())
+        what_if, now = event.what_if, self._effects.now
+        scheduling_class = self._router.classes.of(event.spec, (), event.project)
+        facts = self._router.facts(now, what_if)
+        members = sorted(what_if.members(self._fleet.members).items())
         verdicts = [verdict(scheduling_class, member, facts) for _, member in members]
-        asked = _Asked(
+        pending = _PendingPlan(
             event.correlation_id,
             scheduling_class,
             what_if,
             verdicts,
             {v.region for v in verdicts if v.feasible and not what_if.is_about(v.region)},
-            core.now.boot_ns + core.timing.offer_wait_ms * MS,
+            now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS,
         )
-        if not asked.regions:
-            self._answer(asked)
+        if not pending.regions:
+            self._reply(pending)
             return
-        id_ = core.offers.next_id("p")
-        self._asked[id_] = asked
-        for region in sorted(asked.regions):
-            core.emit(Send(region=region, message=_question(id_, scheduling_class)))
+        request = OfferRequest(
+            id=f"p{next(self._request_ids)}",
+            resource_requests=scheduling_class.shapes,
+            count=1,
+            hold_ms=0,
+            within=scheduling_class.within,
+            not_within=scheduling_class.not_within,
+        )
+        self._pending[request.id] = pending
+        for region in sorted(pending.regions):
+            self._effects.send(region, request)
 
-    def answered(self, region: str, offer: Offer) -> bool:
-        """A region's offer, if it is for a plan."""
-        asked = self._asked.get(offer.id)
-        if asked is None or region not in asked.regions:
+    def on_offer(self, region: str, offer: Offer) -> bool:
+        """Add an offer to its plan. Return False if it belongs to no pending plan."""
+        pending = self._pending.get(offer.id)
+        if pending is None or region not in pending.regions:
             return False
-        asked.offers[region] = clamp_offer(offer, len(asked.scheduling_class.shapes))
-        if asked.regions <= asked.offers.keys():
-            del self._asked[offer.id]
-            self._answer(asked)
+        pending.offers[region] = clamp_offer(offer, len(pending.scheduling_class.shapes))
+        if pending.regions <= pending.offers.keys():
+            del self._pending[offer.id]
+            self._reply(pending)
         return True
 
     def tick(self) -> None:
-        """Answer the plans that have waited long enough."""
-        for id_, asked in list(self._asked.items()):
-            if asked.until_ns <= self._core.now.boot_ns:
-                del self._asked[id_]
-                self._answer(asked)
+        """Answer the plans that have timed out, with the offers received so far."""
+        for request_id, pending in list(self._pending.items()):
+            if pending.until_ns <= self._effects.now.boot_ns:
+                del self._pending[request_id]
+                self._reply(pending)
 
-    def _answer(self, asked: _Asked) -> None:
-        assert asked.offers.keys() <= asked.regions, "an offer that nobody asked for"
-        verdicts = tuple(self._with_offer(asked, v) for v in asked.verdicts)
-        chosen = self._chosen(asked, verdicts)
-        members = asked.what_if.members(self._core.fleet.members)
-        guests = self._core.at_region
-        remedy = "" if chosen else remedy_for(asked.scheduling_class, verdicts, members, guests)
-        self._core.emit(
-            Reply(asked.correlation_id, Plan(verdicts=verdicts, chosen=chosen, remedy=remedy))
-        )
+    def _validate(self, event: PlanTask) -> IntertieError | None:
+        if unknown := event.what_if.unknown(self._fleet.members):
+            return invalid("what_if", f"there is no region {', '.join(unknown)}")
+        if idle := event.what_if.idle(self._fleet.members):
+            return invalid("what_if", f"{', '.join(idle)} has no devices: this changes nothing")
+        return origin_error(event.spec, self._registry.records)
 
-    def _chosen(self, asked: _Asked, verdicts: tuple[Verdict, ...]) -> str:
-        """Who would get it: by the same order as offers are taken in."""
-        core, scheduling_class = self._core, asked.scheduling_class
-        lots: list[OfferPart] = []
+    def _reply(self, pending: _PendingPlan) -> None:
+        verdicts = tuple(_with_offer(pending, v) for v in pending.verdicts)
+        chosen, remedy = self._choose(pending, verdicts), ""
+        if not chosen:
+            members = pending.what_if.members(self._fleet.members)
+            remedy = remedy_for(pending.scheduling_class, verdicts, members, self._tasks.at_region)
+        plan = Plan(verdicts=verdicts, chosen=chosen, remedy=remedy)
+        self._effects.reply(pending.correlation_id, plan)
+
+    def _choose(self, pending: _PendingPlan, verdicts: tuple[Verdict, ...]) -> str:
+        """Return the region that an offer round would choose, or "" if none can start it now."""
+        scheduling_class, now = pending.scheduling_class, self._effects.now
+        prefer, work_ms = scheduling_class.prefer, scheduling_class.work.ms
+        parts: list[OfferPart] = []
         for v in verdicts:
-            if not v.feasible or not v.units_now:
-                continue
-            offer = asked.offers.get(v.region) or _supposed(v)
-            lots += core.router.lots(
-                scheduling_class, core.fleet.members[v.region], offer, core.now
-            )
-        able = {v.region: v.factor("lost") for v in asked.verdicts if v.feasible}
-        preferred = [lot for lot in lots if lot.region in scheduling_class.prefer]
-        if preferred:  # the others are not even compared with, as in the router's draw
-            lots = preferred
-            able = {
-                region: lost for region, lost in able.items() if region in scheduling_class.prefer
-            }
-        least = min(able.values(), default=0.0)
-        lots = [
-            lot
-            for lot in lots
-            if not patience_ms(lot.failure_probability - least, scheduling_class.work.ms)
-        ]
-        order = ranked(lots, scheduling_class.objective, scheduling_class.work.ms)
-        return order[0].region if order else ""
+            if v.feasible and v.units_now:
+                offer = pending.offers.get(v.region) or _assumed_offer(v)
+                member = self._fleet.members[v.region]
+                parts += self._router.lots(scheduling_class, member, offer, now)
+        risks = {v.region: v.factor("lost") for v in pending.verdicts if v.feasible}
+        preferred = [part for part in parts if part.region in prefer]
+        if preferred:  # As in sampling, preferred regions are compared only with each other.
+            parts = preferred
+            risks = {region: risk for region, risk in risks.items() if region in prefer}
+        min_risk = min(risks.values(), default=0.0)
+        parts = [p for p in parts if not patience_ms(p.failure_probability - min_risk, work_ms)]
+        best_first = ranked(parts, scheduling_class.objective, work_ms)
+        return best_first[0].region if best_first else ""
 
-    def _with_offer(self, asked: _Asked, v: Verdict) -> Verdict:
-        if not v.feasible or asked.what_if.is_about(v.region):
-            return v
-        offer = asked.offers.get(v.region)
-        if offer is None:
-            assumed = (*v.assumed, NO_OFFER)
-            return changed(v, units_now=0, assumed=assumed)
-        if offer.refusal and offer.variant >= 0:  # it could: it is full, or lends no more now
-            return changed(v, units_now=0)
-        if offer.refusal:
-            return changed(
-                v,
-                feasible=False,
-                units_now=0,
-                reason=WaitReason.NO_MATCHING_REGION,
-                checks=(*v.checks, Check("offer", "an offer", offer.refusal, False)),
-            )
+
+def _with_offer(pending: _PendingPlan, v: Verdict) -> Verdict:
+    """Correct a verdict, which is based on a summary, with the region's offer."""
+    if not v.feasible or pending.what_if.is_about(v.region):
+        return v
+    offer = pending.offers.get(v.region)
+    if offer is None:
+        return changed(v, units_now=0, assumed=(*v.assumed, NO_OFFER))
+    if offer.refusal and offer.variant >= 0:  # It fits, but the region is full or lends no more.
+        return changed(v, units_now=0)
+    if offer.refusal:
         return changed(
             v,
-            units_now=offer.units_now,
-            expected_wait_ms=offer.expected_wait_ms,
-            variant=offer.variant,
+            feasible=False,
+            units_now=0,
+            reason=WaitReason.NO_MATCHING_REGION,
+            checks=(*v.checks, Check("offer", "an offer", offer.refusal, False)),
         )
+    return changed(
+        v, units_now=offer.units_now, expected_wait_ms=offer.expected_wait_ms, variant=offer.variant
+    )
 
 
-def _supposed(v: Verdict) -> Offer:
-    """What a region would offer that was not asked."""
+def _assumed_offer(v: Verdict) -> Offer:
+    """Return a stand-in offer for a region that was not asked."""
     return Offer(
         id="",
         units=1,
@@ -183,15 +191,4 @@ def _supposed(v: Verdict) -> Offer:
         hold_ms=0,
         incarnation="",
         variant=v.variant,
-    )
-
-
-def _question(id_: str, scheduling_class: SchedulingClass) -> OfferRequest:
-    return OfferRequest(
-        id=id_,
-        resource_requests=scheduling_class.shapes,
-        count=1,
-        hold_ms=0,
-        within=scheduling_class.within,
-        not_within=scheduling_class.not_within,
     )

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 import numpy as np
 
-from federation.domain.regions.fleet import Fleet, Member, Timing
+from federation.domain.regions.fleet import Fleet, Member
 from federation.domain.routing import fitting, sampling
 from federation.domain.routing.duration import closes_ms, expected
 from federation.domain.routing.facts import Facts
@@ -23,17 +23,20 @@ from federation.domain.routing.scheduling_class import Classes, SchedulingClass,
 from federation.domain.routing.vectorized.candidates import Candidates, CandidateSet
 from federation.domain.routing.vectorized.columns import Columns
 from federation.domain.routing.vectorized.slices import BIT, Rows
-from federation.domain.routing.verdicts import verdict
+from federation.domain.routing.verdicts import verdict, why_waiting
 from federation.domain.routing.what_if import NOTHING, WhatIf
+from federation.domain.timing import Timing
 from intertie.model.decision import Candidate, OfferPart
 from intertie.model.federation_session import Offer
 from intertie.model.inputs import FEDERATION, items_of
 from intertie.model.spec import Objective
+from intertie.model.states import WaitReason
 from intertie.model.task import CheckpointRef, Task, Verdict
 from intertie.ports import Now
 from intertie.residency import EMPTY_POLICY, Hop, Policy, check_egress, constraints_of, day_of
 from intertie.values import Value
 
+_MAX_EXPLAINED_REGIONS = 8
 KEPT_CANDIDATES = 64
 """Candidates of a decision that are kept one by one; of more, only the drawn ones are."""
 NEAR_CHEAPEST = 1.05
@@ -96,16 +99,20 @@ class Router:
             for _, member in sorted(self._fleet.members.items())
         ]
 
-    def nearest(self, scheduling_class: SchedulingClass, now: Now, count: int) -> list[Verdict]:
-        """The verdicts of the regions that fail the fewest filters, for telling why a class waits.
+    def explain_no_match(
+        self, scheduling_class: SchedulingClass, now: Now
+    ) -> tuple[WaitReason, str]:
+        """Return why no region takes a class, as a reason and a message.
 
-        A large federation is not told of one by one every time that a class finds nothing.
+        To stay fast in a large federation, this evaluates only the regions that fail the fewest
+        filters.
         """
         found = self.set_of(scheduling_class, now)
         members, facts = self._fleet.members, self.facts(now)
         fails = zip(found.fails.tolist(), self._columns.regions, strict=False)
         order = sorted((bits.bit_count(), region) for bits, region in fails if region in members)
-        return [verdict(scheduling_class, members[region], facts) for _, region in order[:count]]
+        closest = [members[region] for _, region in order[:_MAX_EXPLAINED_REGIONS]]
+        return why_waiting([verdict(scheduling_class, member, facts) for member in closest])
 
     def set_of(self, scheduling_class: SchedulingClass, now: Now) -> CandidateSet:
         """The candidate set of a class, true at this moment."""

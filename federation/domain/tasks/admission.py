@@ -1,25 +1,98 @@
-"""Where round trips are bounded from: a place that can be known, or the spec is refused.
-
-A misspelt origin would be a pair that nobody ever measures, and the task would wait for ever.
-"""
+"""Admission checks that depend on the federation's state. The server has validated the spec."""
 
 from collections.abc import Mapping
 
-from federation.domain.regions.registry import RegionRecord
-from intertie.errors import IntertieError, invalid
+from federation.domain.effects import EffectBuffer
+from federation.domain.regions.registry import RegionRecord, RegionRegistry
+from federation.domain.routing.router import Router
+from federation.domain.tasks.deadlines import is_past_deadline
+from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.payers import project_name_error
+from federation.domain.tasks.store import TaskStore
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.inputs import items_of
 from intertie.model.position import parse_position
 from intertie.model.spec import HERE, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.tags import suggestion
+from intertie.model.task import Task
+
+
+class Admission:
+    """Decides whether a project may submit a spec. `max_open` limits its live tasks."""
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        tasks: TaskStore,
+        registry: RegionRegistry,
+        router: Router,
+        max_open: int,
+    ) -> None:
+        self._effects = effects
+        self._tasks = tasks
+        self._registry = registry
+        self._router = router
+        self._max_open = max_open
+
+    def check(
+        self, project: str, spec: TaskSpec, count: int, *, must_match: bool
+    ) -> IntertieError | None:
+        """Return why a submission is rejected, or None. This changes no state.
+
+        Args:
+            project: The project that submits.
+            spec: A valid spec.
+            count: The number of tasks to create.
+            must_match: Whether to reject a spec that no current region could ever run.
+        """
+        records = self._registry.records
+        rejection = project_name_error(project, records) or origin_error(spec, records)
+        if rejection is not None:
+            return rejection
+        live = self._tasks.live_counts.get(project, 0)
+        if live + count > self._max_open:
+            return error(
+                Reason.QUOTA_EXCEEDED,
+                f"projects/{project} has {live} open tasks; {self._max_open} are allowed.",
+                remedy="Wait until some have ended, or ask for a higher limit.",
+                metadata={"resource": f"projects/{project}"},
+            )
+        return self._unmatched_error(project, spec) if must_match else None
+
+    def check_reopen(self, task: Task) -> None:
+        """Raise an `IntertieError` unless a FAILED task may become live again."""
+        if rejection := self.check(task.project, spec_of(task), 1, must_match=False):
+            raise rejection
+        if is_past_deadline(task, self._effects.now.utc_ms):
+            raise invalid(
+                "tolerance.deadline",
+                "has passed; it counts from the first submission",
+                remedy="Raise it with --set tolerance.deadline=DURATION.",
+            )
+
+    def _unmatched_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
+        router, now = self._router, self._effects.now
+        scheduling_class = router.classes.of(spec, (), project)
+        if router.could_ever(scheduling_class, now):
+            return None
+        _, detail = router.explain_no_match(scheduling_class, now)
+        return error(
+            Reason.NO_MATCHING_REGION,
+            f"No region could ever run this: {detail}.",
+            remedy="Ask for less, or leave fail_if_unmatched out to wait for a region that can.",
+        )
 
 
 def origin_error(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> IntertieError | None:
-    """Why a spec is refused: its `latency.origin` is no region, or one that is gone for good."""
+    """Return an error if `latency.origin` names an unknown or removed region.
+
+    Latency from such an origin is never measured, so the task would wait forever.
+    """
     if spec.latency is None or not spec.latency.origin or parse_position(spec.latency.origin):
         return None
     if spec.latency.origin == HERE:
-        return None if spec.latency.measured else _not_measured()
+        return None if spec.latency.measured else _not_measured_error()
     known = tuple(r.id for r in records.values() if r.state is not RegionState.REMOVED)
     origin = spec.latency.origin
     if origin in known:
@@ -32,7 +105,7 @@ def origin_error(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> Interti
 
 
 def unknown_region_warnings(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> tuple[str, ...]:
-    """Return a warning for each unknown region in a spec. It is no error: it may yet join."""
+    """Return a warning for each unknown region in a spec. It may still join later."""
     placement = spec.placement
     fields = {
         "placement.only": placement.only,
@@ -47,7 +120,7 @@ def unknown_region_warnings(spec: TaskSpec, records: Mapping[str, RegionRecord])
     )
 
 
-def _not_measured() -> IntertieError:
+def _not_measured_error() -> IntertieError:
     return invalid(
         "latency.measured",
         "is empty, and only the client can measure from here",

@@ -1,44 +1,203 @@
-"""Build and store the grant of an assignment. `ledger` decides how much run time it covers."""
+"""Assign a task to a region: create its run and grant, store both, and send them.
 
+The ledger decides how much run time the grant covers.
+"""
+
+from collections.abc import Callable, Mapping
+
+from federation.domain.effects import EffectBuffer, ReadGrant, SendAssignment
+from federation.domain.events import GrantRead
+from federation.domain.regions.fleet import Fleet
+from federation.domain.restore.generation import Generations
+from federation.domain.restore.region_resync import last_seen_run
+from federation.domain.routing.router import Router
+from federation.domain.rows import GRANT
+from federation.domain.tasks import lifecycle
+from federation.domain.tasks.deadlines import remaining_ms
+from federation.domain.tasks.ledger import Ledger, Shortfall
+from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.queue import DelayedTask, TaskQueue
+from federation.domain.tasks.store import TaskStore
 from intertie.metering.grant import Grant, grant_sha256, resources_of
+from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.names import shard_of_id
-from intertie.model.pool import ResourceRequest
-from intertie.model.task import Task
-from intertie.residency import EMPTY_POLICY, Policy
-from intertie.runtime.effects import Write
+from intertie.model.spec import TaskSpec
+from intertie.model.states import TaskState, WaitReason
+from intertie.model.task import Run, Task, Wait
+from intertie.model.validate import resource_requests
+from intertie.ports import NS_PER_MS
+from intertie.values import changed
 
+LOCAL_RETRIES = 2
+"""How many times a region may retry a run on another of its nodes."""
+_BUDGET_RETRY_MS = 60_000
 _ACCEPT_WITHIN_MS = 7 * 24 * 3_600_000
-"""A region refuses an assignment that arrives later than this; the task is then assigned again."""
+"""A region rejects an assignment that arrives later than this. The task is then assigned again."""
 
 
-def grant_of(
-    task: Task,
-    shape: ResourceRequest,
-    spec_sha256: str,
-    budget_ms: int,
-    price_version: str,
-    policy: Policy = EMPTY_POLICY,
-) -> Grant:
-    """The grant for the newest run of a task. The same arguments give the same bytes."""
-    run = task.run
-    assert run is not None, "an assigned task has a run"
-    return Grant(
-        task=task.id,
-        epoch=str(run.token.epoch),
-        region=run.region,
-        project=task.project,
-        payer=task.project,
-        spec_sha256=spec_sha256,
-        resources=resources_of(shape),
-        price_version=price_version,
-        policy_sha256=policy.sha256 if policy.is_set else "",
-        not_after_ms=run.assigned_ms + _ACCEPT_WITHIN_MS,
-        assigned_ms=run.assigned_ms,
-        budget_ms=budget_ms,
-    )
+class Assigner:
+    """Creates, sends and resends assignments.
+
+    `is_resyncing` returns whether a region is being sent the runs that it lost in a restore. See
+    `FederationCore` for the other keyword arguments.
+    """
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        tasks: TaskStore,
+        queue: TaskQueue,
+        ledger: Ledger,
+        router: Router,
+        fleet: Fleet,
+        generations: Generations,
+        *,
+        is_resyncing: Callable[[str], bool],
+        spec_digest: Callable[[TaskSpec], str],
+        default_price_version: str,
+        shard_epochs: Mapping[int, int],
+    ) -> None:
+        self._effects = effects
+        self._tasks = tasks
+        self._queue = queue
+        self._ledger = ledger
+        self._router = router
+        self._fleet = fleet
+        self._generations = generations
+        self._is_resyncing = is_resyncing
+        self._spec_digest = spec_digest
+        self._default_price_version = default_price_version
+        self._shard_epochs = shard_epochs
+
+    def assign(self, task: Task, region: str, offer: Offer, decision: str) -> bool:
+        """Assign a queued task under a region's offer and a routing decision's ID.
+
+        Returns:
+            False if the task's budget cannot pay for the run. The task then waits or fails.
+        """
+        assert region not in task.excluded, "an excluded region is never chosen again (I10)"
+        assert region not in task.regions, "a duplicate run needs another region"
+        spec, now = spec_of(task), self._effects.now
+        prices, hourly_nanos = self._router.prices.of(region), 0
+        if spec.budget is not None:
+            request = resource_requests(spec)[max(offer.variant, 0)]
+            hourly_nanos = prices.hourly_nanos(resources_of(request))
+        if shortfall := self._ledger.shortfall(task, hourly_nanos, prices):
+            self._wait_for_budget_or_fail(task, shortfall)
+            return False
+        jurisdiction = self._fleet.members[region].hello.jurisdiction
+        generation = self._generations.current.number
+        after = lifecycle.assign(task, region, jurisdiction, offer.variant, now.utc_ms, generation)
+        grant = self._new_grant(after, self._ledger.first_grant_ms(task, hourly_nanos, prices))
+        sha256, placements = grant.sha256, 1 + _local_retries(after)
+        self._ledger.open(after, grant, sha256, hourly_nanos, now, placements=placements)
+        after = lifecycle.with_decision(lifecycle.with_grant(after, sha256), decision)
+        self._tasks.update(task, after, "ASSIGNED", _assigned_message(after))
+        encoded = grant.encode()
+        store_grant(self._effects, task.id, encoded)
+        self._send(after, offer.id, encoded)
+        return True
+
+    def resend(self, task: Task, run: Run) -> None:
+        """Send an assignment again. The region answers with the full state of the run.
+
+        The grant is read back from the store, because each run has exactly one grant, even if
+        prices or the rules for grants have changed since.
+        """
+        assert run.grant_sha256, "an assigned run has a grant"
+        shard, epoch = shard_of_id(task.id), run.token.epoch
+        self._effects.emit(
+            ReadGrant(task=task.id, epoch=epoch, shard=shard, sha256=run.grant_sha256)
+        )
+
+    def on_grant_read(self, event: GrantRead) -> None:
+        """Complete a `resend`, unless the run has ended or been replaced in the meantime."""
+        task = self._tasks.live.get(event.task)
+        if task is None:
+            return
+        runs = (task.run_at(region) for region in task.regions)
+        run = next((r for r in runs if r is not None and r.token.epoch == event.epoch), None)
+        if run is None:
+            return
+        if self._is_resyncing(run.region) or task.state is not TaskState.CANCELLING:
+            self._send(lifecycle.with_primary_run(task, run), "", event.grant, last_seen_run(run))
+
+    def _wait_for_budget_or_fail(self, task: Task, shortfall: Shortfall) -> None:
+        now = self._effects.now
+        if shortfall.final and task.state is TaskState.PENDING:
+            after = lifecycle.fail_for_budget(task, shortfall.message, now.utc_ms)
+            self._tasks.update(task, after, "BUDGET_EXHAUSTED", shortfall.message)
+            return
+        wait = Wait(
+            reason=WaitReason.BUDGET,
+            detail=shortfall.message,
+            since_ms=task.updated_ms,
+            next="tries again when another run under this budget ends",
+        )
+        due_ns = now.boot_ns + _BUDGET_RETRY_MS * NS_PER_MS
+        self._queue.add_delayed(task.id, DelayedTask(self._queue.pop(task.id), due_ns, wait))
+        self._ledger.wait(task)
+
+    def _new_grant(self, task: Task, budget_ms: int) -> Grant:
+        spec, run, policy = spec_of(task), task.run, self._router.policy
+        assert run is not None, "an assigned task has a run"
+        # Cite the price list that the quote was based on.
+        regional = self._router.prices.by_region.get(run.region)
+        return Grant(
+            task=task.id,
+            epoch=str(run.token.epoch),
+            region=run.region,
+            project=task.project,
+            payer=task.project,
+            spec_sha256=self._spec_digest(spec),
+            resources=resources_of(resource_requests(spec)[max(run.variant, 0)]),
+            price_version=regional.version if regional is not None else self._default_price_version,
+            policy_sha256=policy.sha256 if policy.is_set else "",
+            not_after_ms=run.assigned_ms + _ACCEPT_WITHIN_MS,
+            assigned_ms=run.assigned_ms,
+            budget_ms=budget_ms,
+        )
+
+    def _send(
+        self, task: Task, offer: str, grant: bytes, last_seen: LastSeenRun | None = None
+    ) -> None:
+        now = self._effects.now
+        checkpoint = self._router.checkpoint_for(task, task.region, now)
+        self._effects.emit(
+            SendAssignment(
+                task=task if checkpoint == task.checkpoint else changed(task, checkpoint=None),
+                grant=grant,
+                offer=offer,
+                local_retries=_local_retries(task),
+                shard_epoch=self._shard_epochs.get(shard_of_id(task.id), 0),
+                places=self._router.places_of(task),
+                deadline_ms=remaining_ms(task, now.utc_ms),
+                last_seen=last_seen,
+                session=self._fleet.session_of(task.region),
+            )
+        )
 
 
-def stored(task: str, grant: bytes) -> Write:
-    """The row of a grant. Records cite its digest alone: the scope finds it without its shard."""
+def store_grant(effects: EffectBuffer, task_id: str, grant: bytes) -> None:
+    """Store a grant. Usage records cite only its digest, so the digest is also its scope."""
     digest = grant_sha256(grant)
-    return Write(shard_of_id(task), "grant", digest, grant, digest, task)
+    effects.write_with_task(task_id, GRANT, digest, grant, digest, task_id)
+
+
+def send_cancel(effects: EffectBuffer, task: Task, region: str) -> None:
+    """Ask a region to stop its run of a cancelled task. This is idempotent."""
+    run = task.run_at(region)
+    assert run is not None, "the task has no run at this region"
+    cancel = CancelRun(task=str(task.name), epoch=run.token.epoch, reason=task.cancel_reason)
+    effects.send(region, cancel)
+
+
+def _assigned_message(task: Task) -> str:
+    other = task.duplicate_run
+    if other is None:
+        return f"to {task.region}"
+    return f"to {task.region}, beside run {other.n} at {other.region}: the first result counts"
+
+
+def _local_retries(task: Task) -> int:
+    return max(0, min(LOCAL_RETRIES, spec_of(task).tolerance.max_attempts - task.attempts))

@@ -7,18 +7,17 @@ Must not know where bytes are.
 """
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING
 
+from federation.domain.effects import GLOBAL_SHARD, EffectBuffer
 from federation.domain.events import AdoptBlobs, PurgeBlob, RetainBlob
+from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.store import TaskStore
 from intertie.model.inputs import class_of, digest_of, items_of
 from intertie.model.names import SHARDS
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
-from intertie.runtime.effects import Erase, Reply, Reserve, Write
+from intertie.runtime.effects import Erase, Reserve, Write
 from intertie.values import Value
-
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
 
 BLOB = "blob"
 """Kind of the rows: key `digest/project`, scope the digest, order the project."""
@@ -87,24 +86,21 @@ class BlobUsage:
         """How many tasks need each blob, by region."""
         return self._counts
 
-    def on_task_change(self, before: Task | None, after: Task | None) -> None:
-        """A task came (no `before`), moved, or ended (no `after`)."""
-        task = after or before
-        assert task is not None, "a change from nothing to nothing"
-        assert task.spec is not None, "a live task holds its spec"
+    def on_task_change(self, before: Task | None, task: Task) -> None:
+        """Update the counts after a task was added, changed its regions, or ended."""
+        after = None if task.is_final else task
         if before is None or after is None:
             self._track_classified(task, is_live=after is not None)
         elif before.regions == after.regions:
             return
-        for sha256 in digests_of(task.spec):
+        for sha256 in digests_of(spec_of(task)):
             for region in _regions_of(after):
                 self._count(sha256, region, 1)
             for region in _regions_of(before):
                 self._count(sha256, region, -1)
 
     def _track_classified(self, task: Task, *, is_live: bool) -> None:
-        assert task.spec is not None, "a live task holds its spec"
-        spec = task.spec
+        spec = spec_of(task)
         if not (spec.data or spec.model_weights):
             return
         for sha256 in {digest_of(item) for _, item in items_of(spec) if class_of(spec, item)}:
@@ -129,55 +125,45 @@ def _regions_of(task: Task | None) -> tuple[str, ...]:
     return () if task is None else task.regions or ("",)
 
 
-class Blobs:
-    """What happens to rows, and what live tasks need."""
+class BlobOwners:
+    """Writes and deletes the rows that record which projects have uploaded a blob."""
 
-    def __init__(self, core: "FederationCore") -> None:
-        self._core = core
-        self.needs = BlobUsage()
+    def __init__(self, effects: EffectBuffer, tasks: TaskStore, usage: BlobUsage) -> None:
+        self._effects = effects
+        self._tasks = tasks
+        self._usage = usage
 
-    def handle(self, event: RetainBlob | PurgeBlob | AdoptBlobs) -> None:
-        """Apply an event."""
-        match event:
-            case RetainBlob():
-                self._keep(event)
-            case PurgeBlob():
-                self._forget(event)
-            case AdoptBlobs():
-                self._adopt(event)
-
-    def _keep(self, event: RetainBlob) -> None:
-        """Write a row, or when it was last asked for."""
-        owner = self._owner(event.sha256, event.project, event.size)
+    def retain(self, event: RetainBlob) -> None:
+        """Write an owner row with the current time."""
+        owner = self._new_owner(event.sha256, event.project, event.size)
         self._write(owner)
-        self._core.emit(Reply(event.correlation_id, owner))
+        self._effects.reply(event.correlation_id, owner)
 
-    def _forget(self, event: PurgeBlob) -> None:
-        """Erase rows, unless a live task needs the blob."""
-        is_free = event.sha256 not in self.needs
-        if is_free:
+    def purge(self, event: PurgeBlob) -> None:
+        """Delete owner rows, unless a live task needs the blob."""
+        is_unused = event.sha256 not in self._usage
+        if is_unused:
             for project in event.projects:
                 key = blob_key(event.sha256, project)
-                self._core.emit(Erase(blob_shard(event.sha256), BLOB, key))
-        self._core.emit(Reply(event.correlation_id, is_free))
+                self._effects.emit(Erase(blob_shard(event.sha256), BLOB, key))
+        self._effects.reply(event.correlation_id, is_unused)
 
-    def _adopt(self, event: AdoptBlobs) -> None:
-        """Write the rows of what live tasks need, once for a store."""
-        seen: dict[tuple[str, str], BlobOwner] = {}
-        for task in self._core.tasks.values():
-            assert task.spec is not None, "a live task holds its spec"
-            for _, sha256, size in blobs_of(task.spec):
-                seen[sha256, task.project] = self._owner(sha256, task.project, size)
-        for owner in seen.values():
+    def adopt(self, event: AdoptBlobs) -> None:
+        """Write owner rows for the blobs of all live tasks. This runs once per store."""
+        owners: dict[tuple[str, str], BlobOwner] = {}
+        for task in self._tasks.live.values():
+            for _, sha256, size in blobs_of(spec_of(task)):
+                owners[sha256, task.project] = self._new_owner(sha256, task.project, size)
+        for owner in owners.values():
             self._write(owner)
         space, name, digest = ADOPTED
-        self._core.emit(Reserve(0, space, name, digest, ""))
-        self._core.emit(Reply(event.correlation_id, None))
+        self._effects.emit(Reserve(GLOBAL_SHARD, space, name, digest, ""))
+        self._effects.reply(event.correlation_id, None)
 
-    def _owner(self, sha256: str, project: str, size: int) -> BlobOwner:
-        now_ms = self._core.now.utc_ms
+    def _new_owner(self, sha256: str, project: str, size: int) -> BlobOwner:
+        now_ms = self._effects.now.utc_ms
         return BlobOwner(sha256=sha256, project=project, size=size, used_ms=now_ms)
 
     def _write(self, owner: BlobOwner) -> None:
         shard, key = blob_shard(owner.sha256), blob_key(owner.sha256, owner.project)
-        self._core.emit(Write(shard, BLOB, key, owner, owner.sha256, owner.project))
+        self._effects.emit(Write(shard, BLOB, key, owner, owner.sha256, owner.project))

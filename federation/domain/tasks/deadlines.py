@@ -1,88 +1,104 @@
-"""Deadlines of tasks that wait: `tolerance.deadline` counts from the submission.
+"""Fail pending tasks whose `tolerance.deadline` has passed. It counts from the submission.
 
-A task that waits when its deadline passes ends FAILED, as what it was for is over. One that runs is
-ended by its region, which is told how much is left with each assignment. Nothing ends by a clock
-that nobody has confirmed since the start. Must not look at runs.
+The deadline of a running task is enforced by its region, which receives the remaining time with
+the assignment. No task fails until a peer has confirmed this replica's wall clock.
 """
 
 import heapq
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-from federation.domain.regions.fleet import MS
+from federation.domain.effects import EffectBuffer
 from federation.domain.tasks import lifecycle
+from federation.domain.tasks.store import TaskStore
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
+from intertie.ports import NS_PER_MS, NS_PER_S
 
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
-
-
-AGAIN_NS = 1_000 * MS
-"""How long to wait before it is asked again whether the clock holds."""
+_RECHECK_NS = NS_PER_S
+"""How long to wait before checking again for a confirmed clock or a finished resync."""
 
 
 class Deadlines:
-    """See the module's text."""
+    """A timer queue for the deadlines of pending tasks.
 
-    def __init__(self, core: "FederationCore") -> None:
-        self._core = core
-        self._due: list[tuple[int, str]] = []
+    Args:
+        effects: Provides the time.
+        tasks: The live tasks.
+        is_blocked: Returns whether a task waits for the resync after a restore.
+        is_clock_confirmed: Returns whether a peer has confirmed the wall clock since the start.
+    """
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        tasks: TaskStore,
+        is_blocked: Callable[[Task], bool],
+        is_clock_confirmed: Callable[[], bool],
+    ) -> None:
+        self._effects = effects
+        self._tasks = tasks
+        self._is_blocked = is_blocked
+        self._is_clock_confirmed = is_clock_confirmed
+        self._timers: list[tuple[int, str]] = []
         self._not_before_ns = 0
 
     @property
     def deadline(self) -> int | None:
-        """When the next one passes, as boot_ns."""
-        return max(self._due[0][0], self._not_before_ns) if self._due else None
+        """When the next timer is due (boot_ns)."""
+        return max(self._timers[0][0], self._not_before_ns) if self._timers else None
 
-    def waits(self, task: Task) -> None:
-        """A task begins to wait, or waits again."""
-        assert task.state is TaskState.PENDING, "what runs is its region's to end"
-        if task.spec is None or not task.spec.tolerance.deadline:
-            return
-        core = self._core
-        due_ns = core.now.boot_ns + _left_ms(task, core.now.utc_ms) * MS
-        heapq.heappush(self._due, (due_ns, task.id))
-
-    def left_ms(self, task: Task) -> int:
-        """What is left of a task's deadline, at least 1; 0 without one."""
-        if task.spec is None or not task.spec.tolerance.deadline:
-            return 0
-        return max(1, _left_ms(task, self._core.now.utc_ms))
-
-    def is_over(self, task: Task) -> bool:
-        """Whether a task's deadline has passed."""
-        has_one = task.spec is not None and bool(task.spec.tolerance.deadline)
-        return has_one and _left_ms(task, self._core.now.utc_ms) <= 0
+    def track(self, task: Task) -> None:
+        """Start a timer for a pending task, if it has a deadline."""
+        assert task.state is TaskState.PENDING, "regions enforce the deadlines of assigned tasks"
+        if _has_deadline(task):
+            now = self._effects.now
+            due_ns = now.boot_ns + _time_left_ms(task, now.utc_ms) * NS_PER_MS
+            heapq.heappush(self._timers, (due_ns, task.id))
 
     def tick(self) -> None:
-        """End what waits too long."""
-        core = self._core
-        if self.deadline is None or self.deadline > core.now.boot_ns:
+        """Fail the pending tasks whose deadline has passed."""
+        now = self._effects.now
+        if self.deadline is None or self.deadline > now.boot_ns:
             return
-        if not core.clock_holds():
-            self._not_before_ns = core.now.boot_ns + AGAIN_NS
+        if not self._is_clock_confirmed():
+            self._not_before_ns = now.boot_ns + _RECHECK_NS
             return
-        while self._due and self._due[0][0] <= core.now.boot_ns:
-            task = core.tasks.get(heapq.heappop(self._due)[1])
+        while self._timers and self._timers[0][0] <= now.boot_ns:
+            task = self._tasks.live.get(heapq.heappop(self._timers)[1])
             if task is None or task.state is not TaskState.PENDING:
                 continue
-            if _left_ms(task, core.now.utc_ms) > 0:  # the wall clock was set back
-                self.waits(task)
-                continue
-            if core.recovery.recall.holds(task):  # it may have ended in time
-                heapq.heappush(self._due, (core.now.boot_ns + AGAIN_NS, task.id))
-                continue
-            told = "its deadline passed while it waited"
-            after = lifecycle.transition(
-                task,
-                TaskState.FAILED,
-                core.now.utc_ms,
-                failure_class=FailureClass.TIME_LIMIT,
-                message=told,
-            )
-            core.change(task, after, "DEADLINE", core.replica, told)
+            if _time_left_ms(task, now.utc_ms) > 0:  # The wall clock was set back.
+                self.track(task)
+            elif self._is_blocked(task):  # A region may yet report that it finished in time.
+                heapq.heappush(self._timers, (now.boot_ns + _RECHECK_NS, task.id))
+            else:
+                self._fail(task)
+
+    def _fail(self, task: Task) -> None:
+        message = "its deadline passed while it waited"
+        after = lifecycle.transition(
+            task,
+            TaskState.FAILED,
+            self._effects.now.utc_ms,
+            failure_class=FailureClass.TIME_LIMIT,
+            message=message,
+        )
+        self._tasks.update(task, after, "DEADLINE", message)
 
 
-def _left_ms(task: Task, now_ms: int) -> int:
-    assert task.spec is not None, "a live task holds its spec"
-    return task.created_ms + task.spec.tolerance.deadline - now_ms
+def remaining_ms(task: Task, now_ms: int) -> int:
+    """Return the time until a task's deadline, at least 1, or 0 if it has no deadline."""
+    return max(1, _time_left_ms(task, now_ms)) if _has_deadline(task) else 0
+
+
+def is_past_deadline(task: Task, now_ms: int) -> bool:
+    """Return whether a task has a deadline that has passed."""
+    return _has_deadline(task) and _time_left_ms(task, now_ms) <= 0
+
+
+def _has_deadline(task: Task) -> bool:
+    return task.spec is not None and bool(task.spec.tolerance.deadline)
+
+
+def _time_left_ms(task: Task, now_ms: int) -> int:
+    return task.created_ms + lifecycle.spec_of(task).tolerance.deadline - now_ms

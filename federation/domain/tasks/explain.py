@@ -1,73 +1,187 @@
-"""What reads add to a task: why it waits, and what each region says to it. Never stored.
+"""Explain why a task waits and where it could run. The answers are computed for each read."""
 
-Reads the core and changes nothing.
-"""
-
-from typing import TYPE_CHECKING
-
-from federation.domain.regions.fleet import MS
-from federation.domain.regions.sessions import is_move
-from federation.domain.regions.states import membership_error
+from federation.domain.effects import EffectBuffer
+from federation.domain.regions.fleet import Fleet
+from federation.domain.regions.registry import RegionRegistry, membership_error
+from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.decisions import differences, since_then
 from federation.domain.routing.remedies import remedy_for
+from federation.domain.routing.router import Router
 from federation.domain.tasks.admission import unknown_region_warnings
+from federation.domain.tasks.lifecycle import is_movable, spec_of
+from federation.domain.tasks.queue import TaskQueue
+from federation.domain.tasks.store import TaskStore
 from intertie.model.decision import Decision
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run, Task, Wait
 from intertie.model.units import format_millis
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 from intertie.values import changed
 
-if TYPE_CHECKING:
-    from federation.domain.core import FederationCore
+_ACTIVE = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
 
 
-_UNDER_WAY = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
+class Explainer:
+    """Answers read requests about live tasks. It changes nothing but caches."""
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        fleet: Fleet,
+        registry: RegionRegistry,
+        tasks: TaskStore,
+        queue: TaskQueue,
+        router: Router,
+    ) -> None:
+        self._effects = effects
+        self._fleet = fleet
+        self._registry = registry
+        self._tasks = tasks
+        self._queue = queue
+        self._router = router
+
+    def wait_of(self, task: Task, now: Now) -> Wait | None:
+        """Return what a live task is waiting for, or None."""
+        if task.state is TaskState.PENDING:
+            return self._queue.wait_of(task.id)
+        run = task.run
+        if run is not None and (task.duplicate_run is not None or task.id in self._queue):
+            return self._duplicate_wait(task, run)
+        if run is not None and run.wait is not None and task.state in _ACTIVE:
+            return run.wait
+        if run is not None and task.state in _ACTIVE and run.state is RunState.STOPPING:
+            return _stopping_wait(task, run)
+        if task.state is TaskState.ASSIGNED and run is not None:
+            return _starting_wait(run)
+        if task.state is TaskState.UNKNOWN:
+            return self._unknown_wait(task, now)
+        if task.state is TaskState.CANCELLING:
+            return self._cancelling_wait(task)
+        return None
+
+    def explain(self, task: Task, now: Now) -> Plan:
+        """Return each region's verdict on a live task, and a remedy if the task cannot run."""
+        scheduling_class = self._router.classes.of_task(task)
+        verdicts = tuple(self._router.verdicts(scheduling_class, now))
+        wait, remedy = self.wait_of(task, now), ""
+        if task.state is not TaskState.PENDING:
+            # These predict a run that starts now, and this task is not about to start one.
+            verdicts = tuple(changed(v, success_ms=0, cost=None, assumed=()) for v in verdicts)
+            remedy = task.held.remedy if task.held is not None else ""
+        elif (wait and wait.reason is WaitReason.NO_CAPACITY) or not any(
+            v.feasible and v.units_now for v in verdicts
+        ):
+            members, at_region = self._fleet.members, self._tasks.at_region
+            remedy = remedy_for(scheduling_class, verdicts, members, at_region)
+            verdicts = tuple(changed(v, units_now=0) for v in verdicts)
+        return Plan(
+            verdicts=verdicts,
+            chosen=task.region,
+            remedy=remedy,
+            state=task.state,
+            wait=wait,
+            progress=_progress(task, now),
+            warnings=unknown_region_warnings(spec_of(task), self._registry.records),
+        )
+
+    def explain_decision(self, task: Task, decision: Decision) -> Plan:
+        """Replay a stored routing decision, and list the inputs that have changed since."""
+        runs = (run for run in task.runs if run.decision == decision.id)
+        return Plan(
+            verdicts=(),
+            chosen=next((run.region for run in runs), ""),
+            state=task.state,
+            decision=decision,
+            differences=differences(decision),
+            changed_inputs=since_then(decision, self._fleet.members, self._router.inputs()),
+        )
+
+    def _duplicate_wait(self, task: Task, run: Run) -> Wait:
+        """Describe a task that has two runs, or that is queued for its second."""
+        other = task.duplicate_run
+        if other is None:
+            queued = self._queue.wait_of(task.id)
+            why = f" ({queued.detail})" if queued is not None and queued.detail else ""
+            return Wait(
+                reason=WaitReason.STALE,
+                detail=f"run {run.n} at {run.region} is unreachable and may still be running",
+                since_ms=task.updated_ms,
+                next=f"a second run starts elsewhere{why} unless the first reconnects; "
+                "the first result counts",
+                next_ms=queued.next_ms if queued is not None else 0,
+            )
+        if task.state is TaskState.CANCELLING:
+            return self._cancelling_wait(task)
+        return Wait(
+            reason=WaitReason.STALE,
+            detail=f"runs {other.n} at {other.region} and {run.n} at {run.region} "
+            "may both be running",
+            since_ms=run.assigned_ms,
+            next="the first result counts, and ends the other run",
+        )
+
+    def _cancelling_wait(self, task: Task) -> Wait:
+        """Describe a task whose region has not yet confirmed that its run has stopped."""
+        run = task.run
+        assert run is not None, "a task without a run is cancelled at once"
+        if self._is_stranded(task):
+            return _stranded_wait(task)
+        if self._fleet.unreachable_since(task.region) is not None:
+            return Wait(
+                reason=WaitReason.STALE,
+                detail=f"{task.region} is unreachable; it gets the cancellation when it reconnects",
+                since_ms=task.updated_ms,
+                next="waits until the region reconnects",
+            )
+        # The message of a run that is not stopping yet is about an earlier placement.
+        if run.state is RunState.STOPPING and run.message:
+            return Wait(
+                reason=WaitReason.STALE,
+                detail=run.message,
+                since_ms=task.updated_ms,
+                next="waits until the node reconnects or is confirmed dead",
+            )
+        if run.wait is not None and run.wait.reason is WaitReason.STALE:
+            return run.wait
+        return _stopping_wait(task, run)
+
+    def _unknown_wait(self, task: Task, now: Now) -> Wait:
+        if self._is_stranded(task):
+            return _stranded_wait(task)
+        detail = f"{task.region} is unreachable; nothing was restarted"
+        if self._fleet.unreachable_since(task.region) is None:
+            # Its inventory is still to come, or its store was restored and the run may be alive.
+            detail = (
+                f"{task.region} is connected but does not report the run; nothing was restarted"
+            )
+        if not is_movable(task):
+            return Wait(
+                reason=WaitReason.STALE,
+                detail=detail,
+                since_ms=task.updated_ms,
+                next="waits until the region reports it or an administrator fences it (task fence)",
+            )
+        due_ns = reschedule_at_ns(task, self._fleet, self._effects.now.boot_ns)
+        return Wait(
+            reason=WaitReason.STALE,
+            detail=detail,
+            since_ms=task.updated_ms,
+            next="unless the region reports it, a new run starts elsewhere when its lease expires",
+            next_ms=now.utc_ms + max(0, (due_ns - now.boot_ns) // NS_PER_MS),
+        )
+
+    def _is_stranded(self, task: Task) -> bool:
+        """Return whether the run's region has left and no lease will stop the run."""
+        record = self._registry.records.get(task.region)
+        return not is_movable(task) and membership_error(record) is not None
 
 
-def wait_of(core: "FederationCore", task: Task, now: Now) -> Wait | None:
-    """Why a live task does not run, at this moment."""
-    if task.state is TaskState.PENDING:
-        return core.queue.wait_of(task.id)
-    run = task.run
-    if run is not None and (task.duplicate_run is not None or task.id in core.queue):
-        return _doubled(core, task, run)
-    if run is not None and run.wait is not None and task.state in _UNDER_WAY:
-        return run.wait
-    if run is not None and task.state in _UNDER_WAY and run.state is RunState.STOPPING:
-        return _stopping(task, run)
-    if task.state is TaskState.ASSIGNED and run is not None:
-        return _not_started(run)
-    if task.state is TaskState.UNKNOWN:
-        return _unknown(core, task, now)
-    if task.state is TaskState.CANCELLING:
-        return _cancelling(core, task)
-    return None
-
-
-def explain(core: "FederationCore", task: Task, now: Now) -> Plan:
-    """Per region why a live task may or may not run there, and what would change it."""
-    scheduling_class = core.router.classes.of_task(task)
-    verdicts = tuple(core.router.verdicts(scheduling_class, now))
-    wait, remedy = wait_of(core, task, now), ""
-    if task.state is not TaskState.PENDING:
-        # These predict a run that starts now, and this task is not about to start one.
-        verdicts = tuple(changed(v, success_ms=0, cost=None, assumed=()) for v in verdicts)
-        remedy = task.held.remedy if task.held is not None else ""
-    elif (wait and wait.reason is WaitReason.NO_CAPACITY) or not any(
-        v.feasible and v.units_now for v in verdicts
-    ):
-        remedy = remedy_for(scheduling_class, verdicts, core.fleet.members, core.at_region)
-        verdicts = tuple(changed(v, units_now=0) for v in verdicts)
-    assert task.spec is not None, "a live task holds its spec"
-    return Plan(
-        verdicts=verdicts,
-        chosen=task.region,
-        remedy=remedy,
-        state=task.state,
-        wait=wait,
-        progress=_progress(task, now),
-        warnings=unknown_region_warnings(task.spec, core.records),
+def _stranded_wait(task: Task) -> Wait:
+    return Wait(
+        reason=WaitReason.STALE,
+        detail=f"{task.region} is no longer a member, and the run there may still be running",
+        since_ms=task.updated_ms,
+        next="waits until an administrator confirms that it has ended and fences it (task fence)",
     )
 
 
@@ -79,21 +193,25 @@ def _progress(task: Task, now: Now) -> str:
     if task.state is not TaskState.RUNNING or run is None or not run.started_ms:
         return ""
     elapsed_ms = max(0, now.utc_ms - run.started_ms)
-    started = f"started {_seconds(elapsed_ms)} ago"
+    started = f"started {_format_seconds(elapsed_ms)} ago"
     estimate = task.spec.estimate if task.spec is not None else None
     if estimate is None or not estimate.duration:
         return f"{started}; it has no estimate.duration"
     saved_ms = sum(earlier.useful_ms for earlier in task.runs[:-1]) if run.resumed_step else 0
     left_ms = estimate.duration - saved_ms - elapsed_ms
-    outlook = f"overdue by {_seconds(-left_ms)}" if left_ms < 0 else f"{_seconds(left_ms)} left"
+    outlook = (
+        f"overdue by {_format_seconds(-left_ms)}"
+        if left_ms < 0
+        else f"{_format_seconds(left_ms)} left"
+    )
     return f"{started}; {outlook} (estimate: {format_millis(estimate.duration)})"
 
 
-def _seconds(ms: int) -> str:
+def _format_seconds(ms: int) -> str:
     return format_millis(round(ms, -3))
 
 
-def _not_started(run: Run) -> Wait:
+def _starting_wait(run: Run) -> Wait:
     reason, detail = WaitReason.STARTING, f"{run.node_names or run.region} is preparing the run"
     if run.state is RunState.ASSIGNED:
         reason, detail = WaitReason.QUEUED_IN_REGION, f"sent to {run.region}, not yet on a node"
@@ -102,111 +220,10 @@ def _not_started(run: Run) -> Wait:
     return Wait(reason=reason, detail=detail, since_ms=run.assigned_ms)
 
 
-def _stopping(task: Task, run: Run) -> Wait:
+def _stopping_wait(task: Task, run: Run) -> Wait:
     return Wait(
         reason=WaitReason.STOPPING,
         detail=f"stopping run {run.n} at {run.region}",
         since_ms=task.updated_ms,
         next="it exits, or is killed at the end of its grace period",
-    )
-
-
-def explain_decision(core: "FederationCore", task: Task, decision: Decision) -> Plan:
-    """A past decision as it was kept, made again, and compared with the world of now."""
-    runs = (run for run in task.runs if run.decision == decision.id)
-    return Plan(
-        verdicts=(),
-        chosen=next((run.region for run in runs), ""),
-        state=task.state,
-        decision=decision,
-        differences=differences(decision),
-        changed_inputs=since_then(decision, core.fleet.members, core.router.inputs()),
-    )
-
-
-def _doubled(core: "FederationCore", task: Task, run: Run) -> Wait | None:
-    """What a task with two runs waits for, or one that looks for its second (`duplicate`)."""
-    other = task.duplicate_run
-    if other is None:
-        seeking = core.queue.wait_of(task.id)
-        why = f" ({seeking.detail})" if seeking is not None and seeking.detail else ""
-        return Wait(
-            reason=WaitReason.STALE,
-            detail=f"run {run.n} at {run.region} is unreachable, and may live",
-            since_ms=task.updated_ms,
-            next=f"a second run starts elsewhere{why} unless it is back; the first result counts",
-            next_ms=seeking.next_ms if seeking is not None else 0,
-        )
-    if task.state is TaskState.CANCELLING:
-        return _cancelling(core, task)
-    return Wait(
-        reason=WaitReason.STALE,
-        detail=f"runs {other.n} at {other.region} and {run.n} at {run.region} may both live",
-        since_ms=run.assigned_ms,
-        next="the first result counts, and ends the other run",
-    )
-
-
-def _cancelling(core: "FederationCore", task: Task) -> Wait:
-    """A task is cancelled when its region has said that nothing runs any longer, not before."""
-    run = task.run
-    assert run is not None, "a task that holds no run is cancelled at once"
-    if _is_left_behind(core, task):
-        return _left_behind(task)
-    if core.fleet.unreachable_since(task.region) is not None:
-        return Wait(
-            reason=WaitReason.STALE,
-            detail=f"{task.region} is unreachable; it hears of the cancellation when it is back",
-            since_ms=task.updated_ms,
-            next="waits until the region reconnects",
-        )
-    # The message of a run that is not stopping yet is about an earlier placement.
-    if run.state is RunState.STOPPING and run.message:
-        return Wait(
-            reason=WaitReason.STALE,
-            detail=run.message,
-            since_ms=task.updated_ms,
-            next="waits until the node reconnects or is confirmed dead",
-        )
-    if run.wait is not None and run.wait.reason is WaitReason.STALE:
-        return run.wait
-    return _stopping(task, run)
-
-
-def _is_left_behind(core: "FederationCore", task: Task) -> bool:
-    """Whether nobody will tell what became of a run: no lease ends it, and its region has left."""
-    return not is_move(task) and membership_error(core.records.get(task.region)) is not None
-
-
-def _left_behind(task: Task) -> Wait:
-    return Wait(
-        reason=WaitReason.STALE,
-        detail=f"{task.region} is no member any more, and a run there may still live",
-        since_ms=task.updated_ms,
-        next="an administrator makes sure that it ended, and vouches for it (task fence)",
-    )
-
-
-def _unknown(core: "FederationCore", task: Task, now: Now) -> Wait:
-    assert task.spec is not None, "a live task holds its spec"
-    detail = f"{task.region} is unreachable; nothing was restarted"
-    if core.fleet.unreachable_since(task.region) is None:
-        # Its store was restored, or it answers in a moment: whatever it forgot may still run.
-        detail = f"{task.region} is in touch and does not report the run; nothing was restarted"
-    if _is_left_behind(core, task):
-        return _left_behind(task)
-    if not is_move(task):
-        return Wait(
-            reason=WaitReason.STALE,
-            detail=detail,
-            since_ms=task.updated_ms,
-            next="waits until the region reports it or an administrator fences it (task fence)",
-        )
-    due = core.regions.move_due(task)
-    return Wait(
-        reason=WaitReason.STALE,
-        detail=detail,
-        since_ms=task.updated_ms,
-        next="unless the region reports it, a new run starts elsewhere when its lease ends",
-        next_ms=now.utc_ms + max(0, (due - now.boot_ns) // MS),
     )

@@ -5,22 +5,22 @@ bill no more than a reservation allows, so keeping spent plus reserved money wit
 the bill within it. All runs of a task, and all members of an array, share one account.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from federation.domain.regions.fleet import MAX_GRANT_MS, MS
+from federation.domain.effects import EffectBuffer
+from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.timing import MAX_GRANT_MS
 from intertie.billing.prices import PriceList
 from intertie.metering.grant import Grant
 from intertie.metering.observation import Observation, timeout_limit_ms, with_tolerance
 from intertie.model.meters import HOUR_MS
 from intertie.model.money import NANOS, Money
-from intertie.model.names import shard_of_id
-from intertie.model.spec import Budget, TaskSpec
-from intertie.model.states import FailureClass, OnDisconnect
+from intertie.model.spec import Budget
+from intertie.model.states import FailureClass, OnDisconnect, Outcome
 from intertie.model.task import Task
 from intertie.model.token import Epoch
-from intertie.ports import Now
-from intertie.runtime.effects import Erase, Write
+from intertie.ports import NS_PER_MS, Now
 from intertie.values import Value, changed
 
 RESERVATION, SETTLEMENT, SPENT = "reservation", "settlement", "spent"
@@ -76,7 +76,7 @@ class Reservation(Value, frozen=True, kw_only=True):
     def elapsed_ms(self, now: Now) -> int:
         """Time since the assignment, by the boot clock where possible: wall clocks can step."""
         if now.boot_id == self.boot_id:
-            return (now.boot_ns - self.boot_ns) // MS
+            return (now.boot_ns - self.boot_ns) // NS_PER_MS
         return max(0, now.utc_ms - self.assigned_ms)
 
     def observed_ms(self, now: Now) -> int:
@@ -126,27 +126,46 @@ class Ledger:
     """Owns the open reservations and the accounts of budgets.
 
     Args:
-        emit: receives the writes to the store.
+        effects: receives the writes to the store.
         ahead_ms: how much run time is granted in advance.
     """
 
-    def __init__(self, emit: Callable[[object], None], ahead_ms: int) -> None:
-        self._emit = emit
+    def __init__(self, effects: EffectBuffer, ahead_ms: int) -> None:
+        self._effects = effects
         self._ahead_ms = ahead_ms
         self._open: dict[str, dict[tuple[str, Epoch], Reservation]] = {}
         self._accounts: dict[str, _Account] = {}
         self._woken: list[str] = []
 
-    def load(self, row: object) -> None:
-        """Take over a stored row, if it belongs to the ledger."""
-        if isinstance(row, Reservation) and not row.ended_ms:
-            self._add(row)
-        elif isinstance(row, Spent):
+    def load(self, row: Reservation | Spent) -> None:
+        """Load a stored row."""
+        if isinstance(row, Spent):
             self._account(row.account).spent = row.nanos
+        elif not row.ended_ms:
+            self._add(row)
 
-    def track(self, task: Task) -> None:
-        """Keep count of the live tasks that share a budget."""
-        if _spec(task).budget is None:
+    def on_task_change(self, before: Task | None, after: Task) -> None:
+        """Settle runs that ended without a report, and track the live tasks of each budget."""
+        if before is not None:
+            for region in before.regions:
+                if after.is_final or region not in after.regions:
+                    self._settle_unreported(after, region)
+        self._track(after)
+
+    def _settle_unreported(self, task: Task, region: str) -> None:
+        """Settle rejected and lost runs. A superseded run may live until its region reports."""
+        now = self._effects.now
+        for run in task.runs[-2:]:
+            reservation = self.find(region, task.id, run.token.epoch)
+            if reservation is None:
+                continue
+            if run.outcome is Outcome.REJECTED and not run.placements:
+                self._close(reservation, 0, now)
+            elif run.outcome in (Outcome.REJECTED, Outcome.LOST):
+                self.settle(reservation, now, run_ms=None, retroactive=False)
+
+    def _track(self, task: Task) -> None:
+        if spec_of(task).budget is None:
             return
         account = self._account(_account_of(task))
         if task.is_final:
@@ -163,7 +182,7 @@ class Ledger:
             if account is not None and not account.tasks and not account.reserved:
                 del self._accounts[name]
                 if account.spent:
-                    self._emit(Erase(shard_of_id(name.partition("/")[0]), SPENT, name))
+                    self._effects.erase_with_task(name.partition("/")[0], SPENT, name)
 
     def find(self, region: str, task: str, epoch: Epoch) -> Reservation | None:
         """Return the open reservation of a run."""
@@ -177,7 +196,7 @@ class Ledger:
 
     def shortfall(self, task: Task, hourly_nanos: int, prices: PriceList) -> Shortfall | None:
         """Return why the task's budget cannot pay for another run at this price, if it cannot."""
-        budget = _spec(task).budget
+        budget = spec_of(task).budget
         if budget is None or not hourly_nanos:
             return None
         account = self._account(_account_of(task))
@@ -227,7 +246,7 @@ class Ledger:
     def _share_ms(self, task: Task, affordable_ms: int) -> int:
         """Leave money for the other members of an array, and for a duplicate run."""
         runs = len(self._account(_account_of(task)).tasks)
-        if _spec(task).tolerance.on_disconnect is OnDisconnect.DUPLICATE:
+        if spec_of(task).tolerance.on_disconnect is OnDisconnect.DUPLICATE:
             runs *= 2
         return min(self._ahead_ms, max(affordable_ms // runs, _min_grant_ms(task)))
 
@@ -246,7 +265,7 @@ class Ledger:
             boot_id=now.boot_id,
             boot_ns=now.boot_ns,
             granted_ms=grant.budget_ms or self._ahead_ms,
-            max_ms=timeout_limit_ms(_spec(task).run.timeout, placements),
+            max_ms=timeout_limit_ms(spec_of(task).run.timeout, placements),
             account=_account_of(task) if hourly_nanos else "",
             hourly_nanos=hourly_nanos,
             limited=bool(grant.budget_ms),
@@ -263,7 +282,7 @@ class Ledger:
             return
         granted_ms = max(0, now.utc_ms - grant.assigned_ms) + (grant.budget_ms or self._ahead_ms)
         account, hourly_nanos = "", prices.hourly_nanos(grant.resources)
-        if task is not None and _spec(task).budget is not None and hourly_nanos:
+        if task is not None and spec_of(task).budget is not None and hourly_nanos:
             account = _account_of(task)
             granted_ms = min(granted_ms, self._affordable_ms(task, hourly_nanos, prices))
         reservation = Reservation(
@@ -324,28 +343,25 @@ class Ledger:
             billable_ms = min(billable_ms, run_ms)
         self._close(reservation, billable_ms, now)
 
-    def release(self, reservation: Reservation, now: Now) -> None:
-        """Settle a run that its region refused: nothing of it is billable."""
-        self._close(reservation, 0, now)
-
     def _close(self, reservation: Reservation, billable_ms: int, now: Now) -> None:
         settled = changed(reservation, granted_ms=billable_ms, ended_ms=now.utc_ms)
-        shard, key = shard_of_id(settled.task), settled.grant_sha256
+        task_id, key = settled.task, settled.grant_sha256
         self._remove(reservation)
-        self._emit(Erase(shard, RESERVATION, key))
-        self._emit(Write(shard, SETTLEMENT, key + RESYNCED if settled.resynced else key, settled))
+        self._effects.erase_with_task(task_id, RESERVATION, key)
+        settled_key = key + RESYNCED if settled.resynced else key
+        self._effects.write_with_task(task_id, SETTLEMENT, settled_key, settled)
         if settled.account:
             account = self._account(settled.account)
             account.spent += settled.nanos
             if settled.nanos:
                 spent = Spent(settled.account, account.spent)
-                self._emit(Write(shard, SPENT, settled.account, spent))
+                self._effects.write_with_task(task_id, SPENT, settled.account, spent)
             self._wake(account)
 
     def _write(self, reservation: Reservation) -> None:
         self._add(reservation)
-        shard = shard_of_id(reservation.task)
-        self._emit(Write(shard, RESERVATION, reservation.grant_sha256, reservation))
+        key = reservation.grant_sha256
+        self._effects.write_with_task(reservation.task, RESERVATION, key, reservation)
 
     def _add(self, reservation: Reservation) -> None:
         at_region = self._open.setdefault(reservation.region, {})
@@ -372,18 +388,13 @@ def _account_of(task: Task) -> str:
     return f"{task.group}/array" if task.group else task.id
 
 
-def _spec(task: Task) -> TaskSpec:
-    assert task.spec is not None, "a live task holds its spec"
-    return task.spec
-
-
 def _total(task: Task) -> Money | None:
-    return (_spec(task).budget or Budget()).total
+    return (spec_of(task).budget or Budget()).total
 
 
 def _min_grant_ms(task: Task) -> int:
     """Three grace periods: enough to work, to ask for a renewal, and to save a checkpoint."""
-    checkpoint = _spec(task).checkpoint
+    checkpoint = spec_of(task).checkpoint
     return 3 * min(max(_GRACE_MS, checkpoint.write_time if checkpoint else 0), _MAX_GRACE_MS)
 
 

@@ -8,6 +8,7 @@ core turns the difference into writes, log entries and messages. The table of al
 from federation.domain.tasks import holds
 from intertie.model.failure import Attestation, Failure
 from intertie.model.federation_session import RunUpdate
+from intertie.model.spec import TaskSpec
 from intertie.model.states import (
     FailureClass,
     OnDisconnect,
@@ -56,6 +57,17 @@ LIVE_STATE: dict[RunState, TaskState] = {
     RunState.RUNNING: TaskState.RUNNING,
     RunState.STOPPING: TaskState.RUNNING,
 }
+
+
+def spec_of(task: Task) -> TaskSpec:
+    """Return the spec of a live task. Only the stored row of an array member lacks it."""
+    assert task.spec is not None, "a live task has its spec"
+    return task.spec
+
+
+def is_movable(task: Task) -> bool:
+    """Return whether the task has `on_disconnect: move`, so its run stops when its lease expires."""
+    return spec_of(task).tolerance.on_disconnect is OnDisconnect.MOVE
 
 
 def transition(task: Task, state: TaskState, now_ms: int, **changes: object) -> Task:
@@ -263,8 +275,7 @@ def needs_duplicate(task: Task) -> bool:
 
     Its region is unreachable, or says that its node is. Never a third; and each is an attempt.
     """
-    assert task.spec is not None, "a live task holds its spec"
-    run, tolerance = task.run, task.spec.tolerance
+    run, tolerance = task.run, spec_of(task).tolerance
     if tolerance.on_disconnect is not OnDisconnect.DUPLICATE or run is None or not task.region:
         return False
     is_node_unreachable = run.wait is not None and run.wait.reason is WaitReason.STALE
@@ -331,11 +342,10 @@ def _after_end(
         if task.duplicate_run is not None:
             return _continue_with_other_run(task, now_ms, changes)
         return transition(task, TaskState.CANCELLED, now_ms, **changes)
-    assert task.spec is not None, "a live task holds its spec"
     attempts = task.attempts - (1 if outcome in UNCOUNTED_OUTCOMES else 0)
     assert attempts >= 0, "more taken back than tried"
     changes["attempts"] = attempts
-    deadline = task.spec.tolerance.deadline
+    deadline = spec_of(task).tolerance.deadline
     is_late = bool(deadline) and now_ms >= task.created_ms + deadline
     if outcome is Outcome.TIMED_OUT and is_late and task.duplicate_run is not None:
         # The deadline is that of both runs: the other may have ended before it, unheard as yet.

@@ -1,8 +1,11 @@
-"""Describe to a task how prices have changed since the federation last started."""
+"""Notify live tasks of prices that have changed since the federation last started."""
 
 from collections.abc import Mapping
 
-from federation.domain.routing.prices import NO_PRICES
+from federation.domain.effects import EffectBuffer
+from federation.domain.routing.prices import NO_PRICES, Prices
+from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.store import TaskStore
 from intertie.billing.prices import PriceList
 from intertie.metering.grant import resources_of
 from intertie.model.money import Money
@@ -11,7 +14,7 @@ from intertie.model.validate import resource_requests
 from intertie.values import Value, field
 
 ANNOUNCED = "announced_prices"
-"""Row kind of `AnnouncedPrices`, in shard 0."""
+"""Row kind of `AnnouncedPrices`, in the global shard."""
 _MAX_LISTED = 5
 
 
@@ -20,6 +23,30 @@ class AnnouncedPrices(Value, frozen=True):
 
     common: PriceList = NO_PRICES
     by_region: Mapping[str, PriceList] = field(default_factory=dict)
+
+
+class PriceAnnouncer:
+    """Records PRICE_CHANGED events once after a start, before any run gets the new prices."""
+
+    def __init__(self, effects: EffectBuffer, tasks: TaskStore, prices: Prices) -> None:
+        self._effects = effects
+        self._tasks = tasks
+        self._current = AnnouncedPrices(prices.common, prices.by_region)
+        self._announced = AnnouncedPrices()
+        self.is_pending = self._current != self._announced
+
+    def load(self, announced: AnnouncedPrices) -> None:
+        """Load the prices that were last announced."""
+        self._announced = announced
+        self.is_pending = self._current != announced
+
+    def announce(self) -> None:
+        """Record an event for each live task whose price has changed, and store the new prices."""
+        for task in self._tasks.live.values():
+            if message := describe_change(spec_of(task), self._announced, self._current):
+                self._tasks.record_event(task, task, "PRICE_CHANGED", message)
+        self.load(self._current)
+        self._effects.write_global(ANNOUNCED, "only", self._current)
 
 
 def describe_change(spec: TaskSpec, old: AnnouncedPrices, new: AnnouncedPrices) -> str:

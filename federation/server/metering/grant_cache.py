@@ -1,6 +1,6 @@
 """Look up the grants that usage records cite."""
 
-from federation.domain.core import GRANT
+from federation.domain.rows import GRANT
 from federation.domain.tasks.ledger import RESERVATION, RESYNCED, SETTLEMENT, Reservation
 from intertie.metering.grant import Grant, grant_sha256, parse_grant
 from intertie.metering.observation import Observation

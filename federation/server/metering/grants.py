@@ -7,7 +7,7 @@ per response, which avoids storing an envelope for every task.
 import re
 from collections.abc import Sequence
 
-from federation.domain.core import GRANT
+from federation.domain.rows import GRANT
 from federation.server.metering.grant_cache import observe
 from intertie.errors import Reason, error, invalid
 from intertie.metering.dsse import StatementSigner

@@ -3,7 +3,7 @@
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
 
-from federation.domain.payers import project_name_error
+from federation.domain.tasks.payers import project_name_error
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import LogDirectory, MeteringLogs, is_visible
 from federation.server.metering.price_lists import PriceLists

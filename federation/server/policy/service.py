@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from federation.domain.core import LIVE, REGION
 from federation.domain.regions.registry import RegionRecord
+from federation.domain.rows import LIVE, REGION
 from federation.server.policy.store import PolicyStore, Version
 from intertie.api.federation.v1 import policy_service_pb2 as pb
 from intertie.api.federation.v1 import policy_service_pb2_grpc as pb_grpc

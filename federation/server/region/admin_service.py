@@ -4,17 +4,10 @@ from uuid import UUID
 
 from google.protobuf.duration_pb2 import Duration
 
-from federation.domain.core import REGION
-from federation.domain.regions.drains import (
-    DRAIN,
-    CancelDrain,
-    CreateDrain,
-    Drain,
-    DrainState,
-    newest_first,
-)
+from federation.domain.events import CancelDrain, ChangeRegion, CreateDrain
+from federation.domain.regions.drains import DRAIN, Drain, DrainState, newest_first
 from federation.domain.regions.registry import RegionRecord, region_not_found
-from federation.domain.regions.states import ChangeRegion
+from federation.domain.rows import REGION
 from federation.server.enrollment.approvals import Approvals
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.service import check_reason
@@ -172,8 +165,8 @@ class RegionAdminServicer(RegionServicer):
             name=f"regions/{drain.region}/drains/{drain.id}",
             state=f"DRAIN_STATE_{drain.state.name}",
             guests=drain.guests,
-            guests_left=len(core.at_region.get(drain.region, ())) if is_running else 0,
-            guests_waited_for=core.states.drains.count_blocking_runs(drain) if is_running else 0,
+            guests_left=len(core.tasks.at_region.get(drain.region, ())) if is_running else 0,
+            guests_waited_for=core.drains.count_blocking_runs(drain) if is_running else 0,
             leave=drain.leave,
             reason=drain.reason,
             creator=drain.creator,

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable, Iterator
 
-from federation.domain.core import REGION
 from federation.domain.regions.fleet import Member
 from federation.domain.regions.registry import RegionRecord
+from federation.domain.rows import REGION
 from federation.server.metering.logs import MeteringLogs
 from federation.server.region.sessions import RegionSessions
 from federation.server.region.validation import origin_of

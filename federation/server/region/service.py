@@ -1,8 +1,9 @@
 """RegionService: regions, round-trip times and the circuit breaker."""
 
-from federation.domain.core import REGION, FederationCore
-from federation.domain.regions.circuit_breaker import AcknowledgeCircuitBreaker
+from federation.domain.core import FederationCore
+from federation.domain.events import AcknowledgeCircuitBreaker
 from federation.domain.regions.registry import RegionRecord, region_not_found
+from federation.domain.rows import REGION
 from federation.server.region.latency import LatencyTracker
 from federation.server.task.lists import page_size
 from federation.server.task.reader import TaskReader
@@ -100,7 +101,7 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
         if core is None:
             raise error(Reason.STORE_UNAVAILABLE, "The store is unavailable.", remedy="Try again.")
         assert isinstance(core, FederationCore), "expected a FederationCore"
-        return circuit_breaker_to_pb(core.recovery.guard.status())
+        return circuit_breaker_to_pb(core.circuit_breaker.status())
 
     async def AcknowledgeCircuitBreaker(
         self, request: pb.AcknowledgeCircuitBreakerRequest, context: Context
@@ -146,7 +147,7 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
             reachability=f"REACHABILITY_{reachability.name}",
             jurisdiction=record.jurisdiction,
             software=record.software,
-            assigned_runs=len(core.at_region.get(record.id, ())),
+            assigned_runs=len(core.tasks.at_region.get(record.id, ())),
         )
         if member is not None:
             seen_ms = now.utc_ms - (now.boot_ns - member.last_seen_ns) // NS_PER_MS

@@ -6,7 +6,7 @@ limited number of tasks, so a selective filter returns short pages instead of sl
 
 from collections.abc import Sequence
 
-from federation.domain.core import DONE, LIVE
+from federation.domain.rows import DONE, LIVE
 from federation.server.task.filters import Filter, parse_filter
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -61,8 +61,8 @@ class TaskLister:
         """Reject a filter whose region or group cannot exist. An empty value means "none"."""
         for comparison in filter_.comparisons:
             field, value = comparison.field, comparison.value
-            if field == "region" and value and value not in self._tasks.core.records:
-                hint = suggestion(value, self._tasks.core.records)
+            if field == "region" and value and value not in self._tasks.core.registry.records:
+                hint = suggestion(value, self._tasks.core.registry.records)
                 remedy = "Name a region of `intertie region list`."
                 raise invalid("filter", f"unknown region {value[:60]!r}{hint}", remedy=remedy)
             if field == "group" and value:

@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from federation.domain.core import DONE, LIVE, SPEC, FederationCore
+from federation.domain.core import FederationCore
 from federation.domain.routing.decisions import DECISION
-from federation.domain.tasks import explain
+from federation.domain.rows import DONE, LIVE, SPEC
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.decision import Decision
 from intertie.model.names import PROJECT, TaskName, shard_of_id
@@ -52,8 +52,8 @@ class TaskReader:
 
     def check_project(self, project: str, caller: Identity, what: str = "project") -> None:
         """Raise NOT_FOUND unless a project is the caller's own or has ever submitted a task."""
-        if project != caller.project and project not in self.core.projects:
-            hint = suggestion(project, tuple(self.core.projects))
+        if project != caller.project and project not in self.core.tasks.projects:
+            hint = suggestion(project, tuple(self.core.tasks.projects))
             raise error(
                 Reason.NOT_FOUND,
                 f"{what}: unknown {what} {project!r}{hint}.",
@@ -83,7 +83,7 @@ class TaskReader:
         core = self._commit_loop.runtime.core
         if task.is_final or not isinstance(core, FederationCore):
             return task
-        return changed(task, wait=explain.wait_of(core, task, self._clock.now()))
+        return changed(task, wait=core.explainer.wait_of(task, self._clock.now()))
 
     async def page(self, project: str, before: str, limit: int) -> Sequence[tuple[str, Task]]:
         """Return a page of live and finished tasks with their sort keys, newest first."""

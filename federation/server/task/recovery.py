@@ -6,10 +6,9 @@ This module validates the request. Checks that depend on state are in the core.
 import asyncio
 from weakref import WeakValueDictionary
 
-from federation.domain.core import REQUESTS
+from federation.domain.events import FenceRun, RetryTask
+from federation.domain.rows import REQUESTS
 from federation.domain.tasks.blobs import digests_of
-from federation.domain.tasks.fence import FenceRun
-from federation.domain.tasks.retries import RetryTask
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reader import TaskReader
 from federation.server.task.submit import MAX_REASON, Uploads

@@ -4,7 +4,6 @@ from collections.abc import AsyncIterator, Callable
 
 from federation.domain.events import PlanTask
 from federation.domain.routing.what_if import WhatIf
-from federation.domain.tasks import explain
 from federation.domain.tasks.admission import unknown_region_warnings
 from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import Checkpoints
@@ -127,7 +126,9 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             )
         )
         assert isinstance(plan, Plan), "expected a Plan"
-        plan = changed(plan, warnings=unknown_region_warnings(spec, self._tasks.core.records))
+        plan = changed(
+            plan, warnings=unknown_region_warnings(spec, self._tasks.core.registry.records)
+        )
         try:
             await self._ingress.check(project, spec, what_if.policy)
         except IntertieError as problem:
@@ -140,12 +141,12 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         task = await self._tasks.get(TaskName.parse(request.name))
         if request.decision:
             decision = await self._tasks.decision(task, request.decision)
-            return plan_to_pb(explain.explain_decision(self._tasks.core, task, decision))
+            return plan_to_pb(self._tasks.core.explainer.explain_decision(task, decision))
         if task.is_final:
             ending = task.cancel_reason if task.state is TaskState.CANCELLED else task.message
             plan = Plan(verdicts=(), chosen=task.region, state=task.state, progress=ending)
             return plan_to_pb(plan)
-        return plan_to_pb(explain.explain(self._tasks.core, task, self._clock.now()))
+        return plan_to_pb(self._tasks.core.explainer.explain(task, self._clock.now()))
 
     async def ListTaskEvents(
         self, request: pb.ListTaskEventsRequest, context: Context

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol, TypeVar
 
-from federation.domain.core import REQUESTS
 from federation.domain.events import CancelTask, CreateTask
+from federation.domain.rows import REQUESTS
 from federation.domain.tasks.blobs import blobs_of, digests_of
 from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import Checkpoints
@@ -317,7 +317,9 @@ class Submissions:
         """Return the task that a `validate_only` request would create, without an ID."""
         check_request_id(request.request_id)
         count = max(1, spec.array)
-        refusal = self._tasks.core.refusal(project, spec, count, request.fail_if_unmatched)
+        refusal = self._tasks.core.admission.check(
+            project, spec, count, must_match=request.fail_if_unmatched
+        )
         if refusal is not None:
             raise refusal
         now_ms = self._clock.now().utc_ms

@@ -23,8 +23,8 @@ from federation.domain.election import (
     StandBy,
     Won,
 )
-from federation.domain.regions.fleet import Timing
-from federation.domain.regions.leases import PlannedStop
+from federation.domain.events import PlannedStop
+from federation.domain.timing import Timing
 from intertie.errors import InfrastructureError, IntertieError, Reason, error
 from intertie.etcd.claims import body_of
 from intertie.model.federation_session import RegionHello

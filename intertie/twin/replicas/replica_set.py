@@ -3,7 +3,7 @@
 import random
 from collections.abc import Callable, Sequence
 
-from federation.domain.regions.fleet import Timing
+from federation.domain.timing import Timing
 from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.disk import Disk
 from intertie.twin.engine.history import ShardAccessed

@@ -2,8 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
-from federation.domain.regions.drains import CreateDrain
-from federation.domain.regions.states import AdmitRegion, ChangeRegion
+from federation.domain.events import AdmitRegion, ChangeRegion, CreateDrain
 from intertie.model.states import RegionState
 from regional.domain.events import QuarantineNode
 

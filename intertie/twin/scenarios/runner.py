@@ -28,9 +28,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from federation.domain.events import CancelTask
-from federation.domain.tasks.fence import FenceRun
-from federation.domain.tasks.retries import RetryTask
+from federation.domain.events import CancelTask, FenceRun, RetryTask
 from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,

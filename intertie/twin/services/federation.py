@@ -8,24 +8,24 @@ import random
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from federation.domain.core import DONE, GRANT, LIVE, PROJECT, REGION, SPEC, FederationCore
-from federation.domain.events import (
-    GrantRead,
-    MessageReceived,
+from federation.domain.core import FederationCore
+from federation.domain.effects import (
+    CloseSession,
+    FederationAlarm,
+    PublishMark,
     ReadGrant,
     Send,
     SendAssignment,
-    SessionClosed,
-    SessionOpened,
 )
+from federation.domain.events import GrantRead, MessageReceived, SessionClosed, SessionOpened
 from federation.domain.regions.drains import DRAIN
-from federation.domain.regions.fleet import Timing
-from federation.domain.regions.states import CloseSession
-from federation.domain.restore.generation import GENERATION, FederationAlarm, PublishMark
+from federation.domain.restore.generation import GENERATION
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history_writer import HISTORY
+from federation.domain.rows import DONE, GRANT, LIVE, PROJECT, REGION, SPEC
 from federation.domain.tasks.blobs import BLOB
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
+from federation.domain.timing import Timing
 from intertie.errors import IntertieError
 from intertie.metering.grant import parse_grant
 from intertie.model.circuit_breaker import CircuitBreakerChanged
@@ -227,7 +227,7 @@ class FederationService:
             checkpoint=task.checkpoint,
             places=effect.places,
             deadline_ms=effect.deadline_ms,
-            last_seen=effect.last_heard,
+            last_seen=effect.last_seen,
         )
         grant = parse_grant(effect.grant)
         verified = VerifiedAssignment(

@@ -7,12 +7,9 @@ if responses are lost.
 from functools import partial
 from itertools import count
 
-from federation.domain.core import LIVE, REQUESTS
-from federation.domain.events import CancelTask, CreateTask
-from federation.domain.regions.drains import CreateDrain
-from federation.domain.regions.states import ChangeRegion
-from federation.domain.tasks.fence import FenceRun as FenceTask
-from federation.domain.tasks.retries import RetryTask
+from federation.domain.events import CancelTask, ChangeRegion, CreateDrain, CreateTask, RetryTask
+from federation.domain.events import FenceRun as FenceTask
+from federation.domain.rows import LIVE, REQUESTS
 from intertie.errors import InfrastructureError
 from intertie.model.lending import Quantity
 from intertie.model.names import TaskName, shard_of, task_id

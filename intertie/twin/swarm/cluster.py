@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from edge_agent.domain.lease import LeaseMargin
-from federation.domain.regions.fleet import Timing as FederationTiming
+from federation.domain.timing import Timing as FederationTiming
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.token import Token
 from intertie.twin.engine.clock import HostClock

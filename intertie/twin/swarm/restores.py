@@ -4,13 +4,13 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 
-from federation.domain.core import REGION
 from federation.domain.restore.generation import (
     GENERATION,
     GENERATION_KEY,
     Generation,
     next_generation,
 )
+from federation.domain.rows import REGION
 from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from intertie.twin.engine.history import StoreRestored
 from intertie.twin.services.federation import FEDERATION

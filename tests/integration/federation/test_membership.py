@@ -10,8 +10,8 @@ import pytest
 
 from federation.adapters.restore.__main__ import restore
 from federation.adapters.restore.etcd_monitor import KEY
-from federation.domain.core import REGION
 from federation.domain.regions.registry import RegionRecord
+from federation.domain.rows import REGION
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub

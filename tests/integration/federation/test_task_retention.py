@@ -5,7 +5,7 @@ import pytest
 from federation.adapters import retention as task_retention
 from federation.adapters.retention import TaskRetention
 from federation.app import Application
-from federation.domain.core import DONE, SPEC
+from federation.domain.rows import DONE, SPEC
 from intertie.api.federation.v1 import states_pb2, task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub

@@ -1,7 +1,7 @@
 """A replica that starts with its clock far ahead makes no permanent changes."""
 
 from federation.app import Application
-from federation.domain.core import LIVE
+from federation.domain.rows import LIVE
 from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.clock import SystemClock

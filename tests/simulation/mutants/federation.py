@@ -158,7 +158,7 @@ MUTANTS = (
         (
             Cut(
                 f"{_REGIONS}:Regions._renew",
-                "core.write_region(changed(core.records[region], lease_ms=lease_ms))",
+                "core.registry.write(changed(core.registry.records[region], lease_ms=lease_ms))",
                 "pass",
             ),
         ),

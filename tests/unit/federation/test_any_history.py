@@ -13,8 +13,8 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from federation.domain.core import GRANT
-from federation.domain.events import SendAssignment
+from federation.domain.effects import SendAssignment
+from federation.domain.rows import GRANT
 from intertie.metering.grant import parse_grant
 from intertie.model.federation_session import (
     AssignAck,

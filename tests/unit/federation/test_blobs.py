@@ -53,7 +53,7 @@ def test_rows_of_a_blob_that_a_live_task_needs_stay(harness: CoreHarness) -> Non
 def test_a_region_needs_a_blob_while_a_live_task_is_at_it(harness: CoreHarness) -> None:
     harness.connect()
     first = harness.submit(spec_with(A, A, B))
-    needs = harness.core.blobs.needs
+    needs = harness.core.blob_usage
     assert A in needs
     assert not needs.is_needed_at("eu", A)
     harness.place()
@@ -75,18 +75,18 @@ def test_what_tasks_need_is_known_after_a_restart(harness: CoreHarness) -> None:
     harness.run_task(spec_with(A))
     harness.submit(spec_with(B).__class__(run=spec_with(B).run, array=3))
     harness.restart()
-    assert harness.core.blobs.needs.is_needed_at("eu", A)
-    assert B in harness.core.blobs.needs
+    assert harness.core.blob_usage.is_needed_at("eu", A)
+    assert B in harness.core.blob_usage
 
 
 def test_all_tasks_of_an_array_must_end_before_its_blobs_may_go(harness: CoreHarness) -> None:
     one = spec_with(A)
     first = harness.submit(one.__class__(run=one.run, array=2))
     harness.cancel(first)
-    assert A in harness.core.blobs.needs
-    (second,) = harness.core.tasks.values()
+    assert A in harness.core.blob_usage
+    (second,) = harness.core.tasks.live.values()
     harness.cancel(second)
-    assert A not in harness.core.blobs.needs
+    assert A not in harness.core.blob_usage
 
 
 def test_an_older_store_gets_the_rows_of_its_live_tasks(harness: CoreHarness) -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
+from federation.domain.events import RetryTask
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, Reservation
-from federation.domain.tasks.retries import RetryTask
 from intertie.billing.prices import PriceList
 from intertie.metering.grant import parse_grant
 from intertie.metering.observation import Observation
@@ -91,7 +91,7 @@ def test_array_members_wait_for_reserved_money_and_fail_when_it_is_spent(
     harness: CoreHarness,
 ) -> None:
     first = harness.run_task(make_spec(budget=total(20), array=3))
-    _, second, third = harness.core.tasks.values()
+    _, second, third = harness.core.tasks.live.values()
     wait = harness.wait_of(second)
     assert wait is not None
     assert wait.reason is WaitReason.BUDGET

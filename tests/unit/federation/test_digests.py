@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from federation.domain.events import ReadGrant, SendAssignment
+from federation.domain.effects import ReadGrant, SendAssignment
 from intertie.model.federation_session import (
     CancelRun,
     InventoryEntry,

@@ -2,8 +2,9 @@
 
 from typing import Any
 
-from federation.domain.core import DONE, GRANT, LIVE, SPEC
-from federation.domain.tasks.purge import PurgeTasks, created_ms_of
+from federation.domain.events import PurgeTasks
+from federation.domain.rows import DONE, GRANT, LIVE, SPEC
+from federation.domain.tasks.purge import created_ms_of
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.runtime.effects import Erase, Reply
 from tests.support.federation import CoreHarness, all_of, one
@@ -34,7 +35,7 @@ def test_a_shared_spec_goes_when_no_live_task_shares_it(harness: CoreHarness) ->
     first = harness.submit(TaskSpec(run=RunSpec(command=("true",)), array=2))
     harness.cancel(first)
     assert not all_of(forget(harness, specs=(first.spec_ref,)), Erase)
-    (second,) = harness.core.tasks.values()
+    (second,) = harness.core.tasks.live.values()
     harness.cancel(second)
     assert one(forget(harness, specs=(first.spec_ref,)), Erase).kind == SPEC
 

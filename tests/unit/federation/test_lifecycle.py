@@ -2,7 +2,7 @@
 
 import pytest
 
-from federation.domain.events import SendAssignment
+from federation.domain.effects import SendAssignment
 from intertie.errors import Reason
 from intertie.metering.grant import grant_sha256, parse_grant
 from intertie.model.federation_session import CancelRun, RunClosed
@@ -64,7 +64,7 @@ def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(
     effects = harness.end(task, exit_code=0)
     assert harness.state(task) is TaskState.SUCCEEDED
     assert task.id in [erased.key for erased in all_of(effects, Erase)]
-    assert task.id not in harness.core.tasks
+    assert task.id not in harness.core.tasks.live
     assert messages(effects, RunClosed) == [
         ("eu", RunClosed(task=str(task.name), token=Token(task.epoch, 1)))
     ]

@@ -11,10 +11,10 @@ from collections.abc import Iterable, Mapping
 import numpy as np
 from numpy.typing import NDArray
 
-from federation.domain.regions.fleet import MS, Member
+from federation.domain.regions.fleet import Member
 from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
 from intertie.model.states import RegionState
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 
 Ints = NDArray[np.int64]
 NO_KIND = 0
@@ -37,7 +37,7 @@ class Columns:
         self.index: dict[str, int] = {}
         self.kinds: list[NodeClass] = [NodeClass(architecture="")]
         self.places: list[str] = []
-        self._max_age_ns = max_age_ms * MS
+        self._max_age_ns = max_age_ms * NS_PER_MS
         self._kind_of: dict[object, int] = {}
         self._place_of: dict[str, int] = {}
         self.lending: dict[int, LendingTerms] = {}

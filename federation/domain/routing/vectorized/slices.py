@@ -7,7 +7,6 @@ the same shape count room once.
 import numpy as np
 from numpy.typing import NDArray
 
-from federation.domain.regions.fleet import MS
 from federation.domain.routing.facts import Facts
 from federation.domain.routing.filters import FILTERS
 from federation.domain.routing.fitting import suits
@@ -15,6 +14,7 @@ from federation.domain.routing.lending import left_units
 from federation.domain.routing.vectorized.columns import NO_KIND, Columns, Ints
 from federation.domain.routing.weights import Floats
 from intertie.model.pool import ResourceRequest
+from intertie.ports import NS_PER_MS
 from intertie.values import Value
 
 Bits = NDArray[np.uint16]
@@ -51,7 +51,7 @@ class Slice:
         self._devices: dict[int, Rows] = {}
         self._rooms: dict[tuple[ResourceRequest, ...], Room] = {}
         age = facts.now.boot_ns - columns.summary_ns[rows]
-        fresh = columns.reachable[rows] & (age <= facts.timing.summary_max_age_ms * MS)
+        fresh = columns.reachable[rows] & (age <= facts.timing.summary_max_age_ms * NS_PER_MS)
         self._fails: Bits = np.where(columns.active[rows], HOLDS, BIT["state"])
         self._fails |= np.where(fresh, HOLDS, BIT["reachable"])
 

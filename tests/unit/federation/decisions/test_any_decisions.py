@@ -5,9 +5,9 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from federation.domain.events import SendAssignment
-from federation.domain.regions.drains import CancelDrain, CreateDrain, DrainState
-from federation.domain.regions.states import AdmitRegion, ChangeRegion, CloseSession
+from federation.domain.effects import CloseSession, SendAssignment
+from federation.domain.events import AdmitRegion, CancelDrain, ChangeRegion, CreateDrain
+from federation.domain.regions.drains import DrainState
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
 from tests.support.federation import CoreHarness, make_spec
 
@@ -32,7 +32,9 @@ class History:
 
     def do(self, step: str, region: str) -> None:
         self.count += 1
-        states = {r: record.state for r, record in self.wait_for_backlog.core.records.items()}
+        states = {
+            r: record.state for r, record in self.wait_for_backlog.core.registry.records.items()
+        }
         needs_link = step in {"lose", "offer_late", "run", "end", "evicted"}
         if not needs_link or self.linked(region):
             getattr(self, step)(region)
@@ -79,7 +81,7 @@ class History:
         """What was assigned since the last look went to regions that may have new work."""
         for effect in self.wait_for_backlog.effects[self.seen :]:
             if isinstance(effect, SendAssignment):
-                state = self.wait_for_backlog.core.records[effect.task.region].state
+                state = self.wait_for_backlog.core.registry.records[effect.task.region].state
                 assert state is RegionState.ACTIVE, f"new work for a region that is {state}"
         self.seen = len(self.wait_for_backlog.effects)
 
@@ -117,7 +119,7 @@ class History:
         self.drain(region, leave=True)
 
     def cancel(self, region: str) -> None:
-        for drain in list(self.wait_for_backlog.core.states.drains.by_key.values()):
+        for drain in list(self.wait_for_backlog.core.drains.by_key.values()):
             if drain.region == region:
                 event = CancelDrain(
                     correlation_id=1, region=region, id=drain.id, reason="why", actor="root"
@@ -148,9 +150,9 @@ class History:
             assert not self.linked(region)
 
     def post(self, region: str, state: RunState, **changes: Any) -> None:
-        for id_ in sorted(self.wait_for_backlog.core.at_region.get(region, ()))[:1]:
+        for id_ in sorted(self.wait_for_backlog.core.tasks.at_region.get(region, ()))[:1]:
             self.wait_for_backlog.update(
-                self.wait_for_backlog.core.tasks[id_], state, region, **changes
+                self.wait_for_backlog.core.tasks.live[id_], state, region, **changes
             )
 
     def check(self, before: dict[str, RegionState]) -> None:
@@ -158,21 +160,23 @@ class History:
         self.wait_for_backlog.check_invariants()
         for region, state in before.items():
             if state is RegionState.REMOVED:
-                assert core.records[region].state is RegionState.REMOVED, "removed is for good"
+                assert core.registry.records[region].state is RegionState.REMOVED, (
+                    "removed is for good"
+                )
                 assert not self.linked(region)
         running: dict[str, int] = {}
-        for drain in core.states.drains.by_key.values():
+        for drain in core.drains.by_key.values():
             if drain.state is DrainState.RUNNING:
                 running[drain.region] = running.get(drain.region, 0) + 1
-                assert core.records[drain.region].state is RegionState.DRAINING
+                assert core.registry.records[drain.region].state is RegionState.DRAINING
         assert all(count == 1 for count in running.values()), "one drain at a time"
-        for region, record in core.records.items():
+        for region, record in core.registry.records.items():
             if record.state is RegionState.LEFT:
-                live = [core.tasks[id_].state for id_ in core.at_region.get(region, ())]
+                live = [core.tasks.live[id_].state for id_ in core.tasks.at_region.get(region, ())]
                 assert not live, f"a region left with {live}"
         stored = {key for kind, key in self.wait_for_backlog.rows if kind == "drain"}
-        assert stored == set(core.states.drains.by_key)
-        assert all(task.state is not TaskState.HELD for task in core.tasks.values())
+        assert stored == set(core.drains.by_key)
+        assert all(task.state is not TaskState.HELD for task in core.tasks.live.values())
 
 
 # The fixtures hand out makers; nothing of one history is left for the next.

@@ -57,11 +57,11 @@ def test_no_deadline_passes_by_a_clock_that_nobody_has_confirmed(harness: CoreHa
     task = harness.submit(due(make_spec(), 60))
     harness.clock.step_utc(9 * 86_400)
     harness.restart()
-    harness.core.clock_holds = lambda: False
+    harness.is_clock_confirmed = False
     harness.advance(5)
     assert harness.state(task) is TaskState.PENDING
     harness.clock.step_utc(-9 * 86_400)
-    harness.core.clock_holds = lambda: True
+    harness.is_clock_confirmed = True
     harness.advance(5)
     assert harness.state(task) is TaskState.PENDING
     harness.advance(51)

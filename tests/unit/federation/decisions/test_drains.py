@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from federation.domain.regions.drains import CancelDrain, CreateDrain, Drain, DrainState
-from federation.domain.regions.states import ChangeRegion
+from federation.domain.events import CancelDrain, ChangeRegion, CreateDrain
+from federation.domain.regions.drains import Drain, DrainState
 from intertie.errors import Reason
 from intertie.model.federation_session import CancelRun
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
@@ -22,13 +22,13 @@ def begin(harness: CoreHarness, id_: str = "d1", **more: Any) -> list[object]:
 
 
 def drain_of(harness: CoreHarness, id_: str = "d1") -> Drain:
-    found = harness.core.states.drains.by_key[f"eu/{id_}"]
+    found = harness.core.drains.by_key[f"eu/{id_}"]
     assert isinstance(found, Drain)
     return found
 
 
 def state_of(harness: CoreHarness) -> RegionState:
-    state = harness.core.records["eu"].state
+    state = harness.core.registry.records["eu"].state
     assert isinstance(state, RegionState)
     return state
 
@@ -70,7 +70,7 @@ def test_what_may_not_be_interrupted_is_waited_for(harness: CoreHarness) -> None
     task = harness.run_task()
     assert not evictions(begin(harness))
     assert not evictions(harness.advance(3_600))
-    assert harness.core.states.drains.count_blocking_runs(drain_of(harness)) == 1
+    assert harness.core.drains.count_blocking_runs(drain_of(harness)) == 1
     assert drain_of(harness).state is DrainState.RUNNING
     harness.end(task, Outcome.SUCCEEDED, exit_code=0)
     harness.advance(1)

@@ -2,9 +2,8 @@
 
 import pytest
 
-from federation.domain.events import SendAssignment
+from federation.domain.effects import SendAssignment
 from federation.domain.routing.prices import Prices
-from federation.domain.tasks.explain import wait_of
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import CancelRun, InventoryEntry, RunClosed
 from intertie.model.money import Money
@@ -269,12 +268,12 @@ def test_it_goes_on_after_a_restart(harness: CoreHarness, doubled: Task) -> None
 
 
 def test_people_are_told_what_happens_next(harness: CoreHarness, silent: Task) -> None:
-    seeking = wait_of(harness.core, harness.task(silent), harness.clock.now())
+    seeking = harness.core.explainer.wait_of(harness.task(silent), harness.clock.now())
     assert seeking is not None
     assert "a second run starts elsewhere" in seeking.next
     harness.send_summary("us")
     harness.place("us")
-    both = wait_of(harness.core, harness.task(silent), harness.clock.now())
+    both = harness.core.explainer.wait_of(harness.task(silent), harness.clock.now())
     assert both is not None
     assert "runs 1 at eu and 2 at us may both live" in both.detail
 

@@ -4,8 +4,7 @@ from typing import Any
 
 import pytest
 
-from federation.domain.tasks.fence import FenceRun
-from federation.domain.tasks.retries import RetryTask
+from federation.domain.events import FenceRun, RetryTask
 from intertie.errors import Reason
 from intertie.model.failure import Failure
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState

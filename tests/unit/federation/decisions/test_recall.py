@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import SendAssignment
+from federation.domain.effects import SendAssignment
+from federation.domain.events import FenceRun
 from federation.domain.restore.generation import GENERATION, GENERATION_KEY, next_generation
-from federation.domain.restore.region_resync import ROUNDS
-from federation.domain.tasks.fence import FenceRun
+from federation.domain.restore.region_resync import MAX_STALLED_ROUNDS
 from federation.server.region.validation import is_granted
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import grant_sha256, sign_grants
@@ -98,7 +98,9 @@ def test_a_task_of_the_copy_waits_until_each_region_has_told_or_is_gone(
     new = harness.submit()
     assert [sent.task.id for sent in harness.place("us")] == [new.id]
     if is_removed:
-        harness.core.write_region(changed(harness.core.records["eu"], state=RegionState.REMOVED))
+        harness.core.registry.write(
+            changed(harness.core.registry.records["eu"], state=RegionState.REMOVED)
+        )
     else:
         harness.open_session("eu")
         harness.receive(ResyncPage())
@@ -183,7 +185,7 @@ def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task()
-    for _ in range(ROUNDS + 1):
+    for _ in range(MAX_STALLED_ROUNDS + 1):
         assert not messages(harness.effects, ResyncDone)
         _, asked = messages(harness.effects, InventoryRequest)[-1]
         harness.receive(RunInventory(id=asked.id, entries=(), last=True, restored=True))
@@ -229,10 +231,10 @@ def test_a_region_that_comes_and_goes_leaves_no_timers_behind(harness: CoreHarne
 def test_a_generation_that_is_begun_a_second_time_only_reads(harness: CoreHarness) -> None:
     """One copy is restored twice, and no etcd tells of the first time."""
     _restore(harness, {})
-    mark = harness.core.recovery.generations.mark()
-    harness.core.recovery.generations.check_mark(mark, "eu")
-    assert not harness.core.recovery.generations.read_only_reason
+    mark = harness.core.generations.mark()
+    harness.core.generations.check_mark(mark, "eu")
+    assert not harness.core.generations.read_only_reason
     harness.advance(60)
     _restore(harness, {})
-    harness.core.recovery.generations.check_mark(mark, "eu")
-    assert harness.core.recovery.generations.read_only_reason
+    harness.core.generations.check_mark(mark, "eu")
+    assert harness.core.generations.read_only_reason

@@ -2,10 +2,9 @@
 
 import pytest
 
-from federation.domain.regions.drains import CreateDrain
+from federation.domain.effects import CloseSession
+from federation.domain.events import AdmitRegion, ChangeRegion, CreateDrain
 from federation.domain.regions.registry import RegionRecord
-from federation.domain.regions.states import AdmitRegion, ChangeRegion, CloseSession
-from federation.domain.tasks.explain import wait_of
 from intertie.errors import Reason
 from intertie.model.federation_session import OfferRequest
 from intertie.model.states import RegionState, RunState, TaskState
@@ -68,16 +67,18 @@ def test_a_cordon_for_a_time_ends_by_itself_also_over_a_restart(harness: CoreHar
     harness.connect()
     cordon_for(harness, 60_000)
     harness.advance(40)
-    assert harness.core.records["eu"].state is RegionState.CORDONED
+    assert harness.core.registry.records["eu"].state is RegionState.CORDONED
     cordon_for(harness, 60_000)
     harness.advance(50)
-    assert harness.core.records["eu"].state is RegionState.CORDONED, "the newest word counts"
+    assert harness.core.registry.records["eu"].state is RegionState.CORDONED, (
+        "the newest word counts"
+    )
     harness.restart()
     harness.advance(11)
-    record = harness.core.records["eu"]
+    record = harness.core.registry.records["eu"]
     assert (record.state, record.state_reason) == (RegionState.ACTIVE, "the cordon is over")
     assert record.until_ms == 0
-    assert harness.core.deadline is None or harness.core.states.deadline is None
+    assert harness.core.deadline is None or harness.core.region_states.deadline is None
 
 
 def test_a_cordon_without_an_end_overrules_one_with(harness: CoreHarness) -> None:
@@ -85,7 +86,7 @@ def test_a_cordon_without_an_end_overrules_one_with(harness: CoreHarness) -> Non
     cordon_for(harness, 60_000)
     change(harness, RegionState.CORDONED)
     harness.advance(120)
-    assert harness.core.records["eu"].state is RegionState.CORDONED
+    assert harness.core.registry.records["eu"].state is RegionState.CORDONED
 
 
 def test_a_region_that_there_is_not_is_not_found_and_the_nearest_is_named(
@@ -151,7 +152,7 @@ def test_a_heartbeat_in_flight_does_not_revive_a_removed_region(harness: CoreHar
     assert harness.renew() == []
     assert harness.send_summary() == []
     assert not messages(harness.advance(5), OfferRequest)
-    assert harness.core.records["eu"].state is RegionState.REMOVED
+    assert harness.core.registry.records["eu"].state is RegionState.REMOVED
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
@@ -164,7 +165,7 @@ def test_a_run_that_a_removed_region_left_behind_waits_for_somebody_who_vouches(
     harness.advance(60)
     if is_cancelled:
         harness.cancel(task)
-    wait = wait_of(harness.core, harness.task(task), harness.core.now)
+    wait = harness.core.explainer.wait_of(harness.task(task), harness.core.effects.now)
     assert wait is not None
     assert "task fence" in wait.next
 

@@ -4,14 +4,12 @@ from typing import Any
 
 import pytest
 
+from federation.domain.effects import CloseSession, FederationAlarm, PublishMark
 from federation.domain.events import EtcdObserved, SessionOpened
-from federation.domain.regions.states import CloseSession
 from federation.domain.restore.generation import (
     GENERATION,
     GENERATION_KEY,
-    FederationAlarm,
     Generation,
-    PublishMark,
     next_generation,
 )
 from intertie.errors import Reason
@@ -77,7 +75,7 @@ def test_a_store_that_is_what_it_was_takes_its_regions_back(harness: CoreHarness
     mark = _mark(harness)
     harness.restart()
     assert all_of(_attach(harness, mark), Reply)
-    assert not harness.core.recovery.generations.read_only_reason
+    assert not harness.core.generations.read_only_reason
 
 
 def test_a_store_behind_a_mark_refuses_the_region_and_alarms(
@@ -113,7 +111,7 @@ def test_the_next_generation_takes_regions_back_and_gives_epochs_beyond_all_befo
     assert all_of(effects, Reply)
     ((_, welcome),) = messages(effects, FederationHello)
     assert (welcome.generation, welcome.shard_epoch) == (2, 1)
-    (task,) = harness.core.tasks.values()
+    (task,) = harness.core.tasks.live.values()
     harness.summarise("eu")
     harness.end(task, Outcome.EVICTED)
     harness.place_after_backoff()
@@ -128,7 +126,7 @@ def test_a_mark_that_was_never_given_halts_nothing(harness: CoreHarness) -> None
     effects = _attach(harness, changed(mark, mark_ms=mark.mark_ms + 10**9))
     assert all_of(effects, Reply)
     assert [alarm.kind for alarm in all_of(effects, FederationAlarm)] == ["region_lies"]
-    assert not harness.core.recovery.generations.read_only_reason
+    assert not harness.core.generations.read_only_reason
 
 
 def test_a_mark_that_etcd_kept_is_as_good_as_that_of_a_region(
@@ -170,7 +168,7 @@ def test_only_the_owner_of_a_shared_store_says_that_it_is_behind(
     restored: tuple[Any, HighWater],
 ) -> None:
     harness, mark = restored
-    harness.core.is_shared = True
+    harness.core.effects.is_shared = True
     assert all_of(_attach(harness, mark), CheckOwnership), (
         "who was followed is fenced before its alarm"
     )

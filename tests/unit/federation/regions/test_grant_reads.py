@@ -6,8 +6,9 @@ from typing import Any
 import pytest
 
 from federation.adapters.grant_reader import GrantReader
-from federation.domain.core import GRANT
-from federation.domain.events import GrantRead, ReadGrant
+from federation.domain.effects import ReadGrant
+from federation.domain.events import GrantRead
+from federation.domain.rows import GRANT
 from intertie.model.token import Epoch
 from intertie.ports import Put, ShardCommit
 from intertie.store.memory import MemoryStore

@@ -4,8 +4,7 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import EtcdObserved
-from federation.domain.regions.circuit_breaker import AcknowledgeCircuitBreaker
+from federation.domain.events import AcknowledgeCircuitBreaker, EtcdObserved
 from intertie.errors import Reason
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
 from intertie.model.spec import Placement
@@ -29,7 +28,7 @@ def _changes(effects: list[object]) -> list[bool]:
 
 
 def _status(harness: CoreHarness) -> CircuitBreakerStatus:
-    return harness.core.recovery.guard.status()  # type: ignore[no-any-return]  # of the core
+    return harness.core.circuit_breaker.status()  # type: ignore[no-any-return]  # of the core
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from federation.domain.core import REGION
-from federation.domain.events import Send
+from federation.domain.effects import Send
+from federation.domain.rows import REGION
 from intertie.model.federation_session import InventoryEntry, LeaseGrant
 from intertie.model.states import OnDisconnect, RunState, TaskState
 from intertie.model.token import Token
@@ -53,7 +53,7 @@ def test_a_renewal_by_the_same_lease_writes_nothing(harness: CoreHarness) -> Non
 
 def test_a_lease_is_granted_only_while_the_shards_are_ours(harness: CoreHarness) -> None:
     harness.connect()
-    harness.core.is_shared = True
+    harness.core.effects.is_shared = True
     harness.renew()
     kinds = [type(effect) for effect in harness.renew(seq=2)]
     assert kinds.index(CheckOwnership) < kinds.index(Send), (

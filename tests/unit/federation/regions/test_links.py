@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from federation.domain.events import Send, SendAssignment
+from federation.domain.effects import Send, SendAssignment
 from federation.server.region.sessions import RegionSession, RegionSessions
 from intertie.errors import IntertieError, Reason
 from intertie.model.federation_session import (

@@ -1,6 +1,7 @@
 """The origin of a latency bound is a place that can be known, or the nearest region is named."""
 
-from federation.domain.events import PlanTask, Send
+from federation.domain.effects import Send
+from federation.domain.events import PlanTask
 from intertie.errors import Reason
 from intertie.model.spec import Latency, MeasuredRtt
 from intertie.runtime.effects import Fail

@@ -1,6 +1,6 @@
 """Before a planned stop the leases of the regions are made longer, durably."""
 
-from federation.domain.regions.leases import PlannedStop
+from federation.domain.events import PlannedStop
 from intertie.model.federation_session import LeaseGrant
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.runtime.effects import Reply
@@ -34,12 +34,12 @@ def test_a_replica_makes_leases_longer_only_while_the_shards_are_its_own(
     harness: CoreHarness,
 ) -> None:
     harness.connect()
-    harness.core.is_shared = True
+    harness.core.effects.is_shared = True
     harness.renew()
     _stop(harness)
     kinds = [type(effect).__name__ for effect in _stop(harness)]
     assert "Write" not in kinds, "so long a lease was granted before: nothing is new"
-    assert kinds.index("Hold") < kinds.index("Send"), "yet it leaves only with a commit"
+    assert kinds.index("CheckOwnership") < kinds.index("Send"), "yet it leaves only with a commit"
 
 
 def test_whoever_starts_next_waits_for_the_longer_lease(harness: CoreHarness) -> None:

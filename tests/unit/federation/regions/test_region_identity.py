@@ -1,6 +1,6 @@
 """What a region is cannot change under its name, and no project has its name."""
 
-from federation.domain.core import REGION
+from federation.domain.rows import REGION
 from intertie.errors import IntertieError, Reason
 from intertie.runtime.effects import Fail, Reply, Write
 from tests.support.federation import CoreHarness, all_of, one

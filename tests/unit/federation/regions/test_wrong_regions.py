@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import SendAssignment
+from federation.domain.effects import SendAssignment
 from federation.server.region.validation import check_message
 from intertie.errors import PeerError
 from intertie.model.federation_session import (

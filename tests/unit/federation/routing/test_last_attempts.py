@@ -104,7 +104,7 @@ def test_a_wall_clock_that_is_set_back_keeps_no_task_from_a_good_region(two: Any
 
 def test_a_plan_of_a_single_attempt_would_rather_wait(two: Any) -> None:
     def chosen(attempts: int) -> str:
-        effects = two.release(PlanTask(correlation_id=99, spec=make_spec(max_attempts=attempts)))
+        effects = two.handle(PlanTask(correlation_id=99, spec=make_spec(max_attempts=attempts)))
         for region, request in messages(effects, OfferRequest):
             has_room = region == "poor"
             units = {} if has_room else {"units": 0, "units_now": 0, "refusal": "full"}
@@ -117,7 +117,7 @@ def test_a_plan_of_a_single_attempt_would_rather_wait(two: Any) -> None:
 
 def test_a_plan_compares_a_preferred_region_with_no_other(two: Any) -> None:
     asked_for = make_spec(max_attempts=1, placement=Placement(prefer=("poor",)))
-    effects = two.release(PlanTask(correlation_id=99, spec=asked_for))
+    effects = two.handle(PlanTask(correlation_id=99, spec=asked_for))
     for region, request in messages(effects, OfferRequest):
         effects = two.offer(request, region)
     assert reply(effects, Plan).chosen == "poor", "as the router asks it first"

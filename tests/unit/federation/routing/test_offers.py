@@ -2,7 +2,7 @@
 
 import pytest
 
-from federation.domain.events import SendAssignment
+from federation.domain.effects import SendAssignment
 from intertie.model.federation_session import OfferRelease, OfferRequest
 from intertie.model.spec import Residency, Resources
 from intertie.model.states import Outcome, TaskState, WaitReason

@@ -6,12 +6,13 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from federation.domain.regions.fleet import MS, Fleet, Timing
+from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.history import Record
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
 from federation.domain.routing.vectorized.slices import BIT
+from federation.domain.timing import Timing
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import RegionHello
 from intertie.model.money import Money
@@ -35,7 +36,7 @@ from intertie.model.spec import (
     When,
 )
 from intertie.model.states import RegionState
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 from intertie.values import changed
 from tests.support import reference_router
 
@@ -191,7 +192,7 @@ def build(drawn: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any, Ro
         fleet.update(
             member,
             summary=summary,
-            summary_ns=NOW.boot_ns - age_ms * MS,
+            summary_ns=NOW.boot_ns - age_ms * NS_PER_MS,
             inflight=inflight,
             session=number + 1 if linked else 0,
             state=RegionState.ACTIVE if active else RegionState.CORDONED,
@@ -269,7 +270,7 @@ def test_a_set_that_follows_changes_is_the_set_made_anew(
                 classes=has,
                 accepting=accepting,
             )
-            summary_ns = NOW.boot_ns - age_ms * MS
+            summary_ns = NOW.boot_ns - age_ms * NS_PER_MS
             fleet.update(member, summary=summary, summary_ns=summary_ns, inflight=inflight)
         for demand in demands:
             followed = router.set_of(demand, NOW)
@@ -305,7 +306,7 @@ def test_a_summary_that_says_nothing_new_has_no_region_judged_anew() -> None:
     demand = router.classes.of(TaskSpec(run=RunSpec(command=("true",))))
     now, judged = NOW, []
     for _ in range(100):
-        now = changed(now, boot_ns=now.boot_ns + 500 * MS)
+        now = changed(now, boot_ns=now.boot_ns + 500 * NS_PER_MS)
         for member in list(router._fleet.members.values()):
             assert member.summary is not None
             summary = changed(member.summary, revision=member.summary.revision + 1)
@@ -337,6 +338,6 @@ def test_a_region_that_always_says_the_same_outlives_its_old_failures() -> None:
     asked = Resources(cpu=1_000, memory=GIB, disk=GIB)
     demand = router.classes.of(TaskSpec(run=RunSpec(command=("true",)), resources=asked))
     before = float(router.set_of(demand, NOW).weight[0])
-    later = Now(NOW.boot_ns + 4 * week_ms * MS, NOW.boot_id, NOW.utc_ms + 4 * week_ms)
+    later = Now(NOW.boot_ns + 4 * week_ms * NS_PER_MS, NOW.boot_id, NOW.utc_ms + 4 * week_ms)
     fleet.update(fleet.members["eu"], summary=changed(said, revision=2), summary_ns=later.boot_ns)
     assert float(router.set_of(demand, later).weight[0]) > 4 * before

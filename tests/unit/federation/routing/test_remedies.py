@@ -4,11 +4,9 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import PlanTask, PolicyChanged
-from federation.domain.regions.states import ChangeRegion
+from federation.domain.events import ChangeRegion, PlanTask, PolicyChanged
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.what_if import WhatIf
-from federation.domain.tasks import explain
 from intertie.billing.prices import PriceList
 from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money
@@ -87,8 +85,8 @@ def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(harness: Cor
     assert harness.place("eu")
     harness.send_summary(lending=LendingTerms(left_cpu=0, left_memory=1 << 40, notice_ms=60_000))
     waiting = harness.submit(make_spec())
-    remedy = explain.explain(
-        harness.core, harness.core.tasks[waiting.id], harness.clock.now()
+    remedy = harness.core.explainer.explain(
+        harness.core.tasks.live[waiting.id], harness.clock.now()
     ).remedy
     assert remedy.endswith("it starts when a guest there ends, or more is lent.")
 

@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import PlanTask, SendAssignment
+from federation.domain.effects import SendAssignment
+from federation.domain.events import PlanTask
 from federation.domain.routing.decisions import DECISION, differences
 from federation.domain.routing.history import History, Record, beta_quantile
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
 from federation.domain.routing.offers import MAX_OUTSTANDING_OFFERS
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.what_if import WhatIf
-from federation.domain.tasks import explain
 from intertie.billing.prices import PriceList
 from intertie.model.decision import Decision
 from intertie.model.federation_session import OfferRequest
@@ -262,7 +262,7 @@ def test_a_refusal_is_remembered_for_a_while_and_forgotten(harness: CoreHarness)
     harness.submit()
     ((region, request),) = asked_of(harness, 0.001)
     harness.offer(request, region, units=0, units_now=0, refusal="full")
-    task = next(iter(harness.core.tasks.values()))
+    task = next(iter(harness.core.tasks.live.values()))
     demand = harness.core.router.classes.of(task.spec, (), task.project)
     memory = harness.core.router.rejections
     assert memory.factors(demand, harness.clock.now().boot_ns)[region] < 0.2
@@ -290,10 +290,10 @@ def test_a_decision_is_kept_and_comes_out_the_same_again(harness: CoreHarness) -
     assert len(decision.sampled) == 2
     assert len(decision.candidates) == 3
     assert differences(decision) == ()
-    told = explain.explain_decision(harness.core, harness.task(task), decision)
+    told = harness.core.explainer.explain_decision(harness.task(task), decision)
     assert (told.chosen, told.differences) == (run.region, ())
     harness.send_summary(run.region)
-    told = explain.explain_decision(harness.core, harness.task(task), decision)
+    told = harness.core.explainer.explain_decision(harness.task(task), decision)
     assert any(run.region in text for text in told.changed_inputs)
 
 

@@ -7,7 +7,6 @@ import pytest
 
 from federation.domain.events import PlanTask
 from federation.domain.routing.sampling import draw
-from federation.domain.tasks import explain
 from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import (
     Accelerators,
@@ -139,7 +138,7 @@ def test_explain_tells_why_a_task_waits_and_what_each_region_says(harness: CoreH
     harness.connect()
     task = harness.submit(make_spec(resources=Resources(cpu=9_000)))
     harness.advance(1)
-    told = explain.explain(harness.core, harness.task(task), harness.clock.now())
+    told = harness.core.explainer.explain(harness.task(task), harness.clock.now())
     assert told.state is TaskState.PENDING
     assert told.wait is not None
     assert told.wait.reason is WaitReason.NO_MATCHING_REGION
@@ -153,8 +152,8 @@ def test_a_task_of_unknown_state_says_what_happens_next_and_when(harness: CoreHa
     harness.disconnect()
     harness.advance(5)
     now = harness.clock.now()
-    stay = explain.wait_of(harness.core, harness.task(stays), now)
-    move = explain.wait_of(harness.core, harness.task(moves), now)
+    stay = harness.core.explainer.wait_of(harness.task(stays), now)
+    move = harness.core.explainer.wait_of(harness.task(moves), now)
     assert stay is not None
     assert move is not None
     assert (stay.reason, stay.next_ms) == (WaitReason.STALE, 0)
@@ -165,11 +164,11 @@ def test_a_task_that_its_region_has_queued_says_so(harness: CoreHarness) -> None
     harness.connect()
     task = harness.submit()
     harness.place()
-    wait = explain.wait_of(harness.core, harness.task(task), harness.clock.now())
+    wait = harness.core.explainer.wait_of(harness.task(task), harness.clock.now())
     assert wait is not None
     assert wait.reason is WaitReason.QUEUED_IN_REGION
 
 
 def test_a_running_task_waits_for_nothing(harness: CoreHarness) -> None:
     task = harness.run_task()
-    assert explain.wait_of(harness.core, task, harness.clock.now()) is None
+    assert harness.core.explainer.wait_of(task, harness.clock.now()) is None

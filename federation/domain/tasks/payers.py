@@ -6,7 +6,7 @@ region's records its own to read. So whichever of the two comes second is refuse
 ever had a task are durable for it. Must not decide anything else.
 """
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 
 from intertie.errors import IntertieError, Reason, error
 from intertie.values import Value
@@ -32,9 +32,9 @@ def project_name_error(project: str, regions: Container[str]) -> IntertieError |
     )
 
 
-def region_name_error(region: str, projects: Container[str]) -> IntertieError | None:
+def region_name_error(region: str, is_project: Callable[[str], bool]) -> IntertieError | None:
     """Why a region may not attach: a project has its name."""
-    if region not in projects:
+    if not is_project(region):
         return None
     return error(
         Reason.PERMISSION_DENIED,

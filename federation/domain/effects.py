@@ -1,0 +1,151 @@
+"""The effects that the core returns, and the buffer in which components collect them.
+
+The runtime commits durable effects first, and only then dispatches replies and external effects.
+"""
+
+from collections.abc import Callable, Mapping
+
+from intertie.errors import IntertieError
+from intertie.model.circuit_breaker import CircuitBreakerChanged
+from intertie.model.federation_session import FromFederation, HighWater, LastSeenRun
+from intertie.model.names import shard_of_id
+from intertie.model.task import Task
+from intertie.model.token import Epoch
+from intertie.ports import Now
+from intertie.runtime.effects import CheckOwnership, Durable, Erase, Fail, Reply, Write
+from intertie.values import Value, field
+
+GLOBAL_SHARD = 0
+"""The shard of all rows that belong to no task. A new leader acquires it first."""
+
+
+class Send(Value, frozen=True, kw_only=True):
+    """Send a message on the session that the region had at the time of the decision.
+
+    The message is dropped if that session has ended or `session` is 0. Inventory reconciliation
+    repairs the loss.
+    """
+
+    region: str
+    message: FromFederation
+    session: int = 0
+
+
+class SendAssignment(Value, frozen=True, kw_only=True):
+    """Send the primary run of a task to its region.
+
+    The adapter encodes the spec and signs `grant`, which holds canonical bytes. See `Assignment`
+    for `places`, `deadline_ms` and `last_seen`, and `Send` for `session`.
+    """
+
+    task: Task
+    grant: bytes
+    offer: str
+    local_retries: int
+    shard_epoch: int
+    places: Mapping[str, str] = field(default_factory=dict)
+    deadline_ms: int = 0
+    last_seen: LastSeenRun | None = None
+    session: int = 0
+
+
+class ReadGrant(Value, frozen=True, kw_only=True):
+    """Read a stored grant and post `GrantRead`. Dropped if the store is unavailable."""
+
+    task: str
+    epoch: Epoch
+    shard: int
+    sha256: str
+
+
+class CloseSession(Value, frozen=True, gc=True, kw_only=True):
+    """Close the session of a region with an error."""
+
+    region: str
+    error: IntertieError
+
+
+class FederationAlarm(Value, frozen=True, kw_only=True):
+    """Report a problem that needs an operator. `kind` is the label of the alarm metric."""
+
+    kind: str
+    message: str
+    region: str = ""
+
+
+class PublishMark(Value, frozen=True, kw_only=True):
+    """Save the store's high-water mark outside the store, so that a restore can be detected."""
+
+    mark: HighWater
+
+
+ExternalEffect = (
+    Send
+    | SendAssignment
+    | ReadGrant
+    | CloseSession
+    | FederationAlarm
+    | PublishMark
+    | CircuitBreakerChanged
+)
+Effect = Durable | Reply | Fail | ExternalEffect
+
+
+class EffectBuffer:
+    """Collects the effects of the current event, and holds the time of that event.
+
+    Args:
+        now: The start time.
+        session_of: Returns the current session number of a region, or 0.
+        is_shared: Whether another replica can take over the store while this one is running.
+    """
+
+    def __init__(self, now: Now, session_of: Callable[[str], int], *, is_shared: bool) -> None:
+        self.now = now
+        self.is_shared = is_shared
+        self._session_of = session_of
+        self._effects: list[Effect] = []
+
+    def begin(self, now: Now) -> list[Effect]:
+        """Start a new event, and return the list that will receive its effects."""
+        self.now, self._effects = now, []
+        return self._effects
+
+    def emit(self, effect: Effect) -> None:
+        """Add an effect."""
+        self._effects.append(effect)
+
+    def reply(self, correlation_id: int, value: object) -> None:
+        """Answer a request."""
+        self._effects.append(Reply(correlation_id, value))
+
+    def fail(self, correlation_id: int, error: IntertieError) -> None:
+        """Answer a request with an error."""
+        self._effects.append(Fail(correlation_id, error))
+
+    def send(self, region: str, message: FromFederation) -> None:
+        """Send a message on the region's current session."""
+        self._effects.append(Send(region=region, message=message, session=self._session_of(region)))
+
+    def write_global(self, kind: str, key: str, value: object) -> None:
+        """Store a row that belongs to no task."""
+        self._effects.append(Write(GLOBAL_SHARD, kind, key, value))
+
+    def erase_global(self, kind: str, key: str) -> None:
+        """Delete a row that belongs to no task."""
+        self._effects.append(Erase(GLOBAL_SHARD, kind, key))
+
+    def write_with_task(
+        self, task_id: str, kind: str, key: str, value: object, scope: str = "", order: str = ""
+    ) -> None:
+        """Store a row in the shard of a task. Lists select by `scope` and sort by `order`."""
+        self._effects.append(Write(shard_of_id(task_id), kind, key, value, scope, order))
+
+    def erase_with_task(self, task_id: str, kind: str, key: str) -> None:
+        """Delete a row from the shard of a task."""
+        self._effects.append(Erase(shard_of_id(task_id), kind, key))
+
+    def require_leadership(self) -> None:
+        """Dispatch the effects of this event only if the store confirms that we are the leader."""
+        if self.is_shared:
+            self._effects.append(CheckOwnership(GLOBAL_SHARD))

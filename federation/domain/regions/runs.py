@@ -1,0 +1,202 @@
+"""Apply what regions report about runs: rejections, updates, ends and requests for more time.
+
+A report counts only if it comes from the region of a current run and has that run's epoch. Any
+other run is stale, and its region is asked to stop or close it.
+"""
+
+from collections.abc import Mapping
+
+from federation.domain.effects import EffectBuffer
+from federation.domain.restore.resync_tracker import ResyncTracker
+from federation.domain.routing.router import Router
+from federation.domain.tasks import lifecycle
+from federation.domain.tasks.assignment import send_cancel
+from federation.domain.tasks.enqueuer import Enqueuer
+from federation.domain.tasks.ledger import Ledger
+from federation.domain.tasks.store import TaskStore
+from intertie.model.federation_session import (
+    AssignAck,
+    CancelRun,
+    GrantRenewal,
+    GrantRequest,
+    InventoryEntry,
+    RunClosed,
+    RunUpdate,
+)
+from intertie.model.names import TaskName
+from intertie.model.states import FailureClass, Outcome, RunState, TaskState
+from intertie.model.task import Run, Task
+from intertie.model.token import Epoch, Token
+
+_PERMANENT_REJECTIONS = frozenset({"RESIDENCY_VIOLATION"})
+"""Rejections that exclude the region. Lending rules can change, so a filter handles those."""
+
+
+class RunTracker:
+    """Turns the reports of regions into task changes, and renews and settles their grants."""
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        tasks: TaskStore,
+        ledger: Ledger,
+        router: Router,
+        enqueuer: Enqueuer,
+        resync: ResyncTracker,
+    ) -> None:
+        self._effects = effects
+        self._tasks = tasks
+        self._ledger = ledger
+        self._router = router
+        self._enqueuer = enqueuer
+        self._resync = resync
+        self._newest: dict[str, dict[str, tuple[Token, int]]] = {}
+        """The token and revision of the newest update in this session, by region and task name."""
+
+    def on_session_open(self, region: str) -> None:
+        """Reset the order of updates, which is valid within one session only."""
+        self._newest.pop(region, None)
+
+    def on_assign_ack(self, region: str, ack: AssignAck) -> None:
+        """End the run if the region has rejected its assignment."""
+        current = self._current_run(region, ack.task, ack.epoch)
+        if current is None or ack.accepted:
+            return
+        (task, run), now = current, self._effects.now
+        if run.state is not RunState.ASSIGNED and task.state is not TaskState.CANCELLING:
+            return  # The region accepted the run earlier and rejects only the repetition.
+        primary = lifecycle.with_primary_run(task, run)
+        after = lifecycle.reject_run(primary, ack.reason, ack.message, now.utc_ms)
+        if ack.reason in _PERMANENT_REJECTIONS and not after.is_final:
+            after = lifecycle.exclude_region(after, region)
+        self._router.rejections.note(self._router.classes.of_task(after), region, now.boot_ns)
+        self._tasks.update(task, after, "REJECTED", ack.message, actor=region)
+
+    def on_update(self, region: str, update: RunUpdate) -> None:
+        """Apply an update, which holds the full state of a run."""
+        current = self._current_run(region, update.task, update.token.epoch)
+        if current is None:
+            self.settle(region, update, is_current=False)
+            self._keep_node_exclusions(region, update)
+            self.stop_stale_run(region, update.task, update.token, update.state)
+            return
+        if self._is_out_of_order(region, update):
+            return
+        task, run = current
+        if update.state is RunState.ENDED:
+            self._on_end(task, run, update)
+            return
+        is_primary = run is task.run
+        apply = lifecycle.apply_update if is_primary else lifecycle.apply_duplicate_update
+        after = apply(task, update, self._effects.now.utc_ms)
+        if after.run_at(region) == run and after.state is task.state:
+            self._enqueuer.enqueue_duplicate_if_due(task)
+            return
+        self._tasks.update(task, after, update.state.value, update.message, actor=region)
+        if task.state is TaskState.CANCELLING:
+            send_cancel(self._effects, after, region)
+        elif is_primary:
+            self._enqueuer.enqueue_duplicate_if_due(after)
+
+    def stop_stale_run(self, region: str, name: str, token: Token, state: RunState) -> None:
+        """Stop a run that was replaced or whose task is final. Close it if it has ended."""
+        if self._resync.may_adopt(region, name, token.epoch):
+            return
+        if state is RunState.ENDED:
+            self._effects.send(region, RunClosed(task=name, token=token))
+            return
+        reason = "superseded by another run of its task"
+        cancel = CancelRun(task=name, epoch=token.epoch, reason=reason, superseded=True)
+        self._effects.send(region, cancel)
+
+    def _current_run(self, region: str, name: str, epoch: Epoch) -> tuple[Task, Run] | None:
+        task = self._tasks.live.get(TaskName.parse(name).id)
+        if task is None:
+            return None
+        run = task.run_at(region)
+        return (task, run) if run is not None and run.token.epoch == epoch else None
+
+    def _on_end(self, task: Task, run: Run, update: RunUpdate) -> None:
+        """Apply the end of a run. If that ends the task, stop its other run."""
+        region, now_ms = run.region, self._effects.now.utc_ms
+        primary = self._resync.with_lost_cancel(lifecycle.with_primary_run(task, run), update)
+        after = lifecycle.end_run(primary, update, now_ms)
+        if update.outcome is Outcome.REJECTED and not after.is_final:
+            after = lifecycle.exclude_region(after, region)  # A node's own check rejected it.
+        reason, detail = str(update.outcome), update.message
+        hourly_nanos = self.settle(region, update, is_current=True)
+        if update.failure_class is FailureClass.BUDGET and after.state is TaskState.PENDING:
+            shortfall = self._ledger.shortfall(after, hourly_nanos, self._router.prices.of(region))
+            if shortfall is not None and shortfall.final:
+                reason, detail = "BUDGET_EXHAUSTED", shortfall.message
+                after = lifecycle.fail_for_budget(after, detail, now_ms)
+        assert after.run is not None, "a task keeps its ended run"
+        assert not after.is_final or after.run.n == run.n, "the result comes from the ended run"
+        others = (task.run_at(r) for r in task.regions if r != region and after.is_final)
+        superseded = [other for other in others if other is not None]
+        notes = [f"run {other.n} at {other.region} is superseded" for other in superseded]
+        message = "; ".join(text for text in (detail, *notes) if text)
+        self._tasks.update(task, after, reason, message, actor=region)
+        self._effects.send(region, RunClosed(task=update.task, token=update.token))
+        for other in superseded:
+            self.stop_stale_run(other.region, update.task, other.token, other.state)
+
+    def _is_out_of_order(self, region: str, update: RunUpdate) -> bool:
+        """Record an update's position, and return whether a newer one has already arrived."""
+        newest = self._newest.setdefault(region, {})
+        position = (update.token, update.revision)
+        is_stale = position < newest.get(update.task, position)
+        if update.state is RunState.ENDED:
+            newest.pop(update.task, None)
+        elif not is_stale:
+            newest[update.task] = position
+        return is_stale
+
+    def _keep_node_exclusions(self, region: str, update: RunUpdate) -> None:
+        """Keep the nodes that a stale run excluded, in case the task returns there (I10)."""
+        task = self._tasks.live.get(TaskName.parse(update.task).id)
+        if task is None or update.state is not RunState.ENDED:
+            return
+        after = lifecycle.exclude_nodes(task, region, update, self._effects.now.utc_ms)
+        if after is not task:
+            self._tasks.update(task, after, "NODES_EXCLUDED", actor=region)
+
+    # --- grants ----------------------------------------------------------------------------------
+
+    def on_grant_request(self, region: str, request: GrantRequest) -> None:
+        """Extend the grant of a current run as far as its budget allows."""
+        current = self._current_run(region, request.task, request.epoch)
+        if current is None or current[0].state is TaskState.CANCELLING:
+            return
+        task = current[0]
+        reservation = self._ledger.find(region, task.id, request.epoch)
+        if reservation is not None:
+            prices, now = self._router.prices.of(region), self._effects.now
+            budget_ms = self._ledger.renew(task, reservation, request.needed_ms, prices, now)
+            renewal = GrantRenewal(task=request.task, epoch=request.epoch, budget_ms=budget_ms)
+            self._effects.send(region, renewal)
+
+    def settle(self, region: str, update: RunUpdate, *, is_current: bool) -> int:
+        """Settle the grant of an ended run. Return its hourly price in nanos, 0 without budget."""
+        if update.state is not RunState.ENDED:
+            return 0
+        reservation = self._ledger.find(region, TaskName.parse(update.task).id, update.token.epoch)
+        if reservation is None:
+            return 0
+        now = self._effects.now
+        self._ledger.settle(reservation, now, run_ms=update.run_ms, retroactive=is_current)
+        return reservation.hourly_nanos
+
+    def reconcile_grants(self, region: str, inventory: Mapping[str, InventoryEntry]) -> None:
+        """Renew the grants of live runs, and settle those of runs that neither side has."""
+        now = self._effects.now
+        listed = {(name.rpartition("/")[2], entry.token.epoch) for name, entry in inventory.items()}
+        for reservation in self._ledger.open_at(region):
+            task = self._tasks.live.get(reservation.task)
+            run = task.run_at(region) if task is not None else None
+            is_current = run is not None and run.token.epoch == reservation.epoch
+            is_listed = (reservation.task, reservation.epoch) in listed
+            if is_current and is_listed:
+                self._ledger.keep_ahead(reservation, now)
+            elif not is_current and not is_listed:
+                self._ledger.settle(reservation, now, run_ms=None, retroactive=False)

@@ -1,0 +1,151 @@
+"""Handle the tasks of regions that have no session (docs/safety.md).
+
+After `unknown_after_ms` their tasks become UNKNOWN. What follows depends on `on_disconnect`:
+
+    stay        nothing, until the region reconnects or an administrator fences the run
+    move        reschedule, once `move_after` has passed and every lease of the region has expired
+    duplicate   start a second run in another region
+
+The circuit breaker can delay both kinds of rescheduling.
+"""
+
+from collections.abc import Callable
+
+from federation.domain.effects import EffectBuffer
+from federation.domain.regions.fleet import Fleet
+from federation.domain.tasks import lifecycle
+from federation.domain.tasks.enqueuer import Enqueuer
+from federation.domain.tasks.lifecycle import is_movable
+from federation.domain.tasks.store import TaskStore
+from federation.domain.timing import Timing
+from intertie.model.states import TaskState
+from intertie.model.task import Task
+from intertie.ports import NS_PER_MS, NS_PER_S
+
+_ACTIVE = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
+_NEVER = 2**63
+_RECHECK_NS = NS_PER_S
+"""How often to check runs that are due but held by the circuit breaker."""
+
+
+class UnreachableRegions:
+    """Keeps a timer for each unreachable region and applies the timeouts to its tasks.
+
+    `may_reschedule` takes the time (boot_ns) and asks the circuit breaker for one more run.
+    """
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        timing: Timing,
+        fleet: Fleet,
+        tasks: TaskStore,
+        enqueuer: Enqueuer,
+        may_reschedule: Callable[[int], bool],
+    ) -> None:
+        self._effects = effects
+        self._timing = timing
+        self._fleet = fleet
+        self._tasks = tasks
+        self._enqueuer = enqueuer
+        self._may_reschedule = may_reschedule
+        self._next_check_ns: dict[str, int] = {}
+
+    @property
+    def deadline(self) -> int | None:
+        """When the next region must be checked (boot_ns)."""
+        due_ns = min(self._next_check_ns.values(), default=_NEVER)
+        return None if due_ns == _NEVER else due_ns
+
+    def on_start(self) -> None:
+        """Treat every region that has tasks as unreachable until it connects."""
+        for region, task_ids in self._tasks.at_region.items():
+            if task_ids:
+                self.add(region)
+
+    def add(self, region: str) -> None:
+        """Start the timer of a region that has no session."""
+        self._next_check_ns[region] = self._effects.now.boot_ns
+
+    def remove(self, region: str) -> None:
+        """Stop the timer of a region that has connected."""
+        self._next_check_ns.pop(region, None)
+
+    def recheck_all(self) -> None:
+        """Check every unreachable region at the next tick."""
+        for region in self._next_check_ns:
+            self._recheck(region)
+
+    def on_task_change(self, before: Task | None, after: Task) -> None:
+        """Check a region again if a task's primary run is now there, or was UNKNOWN."""
+        if before is None or after.is_final or after.region not in self._next_check_ns:
+            return
+        if after.region != before.region or before.state is TaskState.UNKNOWN:
+            self._recheck(after.region)
+
+    def lease_expiries(self) -> dict[str, int]:
+        """Return when the lease of each unreachable region expires (boot_ns)."""
+        return {region: self._fleet.lease_expiry_ns(region) for region in self._next_check_ns}
+
+    def count_due(self) -> int:
+        """Return the number of runs that are due to be rescheduled or duplicated."""
+        return sum(
+            self._is_move_due(task) or self._enqueuer.is_duplicate_due(task)
+            for region in self._next_check_ns
+            for task in self._tasks_at(region)
+        )
+
+    def tick(self) -> None:
+        """Check the regions whose timer is due."""
+        for region, due_ns in sorted(self._next_check_ns.items()):
+            if due_ns <= self._effects.now.boot_ns:
+                self._next_check_ns[region] = self._check_region(region)
+
+    def _check_region(self, region: str) -> int:
+        """Apply the timeouts to a region's tasks, and return when to check again (boot_ns)."""
+        now_ns, since_ns = self._effects.now.boot_ns, self._fleet.unreachable_since(region)
+        assert since_ns is not None, f"{region} is connected but tracked as unreachable"
+        unknown_ns = since_ns + self._timing.unknown_after_ms * NS_PER_MS
+        if now_ns < unknown_ns:
+            return unknown_ns
+        member = self._fleet.members.get(region)
+        if member is not None and not member.is_unknown:
+            self._fleet.update(member, is_unknown=True)
+        for task_id in self._tasks.ids_at(region):
+            task = self._tasks.live[task_id]
+            if task.region == region:  # A duplicate run does not affect the task's state.
+                self._check_task(task)
+        tasks = self._tasks_at(region)
+        if any(self._enqueuer.is_duplicate_due(task) for task in tasks):
+            return now_ns + _RECHECK_NS
+        move_times = (reschedule_at_ns(t, self._fleet, now_ns) for t in tasks if is_movable(t))
+        return max(min(move_times, default=_NEVER), now_ns + _RECHECK_NS)
+
+    def _check_task(self, task: Task) -> None:
+        now = self._effects.now
+        if task.state in _ACTIVE:
+            after = lifecycle.transition(task, TaskState.UNKNOWN, now.utc_ms)
+            self._tasks.update(task, after, "UNREACHABLE", f"{task.region} is unreachable")
+            task = after
+        self._enqueuer.enqueue_duplicate_if_due(task)
+        if self._is_move_due(task) and self._may_reschedule(now.boot_ns):
+            message = f"{task.region} was unreachable until its lease expired"
+            self._tasks.update(task, lifecycle.lose_run(task, now.utc_ms, message), "LOST")
+
+    def _is_move_due(self, task: Task) -> bool:
+        now_ns = self._effects.now.boot_ns
+        return is_movable(task) and reschedule_at_ns(task, self._fleet, now_ns) <= now_ns
+
+    def _recheck(self, region: str) -> None:
+        self._next_check_ns[region] = min(self._next_check_ns[region], self._effects.now.boot_ns)
+
+    def _tasks_at(self, region: str) -> list[Task]:
+        return [self._tasks.live[task_id] for task_id in self._tasks.at_region.get(region, ())]
+
+
+def reschedule_at_ns(task: Task, fleet: Fleet, now_ns: int) -> int:
+    """Return the earliest time (boot_ns) at which a `move` task may get a run elsewhere."""
+    since_ns = fleet.unreachable_since(task.region)
+    move_after_ns = lifecycle.spec_of(task).tolerance.move_after * NS_PER_MS
+    requested_ns = (now_ns if since_ns is None else since_ns) + move_after_ns
+    return max(requested_ns, fleet.lease_expiry_ns(task.region))

@@ -1,0 +1,17 @@
+"""The kinds of stored rows that several components use. Others are defined next to their value."""
+
+LIVE = "task"
+"""Tasks that are not final."""
+DONE = "done"
+"""Final tasks."""
+SPEC = "spec"
+"""Specs that the members of an array share."""
+GRANT = "grant"
+"""Grants by digest, in the shard of their task."""
+REGION = "region"
+"""Region records, in the global shard."""
+PROJECT = "project"
+"""Project records, in the shard of the project's first task."""
+
+REQUESTS = "request"
+"""The namespace of request IDs. A name in it is `project/request_id`."""

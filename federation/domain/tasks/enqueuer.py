@@ -1,0 +1,135 @@
+"""Keep the queue in line with the tasks: decide which tasks wait for a region, and from when.
+
+A PENDING task is queued at once, after a backoff if it came back from a region, or after the resync
+if the store was restored. A task with `on_disconnect: duplicate` is also queued while its only run
+is unreachable (see `duplicates.py`).
+"""
+
+import random
+from collections.abc import Callable
+
+from federation.domain.effects import EffectBuffer
+from federation.domain.regions.registry import RegionRecord
+from federation.domain.restore.resync_tracker import ResyncTracker
+from federation.domain.routing.router import Router
+from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.tasks import lifecycle
+from federation.domain.tasks.deadlines import Deadlines, is_past_deadline
+from federation.domain.tasks.duplicates import duplicate_class
+from federation.domain.tasks.queue import DelayedTask, TaskQueue
+from federation.domain.tasks.store import TaskStore
+from intertie.model.inputs import items_of
+from intertie.model.states import TaskState, WaitReason
+from intertie.model.task import Task, Wait
+from intertie.ports import NS_PER_MS
+
+_BACKOFF_MS, _MAX_BACKOFF_MS, _MAX_DOUBLINGS = 100, 60_000, 10
+
+
+class Enqueuer:
+    """Adds tasks to the queue and removes them as tasks and regions change.
+
+    `may_reschedule` takes the time (boot_ns) and asks the circuit breaker for one more run.
+    """
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        rng: random.Random,
+        tasks: TaskStore,
+        queue: TaskQueue,
+        router: Router,
+        deadlines: Deadlines,
+        resync: ResyncTracker,
+        may_reschedule: Callable[[int], bool],
+    ) -> None:
+        self._effects = effects
+        self._rng = rng
+        self._tasks = tasks
+        self._queue = queue
+        self._router = router
+        self._deadlines = deadlines
+        self._resync = resync
+        self._may_reschedule = may_reschedule
+
+    def on_task_change(self, before: Task | None, after: Task) -> None:
+        """Queue a task that now needs a region, and remove one that no longer does."""
+        if before is not None:
+            if _keeps_waiting(before, after):
+                return
+            self._queue.remove(after.id)
+        self._enqueue_if_pending(after)
+
+    def on_region_change(self, _before: RegionRecord | None, record: RegionRecord) -> None:
+        """Requeue the tasks that are affected by a changed region record."""
+        if self._router.places.get(record.id) != record.jurisdiction:
+            self._router.places[record.id] = record.jurisdiction
+            self._reclassify(record.id)
+        self.review_blocked(record.id)
+
+    def review_blocked(self, region: str) -> None:
+        """Requeue the tasks that a resync blocks, after a change of a region that it waits for."""
+        for task_id in self._resync.tasks_to_review(region, self._queue):
+            self.requeue(task_id)
+
+    def requeue(self, task_id: str) -> None:
+        """Decide again from when a queued task is routed. Do nothing if it is not queued."""
+        if task_id in self._queue:
+            self._enqueue(self._tasks.live[task_id], self._queue.pop(task_id))
+
+    def is_duplicate_due(self, task: Task) -> bool:
+        """Return whether a task needs a second run, still has time, and is not queued yet."""
+        return (
+            lifecycle.needs_duplicate(task)
+            and not is_past_deadline(task, self._effects.now.utc_ms)
+            and task.id not in self._queue
+        )
+
+    def enqueue_duplicate_if_due(self, task: Task) -> None:
+        """Queue a task for a second run if that is due and the circuit breaker allows it."""
+        now = self._effects.now
+        if self.is_duplicate_due(task) and self._may_reschedule(now.boot_ns):
+            self._enqueue(task, duplicate_class(task, self._router, now))
+
+    def _enqueue_if_pending(self, task: Task) -> None:
+        if task.state is TaskState.PENDING:
+            self._deadlines.track(task)
+            self._enqueue(task, self._router.classes.of_task(task))
+
+    def _enqueue(self, task: Task, scheduling_class: SchedulingClass) -> None:
+        if self._resync.blocks(task):
+            self._queue.add_delayed(task.id, self._resync.block(task, scheduling_class))
+        elif task.backoff:
+            self._queue.add_delayed(task.id, self._backoff(task, scheduling_class))
+        else:
+            self._queue.add(task.id, scheduling_class, self._effects.now.boot_ns)
+
+    def _backoff(self, task: Task, scheduling_class: SchedulingClass) -> DelayedTask:
+        """Delay a task that came back from a region. The delay doubles with each return."""
+        delay_ms = min(_BACKOFF_MS << min(task.backoff, _MAX_DOUBLINGS), _MAX_BACKOFF_MS)
+        delay_ms = int(delay_ms * (0.5 + self._rng.random()))
+        run, now = task.run, self._effects.now
+        wait = Wait(
+            reason=WaitReason.BACKOFF,
+            detail=f"run {run.n} at {run.region}: {run.message or run.outcome}" if run else "",
+            since_ms=task.updated_ms,
+            next="looks for a region again",
+            next_ms=now.utc_ms + delay_ms,
+        )
+        return DelayedTask(scheduling_class, now.boot_ns + delay_ms * NS_PER_MS, wait)
+
+    def _reclassify(self, region: str) -> None:
+        """Requeue tasks with data at a region, whose jurisdiction is part of their class."""
+        for task in list(self._tasks.live.values()):
+            items = items_of(lifecycle.spec_of(task))
+            if task.id in self._queue and any(region in item.at for _, item in items):
+                self._queue.remove(task.id)
+                self._enqueue_if_pending(task)
+                self.enqueue_duplicate_if_due(task)
+
+
+def _keeps_waiting(before: Task, after: Task) -> bool:
+    """Return whether a change leaves the task's place in the queue as it is."""
+    if after.state is not before.state or after.excluded != before.excluded:
+        return False
+    return after.state is TaskState.PENDING or lifecycle.needs_duplicate(after)

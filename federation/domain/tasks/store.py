@@ -1,0 +1,159 @@
+"""The live tasks in memory, with their indexes. Every change of a task goes through this store.
+
+A task leaves memory in the commit that makes it final. So a task that is not here has ended or
+never existed, and a region that still reports a run of it may close that run.
+"""
+
+from collections.abc import Callable, Sequence
+
+from federation.domain.effects import EffectBuffer
+from federation.domain.rows import DONE, LIVE, PROJECT, SPEC
+from federation.domain.tasks.payers import ProjectRecord
+from intertie.model.names import order_of_id, shard_of_id
+from intertie.model.task import Task, TaskEvent
+from intertie.runtime.effects import Record
+from intertie.values import changed
+
+TaskWatcher = Callable[[Task | None, Task], None]
+"""Receives a task before and after a change. `before` is None if the task was not in memory."""
+
+
+class TaskStore:
+    """Keeps the live tasks, stores their changes and events, and notifies watchers.
+
+    Args:
+        effects: Receives the writes.
+        replica: The actor of events that the federation causes by itself.
+
+    Attributes:
+        live: Tasks by ID. Callers only read it.
+        at_region: IDs of the tasks that have a run at a region, by region. Callers only read it.
+        live_counts: Number of live tasks by project.
+        projects: The projects that have ever submitted a task.
+    """
+
+    def __init__(self, effects: EffectBuffer, replica: str) -> None:
+        self.live: dict[str, Task] = {}
+        self.at_region: dict[str, set[str]] = {}
+        self.live_counts: dict[str, int] = {}
+        self.projects: set[str] = set()
+        self._effects = effects
+        self._replica = replica
+        self._watchers: list[TaskWatcher] = []
+
+    def watch(self, watcher: TaskWatcher) -> None:
+        """Call `watcher` after every change. Watchers are called in the order of registration."""
+        self._watchers.append(watcher)
+
+    def is_project(self, name: str) -> bool:
+        """Return whether a project of this name has ever submitted a task."""
+        return name in self.projects or name in self.live_counts
+
+    def ids_at(self, region: str) -> list[str]:
+        """Return the sorted IDs of the tasks that have a run at a region."""
+        return sorted(self.at_region.get(region, ()))
+
+    def load(self, task: Task) -> None:
+        """Put a live task into memory without storing it."""
+        self.live_counts[task.project] = self.live_counts.get(task.project, 0) + 1
+        self._index(task)
+        for watcher in self._watchers:
+            watcher(None, task)
+
+    def add(self, tasks: Sequence[Task], actor: str) -> None:
+        """Store a new task, or all members of a new array."""
+        first, effects = tasks[0], self._effects
+        if first.spec_ref:
+            effects.write_with_task(first.id, SPEC, first.spec_ref, first.spec, first.project)
+        if first.project not in self.projects:
+            self.projects.add(first.project)
+            record = ProjectRecord(id=first.project, since_ms=effects.now.utc_ms)
+            effects.write_with_task(first.id, PROJECT, first.project, record)
+        for task in tasks:
+            self.load(task)
+            self._write(task)
+            self.record_event(None, task, "SUBMITTED", actor=actor)
+
+    def update(
+        self, before: Task, after: Task, reason: str, message: str = "", *, actor: str | None = None
+    ) -> None:
+        """Store a change, and record an event if the task's state or its run has advanced.
+
+        Args:
+            before: The current version of the task.
+            after: The new version.
+            reason: The reason code of the event.
+            message: The text of the event.
+            actor: Who caused the change. The default is this replica.
+        """
+        assert self.live.get(before.id) is before, "the change is based on a stale version"
+        assert before.id == after.id, "a change cannot alter the task ID"
+        assert after.version > before.version, "every change must increase the version"
+        assert after.epoch >= before.epoch, "epochs never decrease (I5)"
+        remaining = () if after.is_final else after.regions
+        for region in before.regions:
+            if region not in remaining:
+                self.at_region[region].discard(after.id)
+        if after.is_final:
+            del self.live[after.id]
+            self.live_counts[after.project] -= 1
+            assert self.live_counts[after.project] >= 0, "more tasks ended than were submitted"
+        else:
+            self._index(after)
+        for watcher in self._watchers:
+            watcher(before, after)
+        self._write(after)
+        if before.state is not after.state or _progress(before) != _progress(after):
+            self.record_event(before, after, reason, message, actor=actor)
+
+    def reopen(self, failed: Task, after: Task, message: str, *, actor: str) -> None:
+        """Make a FAILED task live again."""
+        self.load(after)
+        self._effects.erase_with_task(after.id, DONE, after.id)
+        self._write(after)
+        self.record_event(failed, after, "RETRY", message, actor=actor)
+
+    def record_event(
+        self,
+        before: Task | None,
+        after: Task,
+        reason: str,
+        message: str = "",
+        *,
+        actor: str | None = None,
+    ) -> None:
+        """Append an event to the change log. See `update` for the arguments."""
+        run = after.run
+        event = TaskEvent(
+            task=str(after.name),
+            at_ms=self._effects.now.utc_ms,
+            before=before.state if before is not None else None,
+            after=after.state,
+            reason=reason,
+            actor=self._replica if actor is None else actor,
+            run=run.n if run is not None else 0,
+            run_state=run.state if run is not None else None,
+            message=message,
+        )
+        self._effects.emit(Record(shard_of_id(after.id), after.id, after.project, event))
+
+    def _index(self, task: Task) -> None:
+        assert not task.is_final, "final tasks are not kept in memory"
+        self.live[task.id] = task
+        for region in task.regions:
+            self.at_region.setdefault(region, set()).add(task.id)
+
+    def _write(self, task: Task) -> None:
+        effects, order = self._effects, order_of_id(task.id)
+        stored = changed(task, spec=None) if task.spec_ref else task  # An array shares its spec.
+        if task.is_final:
+            effects.erase_with_task(task.id, LIVE, task.id)
+            effects.write_with_task(task.id, DONE, task.id, stored, task.project, order)
+        else:
+            effects.write_with_task(task.id, LIVE, task.id, stored, task.project, order)
+
+
+def _progress(task: Task) -> tuple[object, ...]:
+    """Return the fields whose change is worth an event. A new checkpoint is not."""
+    run = task.run
+    return () if run is None else (run.token, run.state, run.node, task.excluded)
