@@ -25,6 +25,7 @@ from federation.domain.routing.history_writer import HISTORY
 from federation.domain.rows import DONE, GRANT, LIVE, PROJECT, REGION, SPEC
 from federation.domain.tasks.blobs import BLOB
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
+from federation.domain.tasks.price_changes import ANNOUNCED
 from federation.domain.timing import Timing
 from intertie.errors import IntertieError
 from intertie.metering.grant import parse_grant
@@ -73,6 +74,7 @@ class FederationService:
         GENERATION,
         RESERVATION,
         SPENT,
+        ANNOUNCED,
     )
     shards: Sequence[int] = range(SHARDS)
     hidden_kinds = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})

@@ -24,7 +24,7 @@ MUTANTS = (
         ("OWN", "I1", "I13", "I14", "L1"),
         (
             Cut(
-                "intertie.runtime.runtime:Drive.load",
+                "intertie.runtime.runtime:Runtime.load",
                 "core = self._make_core(loaded, now)",
                 "core = getattr(self, '_kept', None) or self._make_core(loaded, now); "
                 "self._kept = core",
@@ -37,8 +37,8 @@ MUTANTS = (
         ("OWN", "I1"),
         (
             Cut(
-                "intertie.runtime.runtime:Drive.decide",
-                "claim = found.get(name) or batch.claimed.get(name)",
+                "intertie.runtime.runtime:Runtime.decide",
+                "claim = claims.get(name) or batch.claimed.get(name)",
                 "claim = None",
             ),
         ),
@@ -49,9 +49,9 @@ MUTANTS = (
         ("OWN", "I1"),
         (
             Cut(
-                "intertie.runtime.runtime:Drive.take",
-                "self._earlier = [turn.batch for turn in self._decided]",
-                "self._earlier = []",
+                "intertie.runtime.runtime:Runtime.begin_batch",
+                "self._uncommitted = [decided.batch for decided in self._decided]",
+                "self._uncommitted = []",
             ),
         ),
     ),

@@ -2,29 +2,29 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
-_HOLDING = "intertie.runtime.ownership:Holding"
+_OWNERSHIP = "intertie.runtime.ownership:ShardOwnership"
 _DATABASE = "intertie.twin.replicas.database:Database"
 _DISK = "intertie.twin.engine.disk:Disk"
 
-_TAKE = "yield Take({shard: self._held(shard) for shard in self._shards})"
-_HEADS = "self.heads = {shard: self._took[shard] for shard in self._shards}"
-_READ = "yield Read()"
-_READ_FIRST = f"{_READ}\n    {_TAKE}\n    {_HEADS}"
+_ACQUIRE = "yield AcquireShards({shard: self._expected_epoch(shard) for shard in self._shards})"
+_HEADS = "self.heads = {shard: self._acquired[shard] for shard in self._shards}"
+_READ = "yield ReadRows()"
+_READ_FIRST = f"{_READ}\n    {_ACQUIRE}\n    {_HEADS}"
 
 MUTANTS = (
     Mutant(
         "load_before_acquire",
         "A new leader reads a shard only after it has incremented the epoch",
         ("I13", "I1", "I14", "OWN"),
-        (Cut(f"{_HOLDING}.loading", f"{_TAKE}\n    {_HEADS}\n    {_READ}", _READ_FIRST),),
+        (Cut(f"{_OWNERSHIP}.load_steps", f"{_ACQUIRE}\n    {_HEADS}\n    {_READ}", _READ_FIRST),),
     ),
     Mutant(
         "reacquire_after_fencing",
         "A fenced leader leaves the shards to its successor",
         ("I5",),
         (
-            Cut(f"{_HOLDING}.is_over", "return self._yields_to_leader", "return False"),
-            Cut(f"{_HOLDING}._held", "if self._yields_to_leader", "if False"),
+            Cut(f"{_OWNERSHIP}.is_lost", "return self._yields_to_leader", "return False"),
+            Cut(f"{_OWNERSHIP}._expected_epoch", "if self._yields_to_leader", "if False"),
         ),
     ),
     Mutant(
