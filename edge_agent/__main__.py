@@ -40,7 +40,7 @@ def _exec_agent(config: "Config") -> NoReturn:
         os.set_inheritable(file.fileno(), True)
         sys.stdout.flush()
         command = [sys.executable, "-m", "edge_agent", _SETTINGS_FD, str(file.fileno())]
-        os.execv(sys.executable, command)  # noqa: S606 - our own interpreter, no shell is the point
+        os.execv(sys.executable, command)  # noqa: S606 - the same interpreter, without a shell
 
 
 def _serve(settings: Settings) -> int:

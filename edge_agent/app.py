@@ -126,7 +126,7 @@ class Application:
                 wait.cancel()
 
     async def stop(self) -> None:
-        """Disconnect and close the journal. The supervisor and its tasks keep running. Idempotent."""
+        """Disconnect and close the journal. Tasks keep running. Idempotent."""
         for part in (
             self._renewal,
             self.session,

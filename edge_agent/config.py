@@ -123,7 +123,7 @@ class TaskSection(Section):
     cgroup: str = Field(
         default="auto",
         pattern="^(auto|none)$",
-        description="`auto` uses cgroups if they are available. `none` enforces limits by sampling.",
+        description="`auto` uses cgroups if available. `none` enforces limits by sampling.",
     )
 
 
@@ -149,8 +149,8 @@ class Config(Settings):
         default="",
         pattern=r"^[A-Za-z0-9.:-]{0,253}$",
         description=(
-            "Host name or IP address at which other nodes of the region reach this one. Defaults to "
-            "the source address that the region sees."
+            "Host name or IP address at which other nodes of the region reach this one. Defaults "
+            "to the source address that the region sees."
         ),
     )
     state_dir: Path = Field(
@@ -178,8 +178,8 @@ class Config(Settings):
         default=60_000,
         ge=0,
         description=(
-            "First user ID for tasks. Agents on one machine need disjoint ranges. If it is 0 or the "
-            "agent is not root, tasks run as the agent's user and are not isolated from each other."
+            "First user ID for tasks. Agents on one machine need disjoint ranges. If it is 0 or "
+            "the agent is not root, tasks run as the agent's user and are not isolated from each other."
         ),
     )
     uid_count: int = Field(

@@ -68,7 +68,7 @@ class Lease:
         self._margin = margin
 
     def on_session_opened(self, heartbeat_ms: int) -> None:
-        """Require a new acknowledgement, because the region may have fenced runs between sessions."""
+        """Require a new acknowledgement: the region may have fenced runs between sessions."""
         self._recent_ns = RECENT_HEARTBEATS * heartbeat_ms * NS_PER_MS
         self._recent_until_ns = 0
 
@@ -102,7 +102,7 @@ class Lease:
         self._recent_until_ns = 0
 
     def has_recent_ack(self, now_ns: int) -> bool:
-        """Return whether a recent heartbeat of this session was acknowledged, even without a lease."""
+        """Return whether a recent heartbeat of this session was acknowledged, with any lease."""
         return now_ns < self._recent_until_ns
 
     def is_valid(self, now_ns: int) -> bool:

@@ -17,7 +17,7 @@ V1_UNLIMITED_BYTES = 1 << 60
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """This process's cgroup for one controller."""
+    """The cgroup of this process for one controller."""
 
     mount: Path
     directory: Path
@@ -42,8 +42,8 @@ def group_of(root: Path, controller: str) -> Group | None:
         fields, _, tail = line.partition(" - ")
         kind, _, options = tail.split(" ", 2)
         version = {"cgroup": 1, "cgroup2": 2}.get(kind)
-        wanted = controller if version == 1 else ""
-        if version is None or wanted not in memberships:
+        key = controller if version == 1 else ""
+        if version is None or key not in memberships:
             continue
         if version == 1 and controller not in re.split("[ ,]", options):
             continue
@@ -51,7 +51,7 @@ def group_of(root: Path, controller: str) -> Group | None:
         mount = root / point.lstrip("/")
         if version == 2 and controller not in text(mount / "cgroup.controllers").split():
             continue
-        return Group(mount, mount / _below(memberships[wanted], mounted), version)
+        return Group(mount, mount / _below(memberships[key], mounted), version)
     return None
 
 

@@ -67,7 +67,7 @@ def probe_software(root: Path = ROOT) -> Software:
 
 
 def probe_cuda(root: Path) -> Probe[str]:
-    """Return the version of the CUDA toolkit (version.json since 11.1) or of the runtime library."""
+    """Return the version of the CUDA toolkit (version.json since 11.1) or its runtime library."""
     path = root / "usr/local/cuda/version.json"
     if path.is_file():
         try:

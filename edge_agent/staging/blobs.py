@@ -88,7 +88,7 @@ class RegionBlobs:
             )
 
     async def _receive(self, sha256: str, size: int, path: Path) -> bool:
-        """Append the rest of the blob. Return whether the digest matches; if not, remove the file."""
+        """Append the rest of the blob. On a digest mismatch, remove the file and return False."""
         async with self._slots:
             fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
             try:

@@ -84,7 +84,7 @@ class BlobCache:
         return self.path(sha256)
 
     def _is_intact(self, sha256: str, size: int) -> bool:
-        """Return whether the cached file is intact. Hashes it only if it may have changed. Blocks."""
+        """Return whether the cached file is intact. Hashes it if it may have changed. Blocks."""
         try:
             with self.path(sha256).open("rb") as file:
                 status = os.fstat(file.fileno())

@@ -136,7 +136,7 @@ class Directories:
         return None if self._first_uid is None else self._first_uid + slot
 
     def slot(self, key: RunKey) -> int | None:
-        """Derive a run's slot from the group of its directory. Return None if that is not possible."""
+        """Derive a run's slot from the group of its directory. Return None if it is unknown."""
         if self._first_uid is None:
             return None
         try:

@@ -32,7 +32,7 @@ class Segment(NamedTuple):
 
 
 class Chunk(NamedTuple):
-    """The result of a read. `offset` is higher than requested if the bytes before it were dropped."""
+    """The result of a read. `offset` is higher than requested if earlier bytes were dropped."""
 
     offset: int
     data: bytes

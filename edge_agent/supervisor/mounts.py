@@ -12,7 +12,7 @@ from edge_agent.supervisor import protocol
 from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.spec import StartSpec
 
-_SHM: Final = "/dev/shm"  # noqa: S108 - the place
+_SHM: Final = "/dev/shm"  # noqa: S108 - a mount point
 
 
 def are_supported() -> bool:

@@ -18,7 +18,7 @@ VERSION_NEWEST: Final = 1
 FEATURES: Final = ("notice", "disk_quota", "log_segments")
 OWN_MOUNTS: Final = "own_mounts"
 """Feature flag: the supervisor can give each run its own mount namespace (see `mounts`)."""
-SHARED_TMP: Final = ("/tmp", "/var/tmp")  # noqa: S108 - the places, not files in them
+SHARED_TMP: Final = ("/tmp", "/var/tmp")  # noqa: S108 - mount points, not temporary files
 
 SOCKET_NAME: Final = "supervisor.sock"
 MAX_REQUEST_BYTES: Final = 1 << 20
@@ -150,7 +150,7 @@ def negotiate_version(offered: object) -> int:
 
 
 class Framer:
-    """Splits a byte stream into frames. It rejects an oversized frame without buffering all of it."""
+    """Splits a byte stream into frames. Rejects an oversized frame before it is complete."""
 
     __slots__ = ("_buffer", "_limit")
 

@@ -18,7 +18,7 @@ NOTICE_SIGNALS: Final = ("SIGUSR1", "SIGUSR2", "SIGHUP", "SIGINT", "SIGCONT")
 
 
 class Token(NamedTuple):
-    """A fencing token: epoch generation, epoch number and sub-epoch. Newer tokens compare higher."""
+    """A fencing token: epoch generation, epoch number and sub-epoch. Newer tokens are higher."""
 
     generation: int
     n: int
@@ -29,7 +29,7 @@ class Token(NamedTuple):
 
 
 class Limits(NamedTuple):
-    """The resource limits of a run. None means no limit. `cpu_millis` is in thousandths of a core."""
+    """Resource limits of a run. None means no limit. `cpu_millis` is in thousandths of a core."""
 
     memory_bytes: int | None = None
     cpu_millis: int | None = None

@@ -1,4 +1,4 @@
-"""A core without a shell: rows kept as a store keeps them, effects sorted, time under control."""
+"""Drive the agent's core without I/O, using an in-memory journal and a fake clock."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -6,6 +6,8 @@ from typing import Any
 
 from edge_agent.domain.core import AgentCore, NodeSettings
 from edge_agent.domain.events import (
+    Event,
+    ExternalEffect,
     HeartbeatSent,
     Process,
     ProcessEnd,
@@ -22,6 +24,8 @@ from intertie.model.agent_session import (
     AckUsage,
     AgentLease,
     AgentRunUpdate,
+    FromAgent,
+    FromRegionToAgent,
     StartRun,
     StopRun,
     UsageSample,
@@ -33,117 +37,122 @@ from tests.support.clock import FakeClock
 from tests.support.fakes.region_server import start_command
 
 TASK = "projects/p1/tasks/07-01a22e89-65ab-704c-b12f-be4a9bae32c3"
-BOOT_SUPERVISOR = "k1"
-RESERVE = LeaseMargin(kill_ms=2_000, delta_ms=1_000)
+FIRST_SUPERVISOR = "k1"
+MARGIN = LeaseMargin(kill_ms=2_000, delta_ms=1_000)
 
 
 @dataclass
-class Desk:
-    """See the module's text. The region and the supervisor are there unless a test takes them away."""
+class CoreHarness:
+    """A core with its journal rows, its messages to the region, and its other external effects."""
 
     site: str = "DE/DE-HE/fra1"
     slots: int = 10
     clock: FakeClock = field(default_factory=FakeClock)
     rows: dict[tuple[str, str], object] = field(default_factory=dict)
-    outward: list[object] = field(default_factory=list)
-    said: list[Any] = field(default_factory=list)
-    link: int = 0
+    effects: list[ExternalEffect] = field(default_factory=list)
+    sent: list[FromAgent] = field(default_factory=list)
+    session: int = 0
 
     def __post_init__(self) -> None:
-        self.core = self._make()
+        self.core = self._load()
 
-    def _make(self) -> AgentCore:
-        node = NodeSettings(site=self.site, slots=self.slots, margin=RESERVE)
+    def _load(self) -> AgentCore:
+        node = NodeSettings(site=self.site, slots=self.slots, margin=MARGIN)
         loaded = [LoadedRow(kind, key, value) for (kind, key), value in self.rows.items()]
         return AgentCore(loaded, self.clock.now(), node=node)
 
-    def tell(self, event: object) -> list[object]:
-        """One event; returns its outward effects."""
-        fresh: list[object] = []
+    def handle(self, event: Event | Tick) -> list[object]:
+        """Handle an event. Return its messages and other external effects, in order."""
+        emitted: list[object] = []
         for effect in self.core.handle(event, self.clock.now()):
             match effect:
                 case Write(kind=kind, key=key, value=value):
                     self.rows[kind, key] = value
                 case Erase(kind=kind, key=key):
                     self.rows.pop((kind, key), None)
-                case ToRegion(session=link, message=message):
-                    assert link == self.link, "a message by a link that is no more"
-                    self.said.append(message)
-                    fresh.append(message)
+                case ToRegion(session=session, message=message):
+                    assert session == self.session, "message for a closed session"
+                    self.sent.append(message)
+                    emitted.append(message)
                 case _:
-                    self.outward.append(effect)
-                    fresh.append(effect)
-        return fresh
+                    self.effects.append(effect)
+                    emitted.append(effect)
+        return emitted
 
     def attach(self) -> list[object]:
-        """The region welcomes us, and answers the first heartbeat."""
+        """Open a region session and acknowledge its first heartbeat."""
         return self.welcome() + self.heartbeat()
 
     def heartbeat(self) -> list[object]:
-        """A heartbeat is answered, without a lease."""
-        self.tell(HeartbeatSent(seq=0, sent_ns=self.clock.now().boot_ns))
+        """Send a heartbeat and acknowledge it without a lease."""
+        self.handle(HeartbeatSent(seq=0, sent_ns=self.clock.now().boot_ns))
         return self.lease(0, 0)
 
     def welcome(self) -> list[object]:
-        """The region welcomes us on a new link."""
-        self.link += 1
-        return self.tell(
+        """Open a new region session."""
+        self.session += 1
+        return self.handle(
             RegionUp(
-                session=self.link, jurisdiction="DE/DE-HE/fra1", margin=RESERVE, heartbeat_ms=2_000
+                session=self.session,
+                jurisdiction="DE/DE-HE/fra1",
+                margin=MARGIN,
+                heartbeat_ms=2_000,
             )
         )
 
-    def supervisor(self, *processes: Process, incarnation: str = BOOT_SUPERVISOR) -> list[object]:
-        """A supervisor answers."""
-        return self.tell(SupervisorUp(incarnation=incarnation, processes=processes))
+    def connect_supervisor(
+        self, *processes: Process, incarnation: str = FIRST_SUPERVISOR
+    ) -> list[object]:
+        """Connect a supervisor that has these processes."""
+        return self.handle(SupervisorUp(incarnation=incarnation, processes=processes))
 
-    def ready(self) -> "Desk":
-        """Supervisor and region are there."""
-        self.supervisor()
+    def ready(self) -> "CoreHarness":
+        """Connect a supervisor and the region."""
+        self.connect_supervisor()
         self.attach()
         return self
 
     def restart(self) -> None:
-        """The process dies and starts again with its rows."""
-        self.core = self._make()
+        """Replace the core with one that is loaded from the rows."""
+        self.core = self._load()
 
-    def hear(self, message: Any) -> list[object]:
-        """The region says something."""
-        return self.tell(RegionMessage(session=self.link, message=message))
+    def receive(self, message: FromRegionToAgent) -> list[object]:
+        """Deliver a message from the region."""
+        return self.handle(RegionMessage(session=self.session, message=message))
 
     def start(self, **changes: Any) -> StartRun:
-        """The region orders a run."""
-        order = self.order(**changes)
-        self.hear(order)
-        return order
+        """Deliver a start command and return it."""
+        command = self.command(**changes)
+        self.receive(command)
+        return command
 
-    def order(self, task: str = TASK, **changes: Any) -> StartRun:
-        """An order."""
+    def command(self, task: str = TASK, **changes: Any) -> StartRun:
+        """Build a start command."""
         return start_command(task, ["true"], **changes)
 
     def lease(self, seq: int, lease_ms: int) -> list[object]:
-        """The region answers a heartbeat."""
-        return self.hear(AgentLease(seq=seq, lease_ms=lease_ms))
+        """Acknowledge a heartbeat."""
+        return self.receive(AgentLease(seq=seq, lease_ms=lease_ms))
 
     def stop(
-        self, order: StartRun, outcome: Outcome = Outcome.CANCELLED, notice_ms: int = 1_000
+        self, command: StartRun, outcome: Outcome = Outcome.CANCELLED, notice_ms: int = 1_000
     ) -> list[object]:
-        """The region stops a run."""
-        return self.hear(
+        """Deliver a stop command."""
+        return self.receive(
             StopRun(
-                task=order.task,
-                token=order.token,
+                task=command.task,
+                token=command.token,
                 outcome=outcome,
                 reason="asked",
                 notice_ms=notice_ms,
             )
         )
 
-    def process(self, order: StartRun, **changes: Any) -> Process:
-        """What the supervisor says of a run."""
+    def process(self, command: StartRun, **changes: Any) -> Process:
+        """Build the supervisor's view of a run."""
         fields: dict[str, Any] = {
-            "key": key_of(order),
-            "n": order.run,
+            "key": key_of(command),
+            "n": command.run,
             "boot_id": self.clock.now().boot_id,
             "pid": 4711,
             "started_ns": self.clock.now().boot_ns,
@@ -151,14 +160,14 @@ class Desk:
         }
         return Process(**fields)
 
-    def runs(self, order: StartRun) -> Process:
-        """The program runs, from now on."""
-        process = self.process(order, running=True)
-        self.tell(ProcessUpdated(process))
+    def report_running(self, command: StartRun) -> Process:
+        """Report that the run's program started now."""
+        process = self.process(command, running=True)
+        self.handle(ProcessUpdated(process))
         return process
 
-    def exits(self, process: Process, **changes: Any) -> list[object]:
-        """The processes of a run are dead."""
+    def report_exit(self, process: Process, **changes: Any) -> list[object]:
+        """Report that the run's processes died now."""
         end = ProcessEnd(at_ns=self.clock.now().boot_ns, **{"exit_code": 0, **changes})
         ended = Process(
             key=process.key,
@@ -168,42 +177,42 @@ class Desk:
             started_ns=process.started_ns,
             end=end,
         )
-        return self.tell(ProcessUpdated(ended))
+        return self.handle(ProcessUpdated(ended))
 
     def tick(self, seconds: float) -> list[object]:
-        """Time passes; what is due happens."""
+        """Advance the clock and fire the timers that are due."""
         self.clock.advance(seconds)
-        fresh: list[object] = []
+        emitted: list[object] = []
         while self.core.deadline is not None and self.core.deadline <= self.clock.now().boot_ns:
-            fresh += self.tell(Tick())
-        return fresh
+            emitted += self.handle(Tick())
+        return emitted
 
-    def ack_all(self, order: StartRun) -> None:
-        """The region acknowledges everything that it was told of a run."""
-        samples = self.samples(order)
+    def ack_all(self, command: StartRun) -> None:
+        """Acknowledge all sent samples of a run, and its end if that was sent."""
+        samples = self.samples(command)
         if samples:
-            ack = AckUsage(task=order.task, token=order.token, interval=samples[-1].interval)
-            self.hear(ack)
-        if any(u.state is RunState.ENDED for u in self.updates(order)):
-            self.hear(AckRun(task=order.task, token=order.token))
+            ack = AckUsage(task=command.task, token=command.token, interval=samples[-1].interval)
+            self.receive(ack)
+        if any(u.state is RunState.ENDED for u in self.updates(command)):
+            self.receive(AckRun(task=command.task, token=command.token))
 
-    def updates(self, order: StartRun) -> list[AgentRunUpdate]:
-        """What was said of the states of a run."""
-        return [m for m in self.said if isinstance(m, AgentRunUpdate) and m.token == order.token]
+    def updates(self, command: StartRun) -> list[AgentRunUpdate]:
+        """Return the status updates that were sent for a run."""
+        return [m for m in self.sent if isinstance(m, AgentRunUpdate) and m.token == command.token]
 
-    def end(self, order: StartRun) -> AgentRunUpdate:
-        """The end of a run as it was told."""
-        return next(u for u in self.updates(order) if u.state is RunState.ENDED)
+    def end(self, command: StartRun) -> AgentRunUpdate:
+        """Return the final update of a run."""
+        return next(u for u in self.updates(command) if u.state is RunState.ENDED)
 
-    def samples(self, order: StartRun) -> Sequence[UsageSample]:
-        """Distinct samples of a run, by number; a repeated one is the same."""
-        found: dict[int, UsageSample] = {}
-        for message in self.said:
-            if isinstance(message, UsageSample) and message.token == order.token:
-                assert found.setdefault(message.interval, message) == message
-        assert list(found) == list(range(1, len(found) + 1))
-        return list(found.values())
+    def samples(self, command: StartRun) -> Sequence[UsageSample]:
+        """Return a run's distinct samples, checking that they have no gaps and that resends match."""
+        by_interval: dict[int, UsageSample] = {}
+        for message in self.sent:
+            if isinstance(message, UsageSample) and message.token == command.token:
+                assert by_interval.setdefault(message.interval, message) == message
+        assert list(by_interval) == list(range(1, len(by_interval) + 1))
+        return list(by_interval.values())
 
 
-def key_of(order: StartRun) -> RunKey:
-    return RunKey(order.task, order.token)
+def key_of(command: StartRun) -> RunKey:
+    return RunKey(command.task, command.token)

@@ -1,4 +1,4 @@
-"""Real agents with real supervisors, in this process or in one of their own, and a scripted region."""
+"""Run real agents and supervisors against a scripted region."""
 
 import asyncio
 import itertools
@@ -14,40 +14,37 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from edge_agent.adapters.region.session import RegionSession
 from edge_agent.app import Application
 from edge_agent.config import Config
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.settings import Settings
+from edge_agent.drivers.supervisor_session import SupervisorSession
+from edge_agent.supervisor import launch
 from intertie.clock import SystemIds
 from intertie.config import load
+from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.names import task_id
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import FileRef
 from tests.support.fakes.region_server import ScriptedRegion, start_command
 from tests.support.pki import FederationPki
+from tests.support.processes import alive
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
 PYTHON = "/usr/bin/python3"
-"""Tasks run as users who may not enter the directories of the interpreter that runs the tests."""
+"""The users of tasks may be unable to access the interpreter that runs the tests."""
 
 CAPABILITY = NodeCapability(cpu=2_000, memory=4 << 30, disk=10 << 30, architecture="x86_64")
 
 
-def alive(pid: int) -> bool:
-    """Whether a process runs; a zombie does not."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-    return stat.rpartition(")")[2].split()[0] not in "ZX"
-
-
 def supervisor_pid(state: Path) -> int | None:
-    """Who listens on the supervisor's socket."""
+    """Return the PID that listens on the supervisor's socket, if any."""
     with socket.socket(socket.AF_UNIX) as connection:
         try:
-            connection.connect(str(state / "supervisor" / "supervisor.sock"))
+            with launch.short_address(launch.socket_path(str(state / "supervisor"))) as address:
+                connection.connect(address)
         except (FileNotFoundError, ConnectionRefusedError):
             return None
         size = struct.calcsize("3i")
@@ -57,7 +54,7 @@ def supervisor_pid(state: Path) -> int | None:
 
 @dataclass
 class Agent:
-    """One agent's directory, and what serves from it now."""
+    """An agent's settings and state directory, and its running instance if there is one."""
 
     name: str
     state: Path
@@ -71,20 +68,20 @@ class Agent:
         return load(Config, flags=flags, environment={}).as_settings()
 
     async def up(self) -> Application:
-        """Serve in this process."""
+        """Start the agent in this process."""
         self.application = Application(self.load(), capability=CAPABILITY)
         await self.application.start()
-        self._note_supervisor()
+        self._record_supervisor()
         return self.application
 
     async def down(self) -> None:
-        """Hang up; the supervisor stays."""
+        """Stop the in-process agent. The supervisor keeps running."""
         if self.application is not None:
             await self.application.stop()
             self.application = None
 
     def spawn(self) -> "subprocess.Popen[bytes]":
-        """Serve in a process of its own."""
+        """Start the agent as a subprocess."""
         flags = [f"--set={key}={json.dumps(value)}" for key, value in self.settings.items()]
         with (self.state.parent / f"{self.name}.log").open("ab") as log:
             self.process = subprocess.Popen(
@@ -92,31 +89,31 @@ class Agent:
             )
         return self.process
 
-    def kill_link(self) -> None:
-        """kill -9 of the link's process."""
+    def kill(self) -> None:
+        """Send SIGKILL to the agent subprocess."""
         assert self.process is not None
-        self._note_supervisor()
+        self._record_supervisor()
         self.process.kill()
         self.process.wait(WAIT_TIMEOUT_S)
         self.process = None
 
     def supervisor(self) -> int:
-        """The supervisor's pid."""
-        pid = eventually_sync(lambda: supervisor_pid(self.state), what="a supervisor serves")
+        """Wait for the supervisor and return its PID."""
+        pid = eventually_sync(lambda: supervisor_pid(self.state), what="the supervisor is ready")
         assert pid is not None
         self.supervisors.add(pid)
         return pid
 
-    def _note_supervisor(self) -> None:
+    def _record_supervisor(self) -> None:
         pid = supervisor_pid(self.state)
         if pid is not None:
             self.supervisors.add(pid)
 
     def clean(self) -> None:
-        """Stop what still runs, by its pid."""
+        """Stop the agent subprocess and all of its supervisors."""
         if self.process is not None:
-            self.kill_link()
-        self._note_supervisor()
+            self.kill()
+        self._record_supervisor()
         for pid in self.supervisors:
             if alive(pid) and b"supervisor" in Path(f"/proc/{pid}/cmdline").read_bytes():
                 os.kill(pid, signal.SIGCONT)
@@ -128,13 +125,35 @@ class Agent:
         assert self.application is not None
         return self.application
 
-    def directory(self, order: StartRun) -> Path:
-        """The directories of a run."""
-        return Path(self.live.directories.for_run(RunKey(order.task, order.token)).root)
+    @property
+    def child(self) -> "subprocess.Popen[bytes]":
+        """The agent subprocess, which must have been spawned."""
+        assert self.process is not None
+        return self.process
+
+    @property
+    def session(self) -> RegionSession:
+        assert self.live.session is not None
+        return self.live.session
+
+    @property
+    def supervisor_session(self) -> SupervisorSession:
+        assert self.live.supervisor is not None
+        return self.live.supervisor
+
+    async def session_error(self) -> IntertieError:
+        """Wait until a connection to the region fails, and return the error."""
+        error = await eventually(lambda: self.session.last_error, what="the session fails")
+        assert error is not None
+        return error
+
+    def directory(self, command: StartRun) -> Path:
+        """Return the root directory of a run."""
+        return Path(self.live.directories.for_run(RunKey(command.task, command.token)).root)
 
 
 class Site:
-    """A region and its agents in one directory that any user may pass."""
+    """A scripted region and its agents, in a directory that all users can traverse."""
 
     def __init__(self, root: Path, pki: FederationPki) -> None:
         self.root = root
@@ -145,7 +164,7 @@ class Site:
         self._ids = SystemIds()
 
     def agent(self, name: str = "n1", state: str = "", **settings: Any) -> Agent:
-        """A directory for an agent; nothing runs yet."""
+        """Configure an agent without starting it."""
         directory = self.root / (state or name)
         values: dict[str, Any] = {
             "node": name,
@@ -167,47 +186,49 @@ class Site:
         return agent
 
     def task(self) -> str:
-        """A fresh name of a task."""
+        """Return a new task name."""
         return f"projects/p1/tasks/{task_id(7, self._ids.uuid7())}"
 
-    def order(self, *command: str, task: str = "", **changes: Any) -> StartRun:
-        """The order to start a fresh task."""
-        return start_command(task or self.task(), command, **changes)
+    def command(self, *argv: str, task: str = "", **changes: Any) -> StartRun:
+        """Build a start command for a new task."""
+        return start_command(task or self.task(), argv, **changes)
 
     def python(self, code: str, **changes: Any) -> StartRun:
-        """The order to run a small program."""
-        return self.order(PYTHON, "-I", "-S", "-c", code, **changes)
+        """Build a start command that runs Python code."""
+        return self.command(PYTHON, "-I", "-S", "-c", code, **changes)
 
     def files(self, *files: tuple[str, str, int, int]) -> dict[str, Any]:
-        """Fields of an order: (path, digest, size, mode) each."""
+        """Build the `files` argument of a start command from (path, digest, size, mode) tuples."""
         return {
             "files": tuple(FileRef(path=f[0], sha256=f[1], size=f[2], mode=f[3]) for f in files),
         }
 
-    def hold_blobs(self, held_back: str) -> None:
-        """Let reads of a blob hang, as on a link that passes nothing."""
+    def block_blob(self, blocked_digest: str) -> None:
+        """Make all reads of a blob hang."""
         read = self.region.blobs.read
 
-        async def held(sha256: str, offset: int = 0, limit: int = 0) -> AsyncIterator[bytes]:
-            if sha256 == held_back:
+        async def blocking_read(
+            sha256: str, offset: int = 0, limit: int = 0
+        ) -> AsyncIterator[bytes]:
+            if sha256 == blocked_digest:
                 await asyncio.Event().wait()
             async for chunk in read(sha256, offset, limit):
                 yield chunk
 
-        self.region.blobs.read = held  # type: ignore[method-assign] # the fault that is tested
+        self.region.blobs.read = blocking_read  # type: ignore[method-assign] # the fault that is tested
 
-    async def output(self, order: StartRun, stream: str = "stdout") -> bytes:
-        """What an ended run has printed, as the region keeps it."""
-        end = await self.region.ended(order)
-        kept = [file for file in end.logs if file.path == stream]
-        parts = [await self.region.blobs.get(file.sha256, 1 << 30) for file in reversed(kept)]
+    async def output(self, command: StartRun, stream: str = "stdout") -> bytes:
+        """Wait for a run to end and return its log from the region's blob store."""
+        end = await self.region.ended(command)
+        pieces = [file for file in end.logs if file.path == stream]
+        parts = [await self.region.blobs.get(file.sha256, 1 << 30) for file in reversed(pieces)]
         return b"".join(parts)
 
-    async def print_of(self, node: str, order: StartRun, text: bytes) -> bytes:
-        """Wait until a live run has printed something."""
+    async def wait_output(self, node: str, command: StartRun, text: bytes) -> bytes:
+        """Wait until a live run has printed `text`, and return its output."""
 
         async def printed() -> bytes:
-            chunk = await self.region.read(node, order, "stdout")
+            chunk = await self.region.read(node, command, "stdout")
             return chunk.data if text in chunk.data else b""
 
         return await eventually(printed, every_s=0.05, what=f"{text!r} is printed")

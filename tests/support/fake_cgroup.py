@@ -1,4 +1,4 @@
-"""A pretended cgroup file system: directories on disk that behave as the kernel's do."""
+"""A fake cgroup file system, backed by ordinary directories."""
 
 import os
 import signal
@@ -22,8 +22,7 @@ FILES_V2 = {
 
 
 class FakeCgroupV2(CgroupFs):
-    """Version 2. Knows: files appear with the group and by the parent's subtree_control; an inner
-    group with processes may not hand controllers down; cgroup.kill kills; a busy group stays."""
+    """Emulates cgroup v2: subtree_control, the "no internal processes" rule, kill and rmdir."""
 
     def __init__(self, root: Path, controllers: str, *, has_kill: bool = True) -> None:
         self.root = str(root)
@@ -63,7 +62,7 @@ class FakeCgroupV2(CgroupFs):
             raise FileNotFoundError(2, "no such file", path)
         self.written.append((str(Path(path).relative_to(self.root)), text))
         if name == "cgroup.subtree_control":
-            self._hand_down(group, text.removeprefix("+"))
+            self._enable_controller(group, text.removeprefix("+"))
         elif name == "cgroup.procs":
             self._move(group, int(text))
         elif name == "cgroup.kill":
@@ -71,7 +70,7 @@ class FakeCgroupV2(CgroupFs):
         else:
             Path(path).write_text(text)
 
-    def _hand_down(self, group: Path, name: str) -> None:
+    def _enable_controller(self, group: Path, name: str) -> None:
         inside = group != Path(self.root) and self.pids(f"{group}/cgroup.procs")
         if inside:
             raise OSError(16, "busy", str(group))
@@ -82,8 +81,8 @@ class FakeCgroupV2(CgroupFs):
 
     def _move(self, group: Path, pid: int) -> None:
         for path in Path(self.root).rglob("cgroup.procs"):
-            kept = [each for each in self.pids(str(path)) if each != pid]
-            path.write_text("\n".join(map(str, kept)))
+            remaining = [each for each in self.pids(str(path)) if each != pid]
+            path.write_text("\n".join(map(str, remaining)))
         self.put(str(group), pid)
 
     def _kill(self, group: Path) -> None:
@@ -93,6 +92,6 @@ class FakeCgroupV2(CgroupFs):
             path.write_text("")
 
     def put(self, group: str, *pids: int) -> None:
-        """Pretend that processes are in a group."""
+        """Add PIDs to a cgroup's process list."""
         path = f"{group}/cgroup.procs"
         Path(path).write_text("\n".join(map(str, [*self.pids(path), *pids])))

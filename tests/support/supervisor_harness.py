@@ -1,4 +1,4 @@
-"""A real supervisor in a process of its own, and a link reduced to a blocking socket."""
+"""Run a real supervisor process and talk to it with a blocking client."""
 
 import json
 import os
@@ -8,36 +8,34 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from edge_agent.supervisor import launch, protocol
 from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.protocol import Framer, ProtocolError
-from edge_agent.supervisor.report import ENDED, RUNNING, Ended, RunView
-from edge_agent.supervisor.spec import Limits, StartSpec, Token
+from edge_agent.supervisor.report import ENDED, RUNNING, Ended, RunView, StartFailure
+from edge_agent.supervisor.spec import StartSpec, Token
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
-
-def wait_for(condition: Callable[[], Any], what: str = "condition") -> Any:
-    return eventually_sync(condition, every_s=0.005, what=what)
+T = TypeVar("T")
 
 
-def alive(pid: int) -> bool:
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-    return stat.rpartition(")")[2].split()[0] not in "ZX"
+def wait_for(condition: Callable[[], T | None], what: str = "condition") -> T:
+    """Poll until `condition` returns a true value, and return that value."""
+    value = eventually_sync(condition, every_s=0.005, what=what)
+    assert value is not None
+    return value
 
 
-class Link:
-    """Says hello, sends requests, keeps the notifications it meets."""
+class BlockingClient:
+    """A blocking client of the supervisor that records the notifications it receives."""
 
     def __init__(self, path: str) -> None:
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.settimeout(WAIT_TIMEOUT_S)
         try:
-            self.sock.connect(path)
+            with launch.short_address(path) as address:
+                self.sock.connect(address)
         except OSError:
             self.sock.close()
             raise
@@ -45,10 +43,10 @@ class Link:
         self._frames: list[dict[str, Any]] = []
         self._number = 0
         self.pid = 0
-        self.notes: list[tuple[str, RunView]] = []
+        self.notifications: list[tuple[str, RunView]] = []
 
     def hello(self) -> protocol.Hello:
-        hello = protocol.Hello.from_body(self.ask("hello", versions=[1, 1]))
+        hello = protocol.Hello.from_body(self.request("hello", versions=[1, 1]))
         self.pid = hello.pid
         return hello
 
@@ -57,7 +55,7 @@ class Link:
         self.sock.sendall(protocol.request(self._number, op, **fields))
         return self._number
 
-    def ask(self, op: str, **fields: Any) -> dict[str, Any]:
+    def request(self, op: str, **fields: Any) -> dict[str, Any]:
         return self.receive(self.send(op, **fields))
 
     def receive(self, number: int) -> dict[str, Any]:
@@ -78,52 +76,64 @@ class Link:
             self._frames += [json.loads(line) for line in self._framer.feed(data)]
         frame = self._frames.pop(0)
         if "note" in frame:
-            self.notes.append((frame["note"], RunView.from_body(frame["run"])))
+            self.notifications.append((frame["note"], RunView.from_body(frame["run"])))
         return frame
 
-    def note(self, kind: str, run: str) -> RunView:
+    def wait_notification(self, kind: str, run: str) -> RunView:
         """Wait for a notification."""
         while True:
-            for note, view in self.notes:
+            for note, view in self.notifications:
                 if note == kind and view.run == run:
                     return view
             self.frame()
 
     def start(self, spec: StartSpec) -> RunView:
-        return RunView.from_body(self.ask("start", **spec.to_body()))
+        return RunView.from_body(self.request("start", **spec.to_body()))
 
     def runs(self) -> list[RunView]:
-        return [RunView.from_body(body) for body in self.ask("list")["runs"]]
+        return [RunView.from_body(body) for body in self.request("list")["runs"]]
 
     def run(self, name: str) -> RunView:
         return next(view for view in self.runs() if view.run == name)
 
+    def outcome(self, name: str) -> Ended:
+        """Return the listed outcome of a run that has already ended."""
+        ended = self.run(name).ended
+        assert ended is not None
+        return ended
+
+    def start_failure(self, name: str) -> StartFailure:
+        """Wait for a run to end, and return why it could not start."""
+        failure = self.ended(name).start_failure
+        assert failure is not None
+        return failure
+
     def ended(self, name: str) -> Ended:
-        view = self.note("ended", name)
+        view = self.wait_notification("ended", name)
         assert view.state == ENDED
         assert view.ended is not None
         return view.ended
 
     def running(self, name: str) -> RunView:
-        found: RunView = wait_for(
+        view: RunView = wait_for(
             lambda: next((v for v in self.runs() if v.run == name and v.state == RUNNING), None),
             f"{name} runs",
         )
-        return found
+        return view
 
     def stop(self, run: str, token: Token, reason: str = "asked", **fields: Any) -> RunView:
-        body = self.ask("stop", run=run, token=list(token), reason=reason, **fields)
+        body = self.request("stop", run=run, token=list(token), reason=reason, **fields)
         return RunView.from_body(body)
 
-    def forget(self, run: str, token: Token) -> bool:
-        return bool(self.ask("purge", run=run, token=list(token))["purged"])
+    def purge(self, run: str, token: Token) -> bool:
+        return bool(self.request("purge", run=run, token=list(token))["purged"])
 
     def close(self) -> None:
         self.sock.close()
 
 
-class SupervisorBox:
-    """A state directory with a supervisor in it, and work directories beside it."""
+class SupervisorHarness:
+    """A supervisor with its state directory, and work directories for its runs."""
 
     def __init__(self, root: Path, cgroup: str, t_kill_ms: int = 10_000) -> None:
         self.root = root
@@ -132,30 +142,29 @@ class SupervisorBox:
         self.t_kill_ms = t_kill_ms
         self.node = "-"
         self.process: subprocess.Popen[bytes] | None = None
-        self.links: list[Link] = []
+        self.clients: list[BlockingClient] = []
         self.tasks = 0
 
-    def up(self) -> Link:
+    def up(self) -> BlockingClient:
         command = launch.command(
             str(self.state), cgroup=self.cgroup, t_kill_ms=self.t_kill_ms, node=self.node
         )
         with (self.root / "supervisor.log").open("ab") as log:
             self.process = subprocess.Popen(command, stderr=log)
-        return self.link()
+        return self.connect()
 
-    def link(self) -> Link:
-        link = wait_for(self._connect, f"supervisor serves; {self.log()}")
-        assert isinstance(link, Link)
-        link.hello()
-        self.links.append(link)
-        return link
+    def connect(self) -> BlockingClient:
+        client = wait_for(self._connect, f"the supervisor is ready; {self.log()}")
+        client.hello()
+        self.clients.append(client)
+        return client
 
-    def _connect(self) -> Link | None:
+    def _connect(self) -> BlockingClient | None:
         assert self.process is not None
         if self.process.poll() is not None:
             raise RuntimeError(f"the supervisor has ended: {self.log()}")
         try:
-            return Link(launch.socket_path(str(self.state)))
+            return BlockingClient(launch.socket_path(str(self.state)))
         except (FileNotFoundError, ConnectionRefusedError):
             return None
 
@@ -164,30 +173,35 @@ class SupervisorBox:
         return path.read_text() if path.exists() else ""
 
     def groups(self) -> list[Path]:
-        """The directories of this supervisor's cgroups."""
+        """Return the directories of this supervisor's cgroups."""
         supervisor = json.loads((self.state / "schema.json").read_text())["supervisor"]
-        walk = os.walk("/sys/fs/cgroup")  # where others make and remove groups meanwhile
+        walk = os.walk("/sys/fs/cgroup")  # tolerates directories that disappear
         return [
             Path(at, name) for at, names, _ in walk for name in names if name.endswith(supervisor)
         ]
 
     @property
     def pid(self) -> int:
-        """Of the supervisor itself; `process` is its guard."""
-        assert self.links, "no supervisor was spoken with"
-        return self.links[-1].pid
+        """The supervisor's PID. The process that `up` starts is its watchdog."""
+        assert self.clients, "no client has connected"
+        return self.clients[-1].pid
+
+    @property
+    def watchdog(self) -> subprocess.Popen[bytes]:
+        assert self.process is not None
+        return self.process
 
     def kill(self) -> None:
-        """kill -9 of the supervisor, and wait until its guard is gone too."""
+        """Send SIGKILL to the supervisor and wait for its watchdog to exit."""
         assert self.process is not None
         os.kill(self.pid, signal.SIGKILL)
         self.process.wait(WAIT_TIMEOUT_S)
 
     def down(self) -> None:
-        for link in self.links:
-            link.close()
+        for client in self.clients:
+            client.close()
         if self.process is not None and self.process.poll() is None:
-            if self.links:
+            if self.clients:
                 os.kill(self.pid, signal.SIGCONT)
             self.process.terminate()
             try:
@@ -198,7 +212,7 @@ class SupervisorBox:
     def spec(
         self, *argv: str, task: str = "", n: int = 1, token: Token | None = None, **changes: Any
     ) -> StartSpec:
-        """A start in a fresh work directory."""
+        """Build a start spec with a new work directory."""
         self.tasks += 1
         task = task or f"t{self.tasks}"
         home = self.root / f"work-{self.tasks}"
@@ -223,11 +237,8 @@ class SupervisorBox:
         return spec._replace(**changes)
 
     def python(self, code: str, **changes: Any) -> StartSpec:
-        """A start of a small Python program."""
+        """Build a start spec that runs Python code."""
         return self.spec(sys.executable, "-I", "-S", "-c", code, **changes)
-
-    def limits(self, **limits: int) -> Limits:
-        return Limits(**limits)
 
     def output(self, spec: StartSpec) -> bytes:
         return LogReader(spec.stdout).read(0, 1 << 20).data
@@ -236,6 +247,6 @@ class SupervisorBox:
         wait_for(lambda: text in self.output(spec), f"{text!r} printed")
 
     def printed_pids(self, spec: StartSpec, count: int) -> list[int]:
-        """Pids that the task prints, one a line."""
+        """Wait for the task to print `count` PIDs, one per line, and return them."""
         wait_for(lambda: self.output(spec).count(b"\n") >= count, f"{count} pids printed")
         return [int(word) for word in self.output(spec).split()]

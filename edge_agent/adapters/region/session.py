@@ -81,7 +81,7 @@ class RegionSession:
         margin: LeaseMargin,
         clock: Clock,
         rng: random.Random,
-        backoff: Backoff = Backoff(),
+        backoff: Backoff,
     ) -> None:
         self._stub = stub
         self._to_error = to_error

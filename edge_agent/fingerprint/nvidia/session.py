@@ -90,7 +90,7 @@ def require(function: Callable[..., T], *arguments: Handle) -> T:
 
 @dataclass(frozen=True, slots=True)
 class NvmlSession:
-    """An initialized NVML. Close it once. Sessions are reference-counted, so several may be open."""
+    """An initialized NVML. Close it once. Several sessions may be open at a time."""
 
     driver: str
     cuda: tuple[int, int] | None

@@ -91,7 +91,7 @@ class BackendV2:
 
     @classmethod
     def probe(cls, fs: CgroupFs, parent: str, supervisor_id: str) -> "BackendV2 | None":
-        """Create the supervisor's directory below `parent`, and enable the available controllers."""
+        """Create the supervisor's directory below `parent`, with all available controllers."""
         base = f"{parent}/{PREFIX}{supervisor_id}"
         try:
             _enable(fs, parent, supervisor_id)
@@ -170,8 +170,8 @@ def _enable(fs: CgroupFs, parent: str, supervisor_id: str) -> None:
     supervisor moves itself into a leaf cgroup if necessary.
     """
     available = fs.read(f"{parent}/cgroup.controllers").split()
-    wanted = [name for name in _CONTROLLERS if name in available]
-    missing = [name for name in wanted if not _try_enable(fs, parent, name)]
+    supported = [name for name in _CONTROLLERS if name in available]
+    missing = [name for name in supported if not _try_enable(fs, parent, name)]
     if missing and os.getpid() in fs.pids(f"{parent}/cgroup.procs"):
         leaf = f"{parent}/{_LEAF}-{supervisor_id}"
         fs.mkdir(leaf)

@@ -58,7 +58,7 @@ def become_subreaper() -> None:
 
 
 def die_with_parent(signal_number: int) -> None:
-    """Request a signal when the parent dies. A change of user clears this, so call it afterwards."""
+    """Request a signal when the parent dies. A change of user clears it, so call this later."""
     _prctl(_PR_SET_PDEATHSIG, signal_number)
 
 
@@ -93,7 +93,7 @@ def bind(source: str, target: str) -> Mount:
 
 
 def mount(spec: Mount) -> None:
-    """Call mount(2)."""
+    """Perform a mount."""
     _check(_LIBC.mount(*spec), "mount", spec.target)
 
 

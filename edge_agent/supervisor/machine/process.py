@@ -232,7 +232,7 @@ def _execute(exec_plan: ExecPlan) -> NoReturn:
     first_error: OSError | None = None
     for program in exec_plan.programs:
         try:
-            os.execve(program, exec_plan.argv, exec_plan.env)  # noqa: S606 - no shell is the point
+            os.execve(program, exec_plan.argv, exec_plan.env)  # noqa: S606 - deliberately without a shell
         except OSError as error:
             # A directory on PATH that this user cannot enter also gives EACCES.
             named = program == exec_plan.argv[0] and error.errno != errno.ENOENT

@@ -25,7 +25,7 @@ PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 class Proc(NamedTuple):
-    """Fields of /proc/PID/stat. The PID and `ticks`, the start time, identify a process uniquely."""
+    """Fields of /proc/PID/stat. The PID and `ticks`, the start time, identify a process."""
 
     pid: int
     ppid: int

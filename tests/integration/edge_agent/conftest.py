@@ -1,25 +1,20 @@
-"""Real agents with real supervisors, in this process or in one of their own, and a scripted region."""
+"""Fixtures that run real agents and supervisors against a scripted region."""
 
 import asyncio
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.edge_agent_harness import Agent, Site, alive
+from tests.support.edge_agent_harness import Agent, Site
 from tests.support.pki import federation_pki
-
-
-@pytest.fixture(name="alive")
-def _alive() -> Callable[[int], bool]:
-    return alive
 
 
 @pytest.fixture
 def root() -> Iterator[Path]:
-    """Below pytest's own directories no other user may go."""
+    """A directory that the users of tasks can traverse, unlike pytest's `tmp_path`."""
     directory = Path(tempfile.mkdtemp(prefix="agent-"))
     directory.chmod(0o711)
     yield directory
@@ -28,7 +23,7 @@ def root() -> Iterator[Path]:
 
 @pytest.fixture
 async def site(root: Path, tmp_path: Path) -> AsyncIterator[Site]:
-    """A region that serves."""
+    """A running scripted region. Its agents are stopped after the test."""
     site = Site(root, federation_pki(tmp_path, regions=["eu", "us"]))
     await site.region.up()
     yield site
@@ -42,7 +37,7 @@ async def site(root: Path, tmp_path: Path) -> AsyncIterator[Site]:
 
 @pytest.fixture
 async def agent(site: Site) -> Agent:
-    """One agent that is attached."""
+    """An agent that is connected to the region."""
     agent = site.agent()
     await agent.up()
     await site.region.attached("n1")

@@ -1,4 +1,4 @@
-"""Training checkpoints: saved while the task runs, saved last after it was stopped, resumable."""
+"""Checkpoint snapshots of real tasks, while they run and after they stop."""
 
 from itertools import pairwise
 
@@ -32,63 +32,62 @@ def writer(steps: int) -> str:
     return WRITER.replace("STEPS", str(steps))
 
 
-async def test_checkpoints_are_committed_while_the_task_runs(site: Site, agent: Agent) -> None:
-    order = site.python(writer(10_000), checkpoint_interval_ms=300, checkpoint_settle_ms=150)
-    site.region.send("n1", order)
-    first = await site.region.committed(order, 1)
-    later = await site.region.committed(order, first.step + 1)
+async def test_checkpoints_are_committed_while_task_runs(site: Site, agent: Agent) -> None:
+    command = site.python(writer(10_000), checkpoint_interval_ms=300, checkpoint_settle_ms=150)
+    site.region.send("n1", command)
+    first = await site.region.committed(command, 1)
+    later = await site.region.committed(command, first.step + 1)
     manifest = decode_manifest(await site.region.blobs.get(later.manifest, 1 << 20))
     newest = manifest.files[-1]
     content = await site.region.blobs.get(newest.sha256, 100)
     assert content == f"state {newest.path.split('/')[0].removesuffix('.tmp')}".encode()
-    offers = site.region.record(order).offers
+    offers = site.region.record(command).offers
     assert [o.step for o in offers] == sorted({o.step for o in offers})
     assert all(a.written_boot_ms < b.written_boot_ms for a, b in pairwise(offers))
-    site.region.stop_run("n1", order)
-    await site.region.ended(order)
+    site.region.stop_run("n1", command)
+    await site.region.ended(command)
 
 
-async def test_the_last_checkpoint_of_a_stopped_task_is_told_before_its_end(
-    site: Site, agent: Agent
-) -> None:
-    order = site.python(writer(1), checkpoint_interval_ms=3_600_000)
-    site.region.send("n1", order)
-    await site.print_of("n1", order, b"1\n")
-    site.region.stop_run("n1", order, notice_ms=20_000)
-    end = await site.region.ended(order)
+async def test_final_checkpoint_is_offered_before_end(site: Site, agent: Agent) -> None:
+    command = site.python(writer(1), checkpoint_interval_ms=3_600_000)
+    site.region.send("n1", command)
+    await site.wait_output("n1", command, b"1\n")
+    site.region.stop_run("n1", command, notice_ms=20_000)
+    end = await site.region.ended(command)
     assert end.exit_code == 143
-    book = site.region.record(order)
-    assert book.checkpoint is not None
-    assert b"1000000/state" in await site.region.blobs.get(book.checkpoint.manifest, 1 << 20)
-    assert 0 < book.offers[-1].written_boot_ms <= end.boot_ms
-    kinds = [type(m).__name__ for m in site.region.received if getattr(m, "task", "") == order.task]
+    record = site.region.record(command)
+    assert record.checkpoint is not None
+    assert b"1000000/state" in await site.region.blobs.get(record.checkpoint.manifest, 1 << 20)
+    assert 0 < record.offers[-1].written_boot_ms <= end.boot_ms
+    kinds = [
+        type(m).__name__ for m in site.region.received if getattr(m, "task", "") == command.task
+    ]
     assert kinds.index("CheckpointOffer") < len(kinds) - 1
 
 
-async def test_an_entry_that_vanishes_while_it_is_read_costs_nothing(
-    site: Site, agent: Agent
-) -> None:
+async def test_files_deleted_during_scan_do_not_break_snapshots(site: Site, agent: Agent) -> None:
     drops_the_one_before = "step > 1 and __import__('shutil').rmtree(f'{directory}/{step - 1}')"
     code = (
         writer(100_000)
         .replace("print(step, flush=True)", f"print(step, flush=True); {drops_the_one_before}")
         .replace("time.sleep(0.1)", "time.sleep(0.002)")
     )
-    order = site.python(code, checkpoint_interval_ms=50)
-    site.region.send("n1", order)
-    await site.print_of("n1", order, b"\n500\n")
-    site.region.stop_run("n1", order, notice_ms=10_000)
-    await site.region.ended(order)
-    manifest = site.region.record(order).checkpoint.manifest
-    assert b"1000000/state" in await site.region.blobs.get(manifest, 1 << 20)
+    command = site.python(code, checkpoint_interval_ms=50)
+    site.region.send("n1", command)
+    await site.wait_output("n1", command, b"\n500\n")
+    site.region.stop_run("n1", command, notice_ms=10_000)
+    await site.region.ended(command)
+    checkpoint = site.region.record(command).checkpoint
+    assert checkpoint is not None
+    assert b"1000000/state" in await site.region.blobs.get(checkpoint.manifest, 1 << 20)
 
 
-async def test_an_offer_without_a_verdict_is_made_again(site: Site, agent: Agent) -> None:
+async def test_offer_without_verdict_is_resent(site: Site, agent: Agent) -> None:
     site.region.commits_checkpoints = False
-    order = site.python(writer(1), checkpoint_interval_ms=100)
-    site.region.send("n1", order)
-    await eventually(lambda: len(site.region.record(order).offers) >= 2)
+    command = site.python(writer(1), checkpoint_interval_ms=100)
+    site.region.send("n1", command)
+    await eventually(lambda: len(site.region.record(command).offers) >= 2)
     site.region.commits_checkpoints = True
-    assert (await site.region.committed(order, 1)).step == 1
-    site.region.stop_run("n1", order)
-    await site.region.ended(order)
+    assert (await site.region.committed(command, 1)).step == 1
+    site.region.stop_run("n1", command)
+    await site.region.ended(command)

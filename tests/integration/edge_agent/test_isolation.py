@@ -1,18 +1,18 @@
-"""What a task can reach on its node: its own directories, and nothing of other tasks or of agents."""
+"""A task can access its own directories, but not those of other tasks or of agents."""
 
 import os
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from edge_agent.supervisor.protocol import OWN_MOUNTS
 from intertie.errors import IntertieError
+from intertie.model.agent_session import StartRun
 from tests.support.edge_agent_harness import Agent, Site
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root runs tasks as other users")
 
-LOOK = """
+ACCESS_PROBE = """
 import os, sys
 for path in sys.argv[1:]:
     for look in (os.listdir, lambda p: open(p).read(), lambda p: open(p, "a")):
@@ -25,19 +25,19 @@ print("looked as", os.getuid())
 """
 
 
-async def neighbour(site: Site, agent: Agent) -> Any:
-    """A live task with a file in each of its directories."""
-    order = site.order(
+async def neighbour(site: Site, agent: Agent) -> StartRun:
+    """Start a task that has a file in each of its directories."""
+    command = site.command(
         'for d in "$INTERTIE_WORK_DIR" "$INTERTIE_OUTPUT_DIR" "$INTERTIE_SCRATCH";'
         " do echo secret > $d/secret; chmod 666 $d/secret; done; echo ready; sleep 100",
         shell=True,
     )
-    site.region.send(agent.name, order)
-    await site.print_of(agent.name, order, b"ready")
-    return order
+    site.region.send(agent.name, command)
+    await site.wait_output(agent.name, command, b"ready")
+    return command
 
 
-async def test_a_task_reaches_neither_other_tasks_nor_any_agents_state(site: Site) -> None:
+async def test_task_cannot_access_other_tasks_or_agent_state(site: Site) -> None:
     agents = [site.agent("n1"), site.agent("n2")]
     for agent in agents:
         await agent.up()
@@ -59,7 +59,7 @@ async def test_a_task_reaches_neither_other_tasks_nor_any_agents_state(site: Sit
             identity / "cert.pem",
         ]
     assert all(path.exists() for path in targets)
-    spy = site.python(LOOK.replace("sys.argv[1:]", repr([str(path) for path in targets])))
+    spy = site.python(ACCESS_PROBE.replace("sys.argv[1:]", repr([str(path) for path in targets])))
     site.region.send("n1", spy)
     printed = await site.output(spy)
     first = agents[0].settings["uid_base"]
@@ -70,41 +70,43 @@ async def test_a_task_reaches_neither_other_tasks_nor_any_agents_state(site: Sit
         await site.region.ended(other)
 
 
-async def test_live_tasks_of_a_node_have_users_of_their_own(site: Site, agent: Agent) -> None:
-    orders = [site.order("id -u; sleep 60", shell=True) for _ in range(3)]
-    for order in orders:
-        site.region.send("n1", order)
-    users = {await site.print_of("n1", order, b"\n") for order in orders}
+async def test_concurrent_tasks_have_distinct_users(site: Site, agent: Agent) -> None:
+    commands = [site.command("id -u; sleep 60", shell=True) for _ in range(3)]
+    for command in commands:
+        site.region.send("n1", command)
+    users = {await site.wait_output("n1", command, b"\n") for command in commands}
     assert len(users) == 3
-    for order in orders:
-        site.region.stop_run("n1", order, notice_ms=100)
-        await site.region.ended(order)
+    for command in commands:
+        site.region.stop_run("n1", command, notice_ms=100)
+        await site.region.ended(command)
 
 
-async def test_the_shared_memory_of_a_run_is_its_own(site: Site, agent: Agent) -> None:
-    if OWN_MOUNTS not in agent.live.supervisor.hello.features:
+async def test_shared_memory_is_private(site: Site, agent: Agent) -> None:
+    hello = agent.supervisor_session.hello
+    assert hello is not None
+    if OWN_MOUNTS not in hello.features:
         pytest.skip("no right to mount here")
-    order = site.order("echo mine > /dev/shm/mine; ls /dev/shm; sleep 60", shell=True)
-    site.region.send("n1", order)
-    assert await site.print_of("n1", order, b"\n") == b"mine\n"
+    command = site.command("echo mine > /dev/shm/mine; ls /dev/shm; sleep 60", shell=True)
+    site.region.send("n1", command)
+    assert await site.wait_output("n1", command, b"\n") == b"mine\n"
     assert not Path("/dev/shm/mine").exists()
-    site.region.stop_run("n1", order, notice_ms=100)
-    await site.region.ended(order)
+    site.region.stop_run("n1", command, notice_ms=100)
+    await site.region.ended(command)
 
 
-async def test_a_task_cannot_order_the_supervisor_about(site: Site, agent: Agent) -> None:
+async def test_task_cannot_connect_to_supervisor(site: Site, agent: Agent) -> None:
     socket_path = agent.state / "supervisor" / "supervisor.sock"
     code = (
         "import socket; s = socket.socket(socket.AF_UNIX)\n"
         f"try: s.connect({str(socket_path)!r}); print('CONNECTED')\n"
-        "except OSError as fault: print(fault.strerror)\n"
+        "except OSError as error: print(error.strerror)\n"
     )
-    order = site.python(code)
-    site.region.send("n1", order)
-    assert b"Permission denied" in await site.output(order)
+    command = site.python(code)
+    site.region.send("n1", command)
+    assert b"Permission denied" in await site.output(command)
 
 
-async def test_a_state_directory_that_tasks_cannot_reach_is_refused(site: Site) -> None:
+async def test_unreachable_state_directory_is_rejected(site: Site) -> None:
     closed = site.root / "closed"
     closed.mkdir(mode=0o700)
     agent = site.agent(state="closed/n1")

@@ -1,4 +1,4 @@
-"""The agent as a process: what it refuses to start with, what it shows, what a full disk does."""
+"""The agent as a process: startup errors, metrics, signals and a full disk."""
 
 import asyncio
 import os
@@ -6,25 +6,26 @@ import signal
 import subprocess
 import sys
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import RunState
 from tests.support.edge_agent_harness import Agent, Site
-from tests.support.waiting import eventually, let_pass
+from tests.support.processes import alive
+from tests.support.waiting import let_pass
 
 
-async def test_a_state_directory_serves_one_agent(site: Site, agent: Agent) -> None:
+async def test_state_directory_is_locked_by_one_agent(site: Site, agent: Agent) -> None:
     other = site.agent("n2", state="n1")
     with pytest.raises(IntertieError) as refusal:
         await other.up()
     assert refusal.value.reason is Reason.STATE_DIR_IN_USE
 
 
-async def test_a_state_directory_of_a_newer_supervisor_is_refused(site: Site) -> None:
+async def test_newer_supervisor_state_is_rejected(site: Site) -> None:
     agent = site.agent()
     supervisor = agent.state / "supervisor"
     supervisor.mkdir(parents=True)
@@ -34,7 +35,7 @@ async def test_a_state_directory_of_a_newer_supervisor_is_refused(site: Site) ->
     assert refusal.value.reason is Reason.STATE_DIR_NEWER
 
 
-async def test_a_metrics_port_that_is_taken_is_named(site: Site, agent: Agent) -> None:
+async def test_metrics_port_in_use_is_named(site: Site, agent: Agent) -> None:
     other = site.agent("n2", metrics_port=agent.live.metrics_port)
     with pytest.raises(IntertieError, match=str(agent.live.metrics_port)) as refusal:
         await other.up()
@@ -42,38 +43,38 @@ async def test_a_metrics_port_that_is_taken_is_named(site: Site, agent: Agent) -
 
 
 async def test_metrics_and_health_are_served(site: Site, agent: Agent) -> None:
-    order = site.order("sleep", "60")
-    site.region.send("n1", order)
-    await site.region.reported(order, RunState.RUNNING)
+    command = site.command("sleep", "60")
+    site.region.send("n1", command)
+    await site.region.reported(command, RunState.RUNNING)
 
-    def look(path: str) -> str:
+    def fetch(path: str) -> str:
         url = f"http://127.0.0.1:{agent.live.metrics_port}/{path}"
         with urllib.request.urlopen(url) as reply:
             return str(reply.read().decode())
 
-    shown = await _off_loop(look, "metrics")
-    assert "intertie_agent_runs 1.0" in shown
-    assert "intertie_agent_attached 1.0" in shown
-    assert await _off_loop(look, "healthz") == "ok\n"
-    site.region.stop_run("n1", order, notice_ms=100)
-    await site.region.ended(order)
+    body = await asyncio.to_thread(fetch, "metrics")
+    assert "intertie_agent_runs 1.0" in body
+    assert "intertie_agent_attached 1.0" in body
+    assert await asyncio.to_thread(fetch, "healthz") == "ok\n"
+    site.region.stop_run("n1", command, notice_ms=100)
+    await site.region.ended(command)
 
 
-async def test_a_terminated_link_leaves_its_tasks_running(site: Site, alive: Any) -> None:
+async def test_terminated_agent_leaves_tasks_running(site: Site) -> None:
     agent = site.agent()
     agent.spawn()
     await site.region.attached("n1")
-    order = site.order("echo $$; sleep 60", shell=True)
-    site.region.send("n1", order)
-    pid = int(await site.print_of("n1", order, b"\n"))
+    command = site.command("echo $$; sleep 60", shell=True)
+    site.region.send("n1", command)
+    pid = int(await site.wait_output("n1", command, b"\n"))
     agent.supervisor()
-    agent.process.send_signal(signal.SIGTERM)
-    assert await _off_loop(agent.process.wait, 20) == 0
+    agent.child.send_signal(signal.SIGTERM)
+    assert await asyncio.to_thread(agent.child.wait, 20) == 0
     agent.process = None
     assert alive(pid)
 
 
-async def test_the_probes_of_a_node_are_told_in_its_hello(site: Site) -> None:
+async def test_hello_contains_fingerprint(site: Site) -> None:
     agent = site.agent(capacity__cpu="1", capacity__memory="64MiB")
     agent.spawn()
     await site.region.attached("n1")
@@ -83,27 +84,23 @@ async def test_the_probes_of_a_node_are_told_in_its_hello(site: Site) -> None:
     assert capability.isolation == ("user" if os.geteuid() == 0 else "none")
 
 
-async def test_a_region_of_another_identity_gets_no_link(site: Site) -> None:
+async def test_agent_rejects_region_with_wrong_identity(site: Site) -> None:
     agent = site.agent(region="us")
     await agent.up()
-    await eventually(lambda: agent.live.session.last_error is not None)
-    assert agent.live.session.last_error.reason is Reason.UNREACHABLE
+    assert (await agent.session_error()).reason is Reason.UNREACHABLE
     assert not site.region.hellos
 
 
-async def test_an_agent_with_a_certificate_of_another_region_is_refused(
-    site: Site, tmp_path: Path
-) -> None:
+async def test_certificate_of_other_region_is_rejected(site: Site, tmp_path: Path) -> None:
     stranger = site.pki.directory("us:node/n1")
     agent = site.agent(identity_dir=str(stranger))
     await agent.up()
-    await eventually(lambda: agent.live.session.last_error is not None)
-    assert agent.live.session.last_error.reason is Reason.UNREACHABLE
+    assert (await agent.session_error()).reason is Reason.UNREACHABLE
 
 
 @pytest.fixture
-def small_disk(root: Path) -> Any:
-    """A file system of 1 MiB where the journal of n1 will be."""
+def small_disk(root: Path) -> Iterator[Path]:
+    """A 1 MiB file system mounted at the journal directory of n1."""
     mounted = root / "n1" / "journal"
     mounted.mkdir(parents=True)
     mount = ["mount", "-t", "tmpfs", "-o", "size=1m,mode=0700", "tmpfs", str(mounted)]
@@ -114,19 +111,17 @@ def small_disk(root: Path) -> Any:
     subprocess.run(["umount", "-l", str(mounted)], check=True)
 
 
-async def test_a_full_disk_accepts_nothing_new_keeps_running_and_recovers(
-    small_disk: Path, site: Site, alive: Any
-) -> None:
+async def test_full_disk_blocks_new_runs_and_recovers(small_disk: Path, site: Site) -> None:
     agent = site.agent()
     await agent.up()
     await site.region.attached("n1")
-    before = site.order("echo $$; sleep 3", shell=True)
+    before = site.command("echo $$; sleep 3", shell=True)
     site.region.send("n1", before)
-    pid = int(await site.print_of("n1", before, b"\n"))
+    pid = int(await site.wait_output("n1", before, b"\n"))
     ballast = small_disk / "ballast"
     with pytest.raises(OSError, match="No space"):
         _fill(ballast)
-    during = site.order("/bin/true", env={"LARGE": "x" * 100_000})
+    during = site.command("/bin/true", env={"LARGE": "x" * 100_000})
     site.region.send("n1", during)
     await let_pass(1.0, "the disk is full")
     assert alive(pid)
@@ -138,7 +133,7 @@ async def test_a_full_disk_accepts_nothing_new_keeps_running_and_recovers(
     assert (await site.region.ended(during)).exit_code == 0
 
 
-def test_a_wrong_setting_ends_the_process_with_its_exit_code() -> None:
+def test_invalid_setting_exits_with_code_2() -> None:
     command = [sys.executable, "-m", "edge_agent", "--set=node=n1", "--set=colour=1"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 2
@@ -149,7 +144,3 @@ def _fill(path: Path) -> None:
     with path.open("wb", buffering=0) as file:
         while True:
             file.write(b"z" * 4_096)
-
-
-async def _off_loop(call: Any, *arguments: Any) -> Any:
-    return await asyncio.to_thread(call, *arguments)

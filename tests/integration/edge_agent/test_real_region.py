@@ -1,4 +1,4 @@
-"""A real agent under a real regional scheduler, with the region's own tasks."""
+"""A real agent with a real region, running native tasks."""
 
 import asyncio
 import json
@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
+from typer.testing import CliRunner, Result
 
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
@@ -31,14 +31,14 @@ from regional.adapters.run_reader import RunReader
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
 from regional.metering.store import LogStore
-from tests.support.edge_agent_harness import Site
+from tests.support.edge_agent_harness import Agent, Site
 from tests.support.waiting import eventually
 
 SMALL = Resources(cpu=100, memory=64 << 20, disk=32 << 20)
 
 
 class Pool:
-    """A region that works for itself only, and its operator."""
+    """A region without a federation, and its operator's client."""
 
     def __init__(self, site: Site) -> None:
         self.site = site
@@ -72,12 +72,12 @@ class Pool:
             self.region = None
 
     @property
-    def stub(self) -> Any:
+    def stub(self) -> PoolServiceStub:
         name = self.site.pki.spiffe_id("eu:scheduler").dns_name
         return self.channels.stub(f"127.0.0.1:{self.port}", name, PoolServiceStub)
 
-    async def cli(self, *arguments: str) -> Any:
-        """The command line as the region's operator; a thread, for it has a loop of its own."""
+    async def cli(self, *arguments: str) -> Result:
+        """Run the CLI as the region's operator, in a thread because it has its own event loop."""
         operator = str(self.site.pki.directory("eu:operator/o1", path=self.site.root / "operator"))
         access = RegionAccess(id="eu", endpoint=f"127.0.0.1:{self.port}", identity=operator)
         context = Context(
@@ -94,7 +94,7 @@ class Pool:
         return await asyncio.to_thread(CliRunner().invoke, app, command, env=environment)
 
     async def ok(self, *arguments: str) -> Any:
-        """What a command that must succeed prints."""
+        """Run a CLI command that must succeed, and return its JSON output."""
         done = await self.cli(*arguments)
         assert done.exit_code == 0, done.output
         return json.loads(done.stdout)
@@ -109,11 +109,11 @@ class Pool:
         return str((await self.stub.CreateNativeTask(request)).task)
 
     async def read(self, task: str, offset: int) -> ByteChunk:
-        """A chunk of stdout, as the federation asks for it."""
+        """Read a chunk of stdout the way the federation does."""
         assert self.region is not None
         assert self.region._store is not None
         blobs = BlobStore(str(self.site.root / "region" / "blobs"))
-        question = ReadBytes(
+        request = ReadBytes(
             id=0,
             task=task,
             run=1,
@@ -128,7 +128,7 @@ class Pool:
         egress = Egress(self.region._commit_loop, "DE", self.region._clock)
         index = CheckpointIndex(blobs, self.region._clock)
         reader = RunReader(self.region._store, blobs, self.region.nodes.read, egress, index)
-        answer = await reader.read(question)
+        answer = await reader.read(request)
         assert isinstance(answer, ByteChunk)
         return answer
 
@@ -145,19 +145,19 @@ class Pool:
         return await eventually(reached, every_s=0.05, what=f"{task} is {state}")
 
     async def records(self, task: str, kind: str) -> list[dict[str, Any]]:
-        """Leaves of the region's own metering log."""
+        """Return a task's records of one kind from the region's metering log."""
         assert self.region is not None
         assert self.region._store is not None
         log = LogStore(self.region._store, dict, "", "eu")
         state = await log.load()
-        found = []
+        values = []
         async for batch in log.leaves(0, state.size):
-            found += [json.loads(leaf) for leaf in batch]
+            values += [json.loads(leaf) for leaf in batch]
         id_ = task.rpartition("/")[2]
-        return [leaf for leaf in found if leaf["kind"] == kind and leaf.get("task") == id_]
+        return [leaf for leaf in values if leaf["kind"] == kind and leaf.get("task") == id_]
 
     async def ended(self, task: str) -> dict[str, Any]:
-        """The record of a run's end, once it is in the log."""
+        """Wait for the run's `run_end` record in the metering log."""
 
         async def recorded() -> dict[str, Any] | None:
             ends = await self.records(task, "run_end")
@@ -169,7 +169,7 @@ class Pool:
         return dict(end)
 
     async def held_ms(self, task: str) -> int:
-        """Held time of all usage records of a run."""
+        """Return the total metered time of a run."""
         usage = await self.records(task, "usage")
         return sum(leaf["boot_ms"] for leaf in usage if leaf["meter"] == "mem.held_mib_ms")
 
@@ -184,15 +184,15 @@ async def pool(site: Site) -> AsyncIterator[Pool]:
 
 
 @pytest.fixture
-async def node(site: Site, pool: Pool) -> Any:
-    """A node that is attached to the region, and has beaten once."""
+async def node(site: Site, pool: Pool) -> Agent:
+    """An agent that is connected to the region."""
     agent = site.agent(scheduler=f"127.0.0.1:{pool.port}")
     await agent.up()
-    await agent.live.session.is_up.wait()
+    await agent.session.is_up.wait()
     return agent
 
 
-async def test_a_task_runs_and_its_usage_is_complete_in_the_log(pool: Pool, node: Any) -> None:
+async def test_task_runs_with_complete_usage_records(pool: Pool, node: Agent) -> None:
     task = await pool.submit('sleep 0.3; echo 42 > "$INTERTIE_OUTPUT_DIR/answer"', ("answer",))
     end = await pool.ended(task)
     assert (end["outcome"], end["complete"]) == ("SUCCEEDED", True)
@@ -202,9 +202,7 @@ async def test_a_task_runs_and_its_usage_is_complete_in_the_log(pool: Pool, node
     assert output.path == "answer"
 
 
-async def test_a_bounded_log_is_read_by_offset_and_from_its_end_live_and_after(
-    site: Site, pool: Pool
-) -> None:
+async def test_truncated_log_is_readable_during_and_after_run(site: Site, pool: Pool) -> None:
     agent = site.agent(scheduler=f"127.0.0.1:{pool.port}", task__log_bytes="64 KiB")
     await agent.up()
     lines = 40_000
@@ -230,12 +228,12 @@ async def test_a_bounded_log_is_read_by_offset_and_from_its_end_live_and_after(
             await pool.state(task, "ENDED")
 
 
-async def test_a_restarted_region_finds_its_runs_and_loses_nothing(pool: Pool, node: Any) -> None:
+async def test_restarted_region_keeps_runs_and_usage(pool: Pool, node: Agent) -> None:
     long = await pool.submit("sleep 4; exit 3")
     short = await pool.submit("sleep 1")
     await pool.state(long, "RUNNING")
     await pool.down()
-    await eventually(lambda: not node.live.session.is_up.is_set())
+    await eventually(lambda: not node.session.is_up.is_set())
     await pool.up()
     for task, code in ((short, 0), (long, 3)):
         end = await pool.ended(task)
@@ -245,8 +243,8 @@ async def test_a_restarted_region_finds_its_runs_and_loses_nothing(pool: Pool, n
 
 
 @pytest.mark.parametrize("ends", ["meanwhile", "later"])
-async def test_an_agent_that_lost_its_journal_runs_nothing_again_and_tells_the_end(
-    pool: Pool, node: Any, tmp_path: Path, ends: str
+async def test_agent_with_lost_journal_reports_run_without_restarting_it(
+    pool: Pool, node: Agent, tmp_path: Path, ends: str
 ) -> None:
     go = node.state.parent / "go"
     script = (
@@ -273,18 +271,15 @@ async def test_an_agent_that_lost_its_journal_runs_nothing_again_and_tells_the_e
     assert await pool.held_ms(task) == end["boot_ms"] > 0
 
 
-async def test_a_node_that_kills_slower_than_its_region_counts_on_does_not_attach(
-    site: Site, pool: Pool
-) -> None:
+async def test_node_with_excessive_kill_time_does_not_connect(site: Site, pool: Pool) -> None:
     slow = site.agent("n2", scheduler=f"127.0.0.1:{pool.port}", timing__kill="3s")
     await slow.up()
-    link = slow.live.session
-    await eventually(lambda: link.last_error, what="the refusal")
-    assert (link.last_error.reason, link.is_up.is_set()) == (Reason.CONFIG_INVALID, False)
-    assert "timing.kill" in link.last_error.message
+    error = await slow.session_error()
+    assert (error.reason, slow.session.is_up.is_set()) == (Reason.CONFIG_INVALID, False)
+    assert "timing.kill" in error.message
 
 
-async def test_an_evicted_task_is_stopped_and_says_so(pool: Pool, node: Any) -> None:
+async def test_evicted_task_is_stopped_and_recorded(pool: Pool, node: Agent) -> None:
     task = await pool.submit("sleep 100")
     await pool.state(task, "RUNNING")
     request = pb.EvictRunRequest(task=task, reason="space", request_id=SystemIds().uuid7())
@@ -293,14 +288,14 @@ async def test_an_evicted_task_is_stopped_and_says_so(pool: Pool, node: Any) -> 
     assert (end["outcome"], end["complete"]) == ("EVICTED", True)
 
 
-async def test_many_short_tasks_are_all_accounted_for(pool: Pool, node: Any) -> None:
+async def test_many_short_tasks_are_all_metered(pool: Pool, node: Agent) -> None:
     tasks = [await pool.submit("true") for _ in range(60)]
     for task in tasks:
         end = await pool.ended(task)
         assert (end["outcome"], end["complete"]) == ("SUCCEEDED", True)
 
 
-async def test_the_loss_of_the_supervisor_places_a_run_anew(pool: Pool, node: Any) -> None:
+async def test_supervisor_crash_ends_run_with_complete_usage(pool: Pool, node: Agent) -> None:
     task = await pool.submit("sleep 2")
     await pool.state(task, "RUNNING")
     os.kill(node.supervisor(), signal.SIGKILL)
@@ -323,8 +318,8 @@ outputs: [{path: answer}]
 """
 
 
-async def test_an_operator_submits_a_native_task_with_its_directory(
-    pool: Pool, node: Any, tmp_path: Path
+async def test_operator_submits_native_task_with_workdir(
+    pool: Pool, node: Agent, tmp_path: Path
 ) -> None:
     directory = tmp_path / "code"
     directory.mkdir()
@@ -332,10 +327,10 @@ async def test_an_operator_submits_a_native_task_with_its_directory(
     (directory / "words").write_text("ANSWER=42")
     file = tmp_path / "task.yaml"
     file.write_text(NATIVE)
-    made = await pool.ok("pool", "submit-native", str(file))
-    end = await pool.ended(made["task"])
-    assert end["outcome"] == "SUCCEEDED", await pool.run(made["task"])
-    (output,) = (await pool.run(made["task"])).outputs
+    created = await pool.ok("pool", "submit-native", str(file))
+    end = await pool.ended(created["task"])
+    assert end["outcome"] == "SUCCEEDED", await pool.run(created["task"])
+    (output,) = (await pool.run(created["task"])).outputs
     blobs = BlobStore(str(pool.site.root / "region" / "blobs"))
     read = blobs.read(output.sha256, 0, 10)
     assert b"".join([part async for part in read]) == b"42"
@@ -349,9 +344,9 @@ async def test_an_operator_submits_a_native_task_with_its_directory(
         ("exit 3", ("--propagate-exit-code",), 3, "FAILED"),
     ],
 )
-async def test_an_operator_waits_for_a_native_task(
+async def test_operator_waits_for_native_task(
     pool: Pool,
-    node: Any,
+    node: Agent,
     tmp_path: Path,
     script: str,
     flags: tuple[str, ...],
@@ -368,9 +363,7 @@ async def test_an_operator_waits_for_a_native_task(
     assert f"{printed['task'].rpartition('/')[2]}: {outcome}" in done.stderr
 
 
-async def test_an_operator_gives_up_waiting_and_the_task_goes_on(
-    pool: Pool, node: Any, tmp_path: Path
-) -> None:
+async def test_wait_timeout_leaves_task_running(pool: Pool, node: Agent, tmp_path: Path) -> None:
     file = tmp_path / "task.yaml"
     file.write_text(f"run: {{command: sleep 100, shell: true}}\n{NATIVE_RESOURCES}")
     waiting = ("pool", "submit-native", str(file), "--wait", "--timeout", "1")
@@ -381,13 +374,13 @@ async def test_an_operator_gives_up_waiting_and_the_task_goes_on(
     await pool.state(live["task"], "RUNNING")
 
 
-async def test_an_operator_sees_nodes_and_runs_evicts_and_corrects(pool: Pool, node: Any) -> None:
+async def test_operator_lists_evicts_and_adjusts_usage(pool: Pool, node: Agent) -> None:
     task = await pool.submit("sleep 100")
     await pool.state(task, "RUNNING")
     (listed,) = (await pool.ok("node", "list"))["nodes"]
-    shown = await pool.ok("node", "show", node.name)
-    assert listed["name"] == shown["name"] == f"nodes/{node.name}"
-    assert shown["runs"] == 1
+    body = await pool.ok("node", "show", node.name)
+    assert listed["name"] == body["name"] == f"nodes/{node.name}"
+    assert body["runs"] == 1
     assert (await pool.cli("node", "show", "n9")).exit_code == Exit.NOT_FOUND
     (live,) = (await pool.ok("run", "list", "--live"))["runs"]
     assert (live["task"], live["native"]) == (task, True)
@@ -400,7 +393,7 @@ async def test_an_operator_sees_nodes_and_runs_evicts_and_corrects(pool: Pool, n
     adjust = ("metering", "adjust", str(usage["seq"]), "--by", "-1", "--reason", "agreed")
     assert (await pool.ok(*adjust))["rid"] == f"{usage['rid']}/adj/1"
 
-    async def corrected() -> Any:
+    async def corrected() -> list[dict[str, Any]]:
         return await pool.records(task, "adjustment")
 
     (record,) = await eventually(corrected, every_s=0.1, what="the correction in the log")

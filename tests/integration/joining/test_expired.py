@@ -57,7 +57,7 @@ def test_node_with_an_expired_certificate_logs_how_to_rejoin(
     harness.join_node(harness.token("node", config="eu.toml"), tmp_path / "n1", region, "n1")
     expire(tmp_path / "n1" / "identity", tmp_path / "eu" / "ca")
     harness.serve_agent(tmp_path / "n1")
-    alarm = r"ALARM: the certificate has ended.*`intertie (token create --role node --name n1)`"
+    alarm = r"ALARM: the certificate has expired.*`intertie (token create --role node --name n1)`"
     eventually_sync(lambda: re.search(alarm, log_file.read_text()), what="the alarm")
     command = re.search(alarm, log_file.read_text())
     assert command is not None

@@ -1,45 +1,34 @@
-"""A real supervisor in a process of its own, and a link reduced to a blocking socket."""
+"""Fixtures that run a real supervisor process."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.support.supervisor_harness import SupervisorBox, alive, wait_for
-
-
-@pytest.fixture(name="wait_for")
-def _wait_for() -> Callable[[Callable[[], Any], str], Any]:
-    return wait_for
-
-
-@pytest.fixture(name="alive")
-def _alive() -> Callable[[int], bool]:
-    return alive
+from tests.support.supervisor_harness import SupervisorHarness
 
 
 @pytest.fixture(params=["auto", "none"])
-def box(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SupervisorBox]:
-    """With cgroups (where this machine lets us) and without."""
-    box = SupervisorBox(tmp_path, request.param)
-    yield box
-    box.down()
+def harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SupervisorHarness]:
+    """A supervisor with cgroups (if the host allows them), and one without."""
+    harness = SupervisorHarness(tmp_path, request.param)
+    yield harness
+    harness.down()
 
 
 @pytest.fixture
-def auto_box(tmp_path: Path) -> Iterator[SupervisorBox]:
-    """With whatever containment this machine offers."""
-    box = SupervisorBox(tmp_path, "auto")
-    yield box
-    box.down()
+def auto_harness(tmp_path: Path) -> Iterator[SupervisorHarness]:
+    """A supervisor with the best containment that the host offers."""
+    harness = SupervisorHarness(tmp_path, "auto")
+    yield harness
+    harness.down()
 
 
 @pytest.fixture
-def other_box(tmp_path: Path) -> Iterator[SupervisorBox]:
+def other_harness(tmp_path: Path) -> Iterator[SupervisorHarness]:
     """Another node's supervisor on the same host."""
     root = tmp_path / "other"
     root.mkdir()
-    box = SupervisorBox(root, "auto")
-    yield box
-    box.down()
+    harness = SupervisorHarness(root, "auto")
+    yield harness
+    harness.down()

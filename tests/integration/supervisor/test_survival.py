@@ -1,11 +1,10 @@
-"""Who dies with whom: link, supervisor, tasks; deadlines that hold while nobody watches."""
+"""What happens to tasks and deadlines when the agent, supervisor or watchdog fails."""
 
 import json
 import os
 import signal
 import subprocess
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,77 +12,78 @@ from edge_agent.supervisor import launch, protocol
 from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import ENDED, RUNNING
-from edge_agent.supervisor.spec import StartSpec, Token
-from tests.support.supervisor_harness import SupervisorBox
+from edge_agent.supervisor.spec import Limits, StartSpec, Token
+from tests.support.processes import alive
+from tests.support.supervisor_harness import BlockingClient, SupervisorHarness, wait_for
 
 MS = 1_000_000
 
 
-def test_tasks_go_on_while_link_is_away(box: SupervisorBox, wait_for: Any) -> None:
-    link = box.up()
-    lives = box.spec("sleep", "600")
-    ends = box.spec("sh", "-c", "while [ ! -e go ]; do sleep 0.01; done; exit 4")
-    link.start(lives)
-    link.start(ends)
-    link.running(lives.run)
-    link.running(ends.run)
-    link.close()
+def test_tasks_continue_while_agent_is_disconnected(harness: SupervisorHarness) -> None:
+    client = harness.up()
+    lives = harness.spec("sleep", "600")
+    ends = harness.spec("sh", "-c", "while [ ! -e go ]; do sleep 0.01; done; exit 4")
+    client.start(lives)
+    client.start(ends)
+    client.running(lives.run)
+    client.running(ends.run)
+    client.close()
     Path(ends.cwd, "go").touch()
-    again = box.link()
+    again = harness.connect()
     wait_for(lambda: again.run(ends.run).state == ENDED, "the end is listed")
-    assert again.run(ends.run).ended.code == 4
+    assert again.outcome(ends.run).code == 4
     assert again.run(lives.run).state == RUNNING
 
 
-def test_a_supervisor_leaves_the_session_of_who_started_it(box: SupervisorBox) -> None:
-    box.up()
-    assert os.getsid(box.pid) == box.pid != os.getsid(0)
+def test_supervisor_detaches_from_session(harness: SupervisorHarness) -> None:
+    harness.up()
+    assert os.getsid(harness.pid) == harness.pid != os.getsid(0)
 
 
-def test_a_run_past_its_deadline_is_killed_while_link_is_away(
-    box: SupervisorBox, wait_for: Any
-) -> None:
-    link = box.up()
-    spec = box.spec(
+def test_deadline_is_enforced_while_agent_is_disconnected(harness: SupervisorHarness) -> None:
+    client = harness.up()
+    deadline_ns = linux.boot_ns() + 1_000 * MS
+    spec = harness.spec(
         "sh",
         "-c",
         "trap '' TERM; while :; do sleep 1; done",
-        deadline_boot_ns=linux.boot_ns() + 1_000 * MS,
+        deadline_boot_ns=deadline_ns,
         grace_ms=300,
     )
-    link.start(spec)
-    pid = link.running(spec.run).pid
-    link.close()
+    client.start(spec)
+    pid = client.running(spec.run).pid
+    assert pid is not None
+    client.close()
     wait_for(lambda: not Path(f"/proc/{pid}").exists(), "the task is dead")
-    assert linux.boot_ns() >= spec.deadline_boot_ns + 299 * MS
-    again = box.link()
+    assert linux.boot_ns() >= deadline_ns + 299 * MS
+    again = harness.connect()
     wait_for(lambda: again.run(spec.run).state == ENDED, "the end is listed")
-    ended = again.run(spec.run).ended
+    ended = again.outcome(spec.run)
     assert (ended.by, ended.signal) == ("DEADLINE", signal.SIGKILL)
-    assert ended.boot_ns - spec.deadline_boot_ns < 5_000 * MS
+    assert ended.boot_ns - deadline_ns < 5_000 * MS
 
 
-def test_a_deadline_moves_only_later_and_only_by_its_own_boot_clock(box: SupervisorBox) -> None:
-    link = box.up()
-    boot_id = link.hello().boot_id
+def test_extend_only_postpones_and_checks_boot_id(harness: SupervisorHarness) -> None:
+    client = harness.up()
+    boot_id = client.hello().boot_id
     first = linux.boot_ns() + 1_000 * MS
-    spec = box.spec("sleep", "600", deadline_boot_ns=first)
-    stays = box.spec("sleep", "600")
-    link.start(spec)
-    link.start(stays)
+    spec = harness.spec("sleep", "600", deadline_boot_ns=first)
+    stays = harness.spec("sleep", "600")
+    client.start(spec)
+    client.start(stays)
     with pytest.raises(ProtocolError) as refused:
-        link.ask("extend", deadline_boot_ns=first * 2, boot_id="another boot", runs=None)
+        client.request("extend", deadline_boot_ns=first * 2, boot_id="another boot", runs=None)
     assert refused.value.reason == protocol.BOOT_MISMATCH
     later = first + 200 * MS
-    asked = {"boot_id": boot_id, "runs": None}
-    assert link.ask("extend", deadline_boot_ns=later, **asked) == {"extended": 1}
-    assert link.ask("extend", deadline_boot_ns=first, **asked) == {"extended": 1}
-    assert link.run(spec.run).deadline_boot_ns == later
-    assert link.run(stays.run).deadline_boot_ns is None
-    ended = link.ended(spec.run)
+    fields = {"boot_id": boot_id, "runs": None}
+    assert client.request("extend", deadline_boot_ns=later, **fields) == {"extended": 1}
+    assert client.request("extend", deadline_boot_ns=first, **fields) == {"extended": 1}
+    assert client.run(spec.run).deadline_boot_ns == later
+    assert client.run(stays.run).deadline_boot_ns is None
+    ended = client.ended(spec.run)
     assert ended.by == "DEADLINE"
     assert ended.boot_ns >= later
-    assert link.run(stays.run).state == RUNNING
+    assert client.run(stays.run).state == RUNNING
 
 
 SAVES = (
@@ -97,67 +97,65 @@ SAVES = (
 )
 
 
-def test_a_task_that_saves_when_its_lease_ends_gets_its_time(box: SupervisorBox) -> None:
-    link = box.up()
+def test_task_gets_grace_period_at_lease_expiry(harness: SupervisorHarness) -> None:
+    client = harness.up()
     slow = SAVES.replace("os._exit(5)", "time.sleep(0.3); os._exit(5)")
-    spec = box.python(slow, deadline_boot_ns=linux.boot_ns() + 1_500 * MS, grace_ms=60_000)
-    link.start(spec)
-    box.wait_output(spec, b"ready")
-    ended = link.ended(spec.run)
+    spec = harness.python(slow, deadline_boot_ns=linux.boot_ns() + 1_500 * MS, grace_ms=60_000)
+    client.start(spec)
+    harness.wait_output(spec, b"ready")
+    ended = client.ended(spec.run)
     assert (ended.by, ended.reason, ended.code) == ("DEADLINE", "deadline", 5)
     notice = json.loads(Path(spec.cwd, "saved").read_text())
     assert (notice["by"], notice["reason"]) == ("DEADLINE", "deadline")
     assert 4_000 * MS < notice["kill_boot_ns"] - notice["term_boot_ns"] <= 5_000 * MS
 
 
-def test_a_task_that_does_not_stop_is_dead_within_t_kill_of_its_deadline(
-    box: SupervisorBox, alive: Any
-) -> None:
-    box.t_kill_ms = 2_000
-    link = box.up()
-    spec = box.spec(
+def test_task_is_dead_within_t_kill_of_deadline(harness: SupervisorHarness) -> None:
+    harness.t_kill_ms = 2_000
+    client = harness.up()
+    deadline_ns = linux.boot_ns() + 1_000 * MS
+    spec = harness.spec(
         "sh",
         "-c",
         "trap 'echo term' TERM; echo ready; while :; do sleep 0.05; done",
-        deadline_boot_ns=linux.boot_ns() + 1_000 * MS,
+        deadline_boot_ns=deadline_ns,
         grace_ms=60_000,
     )
-    link.start(spec)
-    box.wait_output(spec, b"ready")
-    pid = link.running(spec.run).pid
-    ended = link.ended(spec.run)
+    client.start(spec)
+    harness.wait_output(spec, b"ready")
+    pid = client.running(spec.run).pid
+    assert pid is not None
+    ended = client.ended(spec.run)
     assert (ended.by, ended.signal) == ("DEADLINE", signal.SIGKILL)
     assert not alive(pid)
-    assert b"term" in box.output(spec)
-    assert 999 * MS <= ended.boot_ns - spec.deadline_boot_ns < 2_000 * MS
+    assert b"term" in harness.output(spec)
+    assert 999 * MS <= ended.boot_ns - deadline_ns < 2_000 * MS
 
 
-def test_after_a_freeze_the_overdue_run_is_killed_before_anything_is_reported(
-    box: SupervisorBox, alive: Any, wait_for: Any
-) -> None:
-    link = box.up()
-    spec = box.python(SAVES, grace_ms=100, deadline_boot_ns=linux.boot_ns() + 1_000 * MS)
-    link.start(spec)
-    pid = link.running(spec.run).pid
-    box.wait_output(spec, b"ready")
-    os.kill(box.pid, signal.SIGSTOP)
-    over = spec.deadline_boot_ns + spec.grace_ms * MS
+def test_overdue_run_is_killed_first_after_freeze(harness: SupervisorHarness) -> None:
+    client = harness.up()
+    deadline_ns = linux.boot_ns() + 1_000 * MS
+    spec = harness.python(SAVES, grace_ms=100, deadline_boot_ns=deadline_ns)
+    client.start(spec)
+    pid = client.running(spec.run).pid
+    assert pid is not None
+    harness.wait_output(spec, b"ready")
+    os.kill(harness.pid, signal.SIGSTOP)
+    over = deadline_ns + spec.grace_ms * MS
     wait_for(lambda: linux.boot_ns() > over, "deadline and grace pass")
     assert alive(pid)
-    number = link.send("list")
-    os.kill(box.pid, signal.SIGCONT)
-    (body,) = link.receive(number)["runs"]
+    number = client.send("list")
+    os.kill(harness.pid, signal.SIGCONT)
+    (body,) = client.receive(number)["runs"]
     assert body["state"] != RUNNING
     assert body["stopping"] == "DEADLINE" or body["ended"]["by"] == "DEADLINE"
     wait_for(lambda: not alive(pid), "the task is dead")
-    assert link.ended(spec.run).signal == signal.SIGKILL
+    assert client.ended(spec.run).signal == signal.SIGKILL
     assert not Path(spec.cwd, "saved").exists()
 
 
-def test_tasks_die_with_the_supervisor_and_the_next_one_reports_them_lost(
-    box: SupervisorBox, alive: Any, wait_for: Any
-) -> None:
-    link = box.up()
+def test_tasks_die_with_supervisor_and_are_reported_lost(harness: SupervisorHarness) -> None:
+    client = harness.up()
     code = (
         "import os,time\n"
         "if os.fork() == 0:\n"
@@ -166,30 +164,31 @@ def test_tasks_die_with_the_supervisor_and_the_next_one_reports_them_lost(
         "os.write(1, b'%d\\n' % os.getpid())\n"
         "while True: time.sleep(600)\n"
     )
-    spec = box.python(code, limits=box.limits(memory_bytes=1 << 28))
-    done = box.spec("true")
-    link.start(done)
-    finished = link.ended(done.run)
-    link.start(spec)
-    pids = box.printed_pids(spec, 2)
-    main = link.running(spec.run).pid
+    spec = harness.python(code, limits=Limits(memory_bytes=1 << 28))
+    done = harness.spec("true")
+    client.start(done)
+    finished = client.ended(done.run)
+    client.start(spec)
+    pids = harness.printed_pids(spec, 2)
+    main = client.running(spec.run).pid
+    assert main is not None
     assert main in pids
-    box.kill()
+    harness.kill()
     wait_for(lambda: not alive(main), "the first process died with the supervisor")
-    again = box.up()
+    again = harness.up()
     assert not any(alive(pid) for pid in pids)
-    lost = again.run(spec.run).ended
+    lost = again.outcome(spec.run)
     assert (lost.by, lost.code, lost.unkillable) == ("LOST", None, False)
-    assert again.run(done.run).ended == finished
+    assert again.outcome(done.run) == finished
     with pytest.raises(ProtocolError) as refused:
         again.start(spec._replace(run=spec.run.replace("runs/1", "runs/9")))
     assert refused.value.reason == protocol.STALE_TOKEN
-    box.down()
-    third = box.up()
-    assert third.run(spec.run).ended == lost
+    harness.down()
+    third = harness.up()
+    assert third.outcome(spec.run) == lost
 
 
-LEAVES_ALL = (
+ESCAPES = (
     "import os,time\n"
     "if os.fork() == 0:\n"
     "    os.setsid()\n"
@@ -200,143 +199,143 @@ LEAVES_ALL = (
     "os.write(1, b'%d\\n' % os.getpid())\n"
     "while True: time.sleep(600)\n"
 )
-"""Forks a process that leaves its session, its parent and its environment."""
+"""Forks a process that escapes its session, parent and environment."""
 
 
-def test_all_of_a_task_dies_with_the_supervisor_though_no_other_supervisor_begins(
-    box: SupervisorBox, alive: Any
-) -> None:
-    box.t_kill_ms = 5_000
-    link = box.up()
-    spec = box.python(LEAVES_ALL)
-    link.start(spec)
-    pids = box.printed_pids(spec, 2)
+def test_watchdog_kills_tasks_of_dead_supervisor(harness: SupervisorHarness) -> None:
+    harness.t_kill_ms = 5_000
+    client = harness.up()
+    spec = harness.python(ESCAPES)
+    client.start(spec)
+    pids = harness.printed_pids(spec, 2)
     assert all(alive(pid) for pid in pids)
-    os.killpg(box.pid, signal.SIGKILL)
-    box.process.wait(20)
+    os.killpg(harness.pid, signal.SIGKILL)
+    harness.watchdog.wait(20)
     assert not any(alive(pid) for pid in pids)
 
 
-def test_a_supervisor_that_loses_its_guard_ends_its_tasks_and_itself(
-    box: SupervisorBox, alive: Any, wait_for: Any
-) -> None:
-    spec = box.python(LEAVES_ALL)
-    box.up().start(spec)
-    pids = [box.pid, *box.printed_pids(spec, 2)]
-    box.process.kill()
-    box.process.wait(20)
+def test_supervisor_shuts_down_when_watchdog_dies(harness: SupervisorHarness) -> None:
+    spec = harness.python(ESCAPES)
+    harness.up().start(spec)
+    pids = [harness.pid, *harness.printed_pids(spec, 2)]
+    harness.watchdog.kill()
+    harness.watchdog.wait(20)
     wait_for(lambda: not any(alive(pid) for pid in pids), "all have ended")
 
 
-def test_what_left_session_and_environment_is_found_after_supervisor_and_guard_died_together(
-    box: SupervisorBox, alive: Any, wait_for: Any
-) -> None:
-    spec = box.python(LEAVES_ALL)
-    box.up().start(spec)
-    pids = box.printed_pids(spec, 2)
+def test_recovery_finds_escaped_process_after_both_die(harness: SupervisorHarness) -> None:
+    spec = harness.python(ESCAPES)
+    harness.up().start(spec)
+    pids = harness.printed_pids(spec, 2)
     for number in (signal.SIGSTOP, signal.SIGKILL):
-        os.kill(box.process.pid, number)
-        os.kill(box.pid, number)
-    box.process.wait(20)
-    wait_for(lambda: not alive(box.pid), "the supervisor is dead")
-    assert any(alive(pid) for pid in pids), "nobody was left to kill it"
-    assert box.up().run(spec.run).ended.by == "LOST"
+        os.kill(harness.watchdog.pid, number)
+        os.kill(harness.pid, number)
+    harness.watchdog.wait(20)
+    wait_for(lambda: not alive(harness.pid), "the supervisor is dead")
+    assert any(alive(pid) for pid in pids), "the escaped process must survive"
+    assert harness.up().outcome(spec.run).by == "LOST"
     assert not any(alive(pid) for pid in pids)
 
 
-def test_a_shutdown_stops_every_task_and_refuses_new_ones(box: SupervisorBox) -> None:
-    link = box.up()
-    spec = box.spec(
+def test_shutdown_stops_all_tasks(harness: SupervisorHarness) -> None:
+    client = harness.up()
+    spec = harness.spec(
         "sh", "-c", "trap 'sleep 0.3; exit 0' TERM; echo ready; while :; do sleep 0.05; done"
     )
-    link.start(spec)
-    box.wait_output(spec, b"ready\n")
-    box.process.terminate()
-    assert link.note("ended", spec.run).ended.by == "SHUTDOWN"
-    assert box.process.wait(20) == 0
+    client.start(spec)
+    harness.wait_output(spec, b"ready\n")
+    harness.watchdog.terminate()
+    assert client.ended(spec.run).by == "SHUTDOWN"
+    assert harness.watchdog.wait(20) == 0
 
 
-def test_a_second_supervisor_on_the_same_directory_gives_up(auto_box: SupervisorBox) -> None:
-    auto_box.up()
-    second = subprocess.run(auto_box.process.args, capture_output=True, timeout=20, check=False)
+def test_second_supervisor_on_same_directory_exits(auto_harness: SupervisorHarness) -> None:
+    auto_harness.up()
+    second = subprocess.run(
+        auto_harness.watchdog.args, capture_output=True, timeout=20, check=False
+    )
     assert second.returncode == 3
     assert b"locked" in second.stderr
 
 
-def test_a_directory_of_a_newer_version_is_refused_with_the_remedy(auto_box: SupervisorBox) -> None:
-    auto_box.up()
-    auto_box.down()
-    (auto_box.state / "schema.json").write_text(json.dumps({"schema": 99, "supervisor": "x"}))
-    newer = subprocess.run(auto_box.process.args, capture_output=True, timeout=20, check=False)
+def test_newer_state_directory_is_rejected_with_remedy(auto_harness: SupervisorHarness) -> None:
+    auto_harness.up()
+    auto_harness.down()
+    (auto_harness.state / "schema.json").write_text(json.dumps({"schema": 99, "supervisor": "x"}))
+    newer = subprocess.run(auto_harness.watchdog.args, capture_output=True, timeout=20, check=False)
     assert newer.returncode == 4
     assert b"use the version that wrote it" in newer.stderr
 
 
-def _start_until_refused(box: SupervisorBox, link: Any) -> tuple[StartSpec, ProtocolError]:
-    """The last block of the journal has room for a few records even on a full disk."""
+def _start_until_refused(
+    harness: SupervisorHarness, client: BlockingClient
+) -> tuple[StartSpec, ProtocolError]:
+    """Start runs until one fails. The journal's last block fits a few even on a full disk."""
     for _ in range(50):
-        spec = box.spec("true")
+        spec = harness.spec("true")
         try:
-            link.start(spec)
-        except ProtocolError as fault:
-            return spec, fault
-    raise AssertionError("a full disk refuses nothing")
+            client.start(spec)
+        except ProtocolError as error:
+            return spec, error
+    raise AssertionError("no start was rejected on the full disk")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to mount")
-def test_a_full_disk_stops_acks_but_no_task_and_heals(
-    tmp_path: Path, auto_box: SupervisorBox, wait_for: Any
+def test_full_disk_blocks_replies_but_not_tasks_and_recovers(
+    tmp_path: Path, auto_harness: SupervisorHarness
 ) -> None:
-    auto_box.state.mkdir()
+    auto_harness.state.mkdir()
     mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=64k", "none", str(auto_box.state)], check=False
+        ["mount", "-t", "tmpfs", "-o", "size=64k", "none", str(auto_harness.state)], check=False
     )
     if mounted.returncode:
         pytest.skip("no tmpfs here")
     try:
-        link = auto_box.up()
-        runs = auto_box.spec("sh", "-c", "while [ ! -e go ]; do sleep 0.01; done; exit 6")
-        link.start(runs)
-        link.running(runs.run)
-        filler = auto_box.state / "filler"
+        client = auto_harness.up()
+        runs = auto_harness.spec("sh", "-c", "while [ ! -e go ]; do sleep 0.01; done; exit 6")
+        client.start(runs)
+        client.running(runs.run)
+        filler = auto_harness.state / "filler"
         with pytest.raises(OSError, match="No space"):
             filler.write_bytes(bytes(1 << 20))
-        refused_spec, fault = _start_until_refused(auto_box, link)
-        assert fault.reason == protocol.STORE_UNAVAILABLE
-        assert fault.message.endswith("free disk space, then retry")
+        refused_spec, error = _start_until_refused(auto_harness, client)
+        assert error.reason == protocol.STORE_UNAVAILABLE
+        assert error.message.endswith("free disk space, then retry")
         Path(runs.cwd, "go").touch()
         wait_for(
-            lambda: not Path(f"/proc/{link.notes[0][1].pid}").exists(), "the task has finished"
+            lambda: not Path(f"/proc/{client.notifications[0][1].pid}").exists(),
+            "the task has finished",
         )
         with pytest.raises(ProtocolError):
-            link.runs()
-        told = [note for note, view in link.notes if view.run == runs.run]
-        assert told == ["started"]
+            client.runs()
+        reported = [note for note, view in client.notifications if view.run == runs.run]
+        assert reported == ["started"]
         filler.unlink()
-        assert link.ended(runs.run).code == 6
-        assert link.ended(refused_spec.run).start_failure.errno == "ENOSPC"
-        fresh = auto_box.spec("true")
-        link.start(fresh)
-        assert link.ended(fresh.run).code == 0
+        assert client.ended(runs.run).code == 6
+        assert client.start_failure(refused_spec.run).errno == "ENOSPC"
+        fresh = auto_harness.spec("true")
+        client.start(fresh)
+        assert client.ended(fresh.run).code == 0
     finally:
-        auto_box.down()
-        subprocess.run(["umount", str(auto_box.state)], check=True)
+        auto_harness.down()
+        subprocess.run(["umount", str(auto_harness.state)], check=True)
 
 
-def test_a_task_cannot_speak_to_the_supervisor(box: SupervisorBox) -> None:
-    link = box.up()
+def test_task_cannot_use_supervisor_socket(harness: SupervisorHarness) -> None:
+    client = harness.up()
     code = (
-        "import socket\n"
-        f"s = socket.socket(socket.AF_UNIX); s.connect({str(box.state / 'supervisor.sock')!r})\n"
+        "import os, socket\n"
+        f"s = socket.socket(socket.AF_UNIX); os.chdir({str(harness.state)!r})\n"
+        "s.connect('supervisor.sock')\n"
         "s.settimeout(5)\n"
         "try:\n"
         "    s.sendall(b'{}\\n'); print(s.recv(10))\n"
         "except OSError as e: print('refused')\n"
     )
-    spec = box.python(code)
-    link.start(spec)
-    link.ended(spec.run)
-    assert box.output(spec) in (b"b''\n", b"refused\n")
+    spec = harness.python(code)
+    client.start(spec)
+    client.ended(spec.run)
+    assert harness.output(spec) in (b"b''\n", b"refused\n")
 
 
 @pytest.mark.parametrize(
@@ -352,11 +351,11 @@ def test_a_task_cannot_speak_to_the_supervisor(box: SupervisorBox) -> None:
     ],
     ids=["text", "array", "no id", "no hello", "unknown op", "newer version", "too long"],
 )
-def test_a_bad_request_is_refused_and_the_supervisor_serves_on(
-    auto_box: SupervisorBox, line: bytes, reason: str
+def test_invalid_request_is_rejected_without_crash(
+    auto_harness: SupervisorHarness, line: bytes, reason: str
 ) -> None:
-    link = auto_box.up()
-    other = auto_box._connect()
+    client = auto_harness.up()
+    other = auto_harness._connect()
     assert other is not None
     try:
         other.sock.sendall(line)
@@ -364,65 +363,65 @@ def test_a_bad_request_is_refused_and_the_supervisor_serves_on(
         assert frame["error"]["reason"] == reason
     finally:
         other.close()
-    assert link.runs() == []
+    assert client.runs() == []
 
 
-def test_the_socket_and_the_state_are_for_the_owner_only(auto_box: SupervisorBox) -> None:
-    auto_box.up()
-    assert auto_box.state.stat().st_mode & 0o777 == 0o700
-    assert (auto_box.state / "supervisor.sock").stat().st_mode & 0o777 == 0o600
+def test_socket_and_state_are_private(auto_harness: SupervisorHarness) -> None:
+    auto_harness.up()
+    assert auto_harness.state.stat().st_mode & 0o777 == 0o700
+    assert (auto_harness.state / "supervisor.sock").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_flood_of_runs_is_served_and_forgotten(auto_box: SupervisorBox) -> None:
-    link = auto_box.up()
-    specs = [auto_box.spec("true") for _ in range(60)]
+def test_burst_of_runs_is_served_and_purged(auto_harness: SupervisorHarness) -> None:
+    client = auto_harness.up()
+    specs = [auto_harness.spec("true") for _ in range(60)]
     for spec in specs:
-        link.send("start", **spec.to_body())
+        client.send("start", **spec.to_body())
     for spec in specs:
-        assert link.ended(spec.run).code == 0
+        assert client.ended(spec.run).code == 0
     for spec in specs:
-        assert link.forget(spec.run, spec.token)
-    assert link.ask("status")["runs"] == 0
+        assert client.purge(spec.run, spec.token)
+    assert client.request("status")["runs"] == 0
     with pytest.raises(ProtocolError):
-        link.start(specs[0]._replace(token=Token(1, 1, 1)))
+        client.start(specs[0]._replace(token=Token(1, 1, 1)))
 
 
-def test_a_supervisor_does_not_hold_the_streams_of_who_started_it(auto_box: SupervisorBox) -> None:
-    command = launch.command(str(auto_box.state))
+def test_supervisor_closes_caller_streams(auto_harness: SupervisorHarness) -> None:
+    command = launch.command(str(auto_harness.state))
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as supervisor:
         assert supervisor.stdout is not None
         assert supervisor.stdout.read() == b""
         assert supervisor.poll() is None
-        auto_box.process = supervisor
-        auto_box.link()
+        auto_harness.process = supervisor
+        auto_harness.connect()
         supervisor.terminate()
         assert supervisor.wait(20) == 0
 
 
-def test_groups_that_a_dead_supervisor_left_are_removed_by_another_when_old_and_empty(
-    auto_box: SupervisorBox, other_box: SupervisorBox
+def test_abandoned_cgroups_are_removed_when_old_and_empty(
+    auto_harness: SupervisorHarness, other_harness: SupervisorHarness
 ) -> None:
-    link = auto_box.up()
-    if not link.hello().backend.startswith("cgroup"):
+    client = auto_harness.up()
+    if not client.hello().backend.startswith("cgroup"):
         pytest.skip("no cgroups here")
-    spec = auto_box.spec("true")
-    link.start(spec)
-    link.ended(spec.run)
-    bases = auto_box.groups()
+    spec = auto_harness.spec("true")
+    client.start(spec)
+    client.ended(spec.run)
+    bases = auto_harness.groups()
     assert bases
     for base in bases:
         os.utime(base, (0, 0))
-    other_box.up()
-    assert auto_box.groups() == bases, "its supervisor lives"
-    other_box.down()
-    auto_box.kill()
-    other_box.up()
-    assert auto_box.groups() == []
-    again = auto_box.up()
-    fresh = auto_box.spec("true")
+    other_harness.up()
+    assert auto_harness.groups() == bases, "its supervisor is alive"
+    other_harness.down()
+    auto_harness.kill()
+    other_harness.up()
+    assert auto_harness.groups() == []
+    again = auto_harness.up()
+    fresh = auto_harness.spec("true")
     again.start(fresh)
     assert again.ended(fresh.run).code == 0
-    auto_box.kill()
-    other_box.down()
-    other_box.up()
-    assert auto_box.groups(), "young: its supervisor may come back"
+    auto_harness.kill()
+    other_harness.down()
+    other_harness.up()
+    assert auto_harness.groups(), "recent cgroups are kept"

@@ -21,8 +21,8 @@ MUTANTS = (
         ("OWN", "I2a"),
         (
             Cut(
-                "edge_agent.domain.lease:Lease._reach",
-                "(lease_ms - self._reserve.ms)",
+                "edge_agent.domain.lease:Lease._extend",
+                "(lease_ms - self._margin.ms)",
                 "lease_ms",
             ),
         ),
@@ -33,8 +33,8 @@ MUTANTS = (
         ("OWN", "I2a"),
         (
             Cut(
-                "edge_agent.domain.processes:Processes.launch",
-                "if not ready or (run.is_move and not core.lease.holds(core.now.boot_ns)):",
+                "edge_agent.domain.processes:ProcessReconciler.try_start",
+                "if not ready or (run.is_move and not self._lease.is_valid(now_ns)):",
                 "if not ready:",
             ),
         ),
@@ -45,8 +45,8 @@ MUTANTS = (
         ("I13",),
         (
             Cut(
-                "edge_agent.domain.core:AgentCore.keep_samples",
-                "self.emit(Write(SHARD, SAMPLE, sample_key(sample), sample))",
+                "edge_agent.domain.outbox:Outbox.add_samples",
+                "self._step.emit(Write(SHARD, SAMPLE, _row_key(sample), sample))",
                 "pass",
             ),
         ),
@@ -57,7 +57,7 @@ MUTANTS = (
         ("L2", "L3"),
         (
             Cut(
-                "edge_agent.domain.outbox:Telling.attached",
+                "edge_agent.domain.outbox:Outbox.on_session_opened",
                 "self.flush(run)",
                 "pass",
             ),
@@ -69,8 +69,8 @@ MUTANTS = (
         ("L2", "L3"),
         (
             Cut(
-                "edge_agent.domain.commands:Orders.stop_ordered",
-                "self.stop(run, stop)",
+                "edge_agent.domain.commands:CommandHandler.on_stop",
+                "self._stop(run, stop)",
                 "pass",
             ),
         ),
@@ -81,8 +81,8 @@ MUTANTS = (
         ("L4",),
         (
             Cut(
-                "edge_agent.domain.outbox:Telling.unkillable",
-                "if not told.unkillable:",
+                "edge_agent.domain.outbox:Outbox.send_unkillable",
+                "if not sent.unkillable:",
                 "if True:",
             ),
         ),

@@ -254,9 +254,9 @@ MUTANTS = (
                 "return decide(NONE, want(Residency()), ",
             ),
             Cut(
-                "edge_agent.domain.commands:Orders._accept",
-                "if not ruling.allowed:",
-                "if ruling is None:",
+                "edge_agent.domain.commands:CommandHandler._accept",
+                "if not decision.allowed:",
+                "if decision is None:",
             ),
         ),
     ),

@@ -1,24 +1,16 @@
-"""A core without a shell: rows kept as a store keeps them, effects sorted, time under control."""
-
-from collections.abc import Callable
+"""Fixtures for tests of the agent's core."""
 
 import pytest
 
-from tests.support.edge_agent import Desk
+from tests.support.edge_agent import CoreHarness
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk().ready()
+def agent() -> CoreHarness:
+    return CoreHarness().ready()
 
 
 @pytest.fixture
-def bare_desk() -> Desk:
-    """Neither supervisor nor region yet."""
-    return Desk()
-
-
-@pytest.fixture(scope="session")
-def make_desk() -> Callable[[], Desk]:
-    """For properties: a fresh one for each example."""
-    return lambda: Desk().ready()
+def offline_agent() -> CoreHarness:
+    """A core that is not yet connected to a supervisor or a region."""
+    return CoreHarness()

@@ -1,4 +1,4 @@
-"""The agent's configuration: what is refused, and how."""
+"""Parsing and validation of the agent's configuration."""
 
 import subprocess
 import sys
@@ -26,7 +26,7 @@ def read(**changes: Any) -> Config:
     return load(Config, flags=flags, environment={})
 
 
-def test_sizes_and_durations_are_written_as_people_write_them() -> None:
+def test_sizes_and_durations_accept_units() -> None:
     settings = read(
         cache="2GiB", timing__kill="1500ms", capacity__cpu="1.5", capacity__memory="512MiB"
     ).as_settings()
@@ -35,12 +35,12 @@ def test_sizes_and_durations_are_written_as_people_write_them() -> None:
     assert (settings.cpu, settings.memory) == (1_500, 512 << 20)
 
 
-def test_the_path_of_tasks_is_a_list_of_directories() -> None:
+def test_task_path_is_split_into_directories() -> None:
     assert read(task_path="/a/bin:/b/bin").as_settings().task_path == ("/a/bin", "/b/bin")
 
 
 @pytest.mark.parametrize(
-    ("key", "value", "words"),
+    ("key", "value", "fragment"),
     [
         ("node", "Not A Node", "node"),
         ("region", "X", "region"),
@@ -53,12 +53,12 @@ def test_the_path_of_tasks_is_a_list_of_directories() -> None:
         ("uid_bas", "1", "nearest is uid_base"),
     ],
 )
-def test_a_wrong_setting_is_named(key: str, value: str, words: str) -> None:
-    with pytest.raises(IntertieError, match=words):
+def test_invalid_setting_is_named_in_error(key: str, value: str, fragment: str) -> None:
+    with pytest.raises(IntertieError, match=fragment):
         read(**{key: value})
 
 
-def test_without_root_or_with_base_zero_tasks_have_our_own_user(
+def test_tasks_use_agent_user_without_root_or_with_uid_base_zero(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert read(uid_base="0").as_settings().first_uid is None
@@ -68,7 +68,7 @@ def test_without_root_or_with_base_zero_tasks_have_our_own_user(
     assert read().as_settings().first_uid == 60_000
 
 
-def test_check_validates_and_runs_nothing(tmp_path: Path) -> None:
+def test_check_flag_only_validates(tmp_path: Path) -> None:
     good = tmp_path / "agent.toml"
     good.write_text("".join(f'{key} = "{value}"\n' for key, value in GOOD.items()))
     bad = tmp_path / "bad.toml"

@@ -1,4 +1,4 @@
-"""What the core decides about runs: orders, phases, ends."""
+"""How the agent's core starts, stops, ends and reconciles runs."""
 
 from typing import Any
 
@@ -11,7 +11,6 @@ from edge_agent.domain.events import (
     ProcessEnd,
     ProcessUpdated,
     PurgeRun,
-    RunKey,
     SavedCheckpoint,
     Stage,
     Staged,
@@ -23,436 +22,443 @@ from edge_agent.domain.events import (
     SupervisorDown,
 )
 from edge_agent.domain.run import REPORTED_STATE, TRANSITIONS
-from intertie.model.agent_session import AckRun, CheckpointOffer, StartRun, UsageSample
+from intertie.model.agent_session import (
+    AckRun,
+    AgentRunUpdate,
+    CheckpointOffer,
+    StartRun,
+    UsageSample,
+)
 from intertie.model.spec import FileRef
 from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.runtime.effects import Tick
 from intertie.values import changed
-from tests.support.edge_agent import Desk
+from tests.support.edge_agent import CoreHarness, key_of
 
 FILE = StoredFile(path="a", sha256="ab" * 32, size=3)
 
 
-def key_of(order: Any) -> RunKey:
-    return RunKey(order.task, order.token)
-
-
-def test_the_phases_of_a_node_are_moves_that_a_region_knows() -> None:
+def test_phase_transitions_map_to_valid_run_state_transitions() -> None:
     for before, followers in TRANSITIONS.items():
         for after in followers:
             a, b = REPORTED_STATE[before], REPORTED_STATE[after]
             assert a is b or b in RUN_TRANSITIONS[a], f"{before} -> {after}"
 
 
-def test_a_run_without_files_is_launched_at_once_under_its_own_row(desk: Desk) -> None:
-    order = desk.start()
-    launch = desk.outward[-1]
-    assert launch == StartProcess(key_of(order), order, 0, None, "k1")
-    assert desk.rows["command", str(key_of(order))] == order
-    assert [u.state for u in desk.updates(order)] == [RunState.STARTING]
+def test_run_without_files_is_stored_and_started_immediately(agent: CoreHarness) -> None:
+    command = agent.start()
+    launch = agent.effects[-1]
+    assert launch == StartProcess(key_of(command), command, 0, None, "k1")
+    assert agent.rows["command", str(key_of(command))] == command
+    assert [u.state for u in agent.updates(command)] == [RunState.STARTING]
 
 
-def test_a_repeated_order_starts_nothing_twice(desk: Desk) -> None:
-    order = desk.start()
-    desk.start()
-    assert desk.outward == [StartProcess(key_of(order), order, 0, None, "k1")]
-    assert len([u for u in desk.updates(order) if u.state is RunState.STARTING]) == 2
+def test_duplicate_start_command_starts_one_process(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.start()
+    assert agent.effects == [StartProcess(key_of(command), command, 0, None, "k1")]
+    assert len([u for u in agent.updates(command) if u.state is RunState.STARTING]) == 2
 
 
-def test_files_are_staged_before_a_run_is_launched(desk: Desk) -> None:
-    order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
-    assert desk.outward == [Stage(key_of(order), order, 0)]
-    desk.tell(Staged(key=key_of(order), resumed_step=9))
-    assert isinstance(desk.outward[-1], StartProcess)
-    process = desk.runs(order)
-    desk.exits(process)
-    assert desk.end(order).resumed_step == 9
+def test_files_are_staged_before_start(agent: CoreHarness) -> None:
+    command = agent.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
+    assert agent.effects == [Stage(key_of(command), command, 0)]
+    agent.handle(Staged(key=key_of(command), resumed_step=9))
+    assert isinstance(agent.effects[-1], StartProcess)
+    process = agent.report_running(command)
+    agent.report_exit(process)
+    assert agent.end(command).resumed_step == 9
 
 
-def test_a_failed_staging_ends_the_run_with_closed_books(desk: Desk) -> None:
-    order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
-    desk.tell(StagingFailed(key=key_of(order), message="no such blob"))
-    assert desk.end(order).evidence == {"staging": "no such blob"}
-    assert [(s.boot_ms, s.final) for s in desk.samples(order)] == [(0, True)]
+def test_failed_staging_ends_run_with_final_sample(agent: CoreHarness) -> None:
+    command = agent.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
+    agent.handle(StagingFailed(key=key_of(command), message="no such blob"))
+    assert agent.end(command).evidence == {"staging": "no such blob"}
+    assert [(s.boot_ms, s.final) for s in agent.samples(command)] == [(0, True)]
 
 
-def test_a_stop_while_staging_abandons_it_and_ends_the_run(desk: Desk) -> None:
-    order = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
-    assert CancelStaging(key_of(order)) in desk.stop(order)
-    assert desk.end(order).evidence == {"stopped": "asked"}
-    assert desk.tell(Staged(key=key_of(order), resumed_step=0)) == []
+def test_stop_during_staging_cancels_it_and_ends_run(agent: CoreHarness) -> None:
+    command = agent.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
+    assert CancelStaging(key_of(command)) in agent.stop(command)
+    assert agent.end(command).evidence == {"stopped": "asked"}
+    assert agent.handle(Staged(key=key_of(command), resumed_step=0)) == []
 
 
-def test_a_stop_of_a_launched_run_goes_to_the_supervisor(desk: Desk) -> None:
-    order = desk.start()
-    desk.runs(order)
-    halt = next(e for e in desk.stop(order, notice_ms=700) if isinstance(e, StopProcess))
-    assert (halt.n, halt.notice_ms, halt.reason) == (1, 700, "asked")
-    assert desk.updates(order)[-1].state is RunState.STOPPING
+def test_stop_of_started_run_is_sent_to_driver(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.report_running(command)
+    stop = next(e for e in agent.stop(command, notice_ms=700) if isinstance(e, StopProcess))
+    assert (stop.n, stop.notice_ms, stop.reason) == (1, 700, "asked")
+    assert agent.updates(command)[-1].state is RunState.STOPPING
 
 
-def test_a_stop_between_launch_and_start_is_not_lost(desk: Desk) -> None:
-    order = desk.start()
-    desk.stop(order)
-    desk.tell(StartRejected(key=key_of(order), retry=True))
-    assert desk.end(order).evidence == {"stopped": "asked"}
+def test_stop_ends_run_whose_start_is_rejected(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.stop(command)
+    agent.handle(StartRejected(key=key_of(command), retry=True))
+    assert agent.end(command).evidence == {"stopped": "asked"}
 
 
-def test_a_stop_that_finds_no_process_ends_the_run(desk: Desk) -> None:
-    order = desk.start()
-    desk.stop(order)
-    desk.tell(StopTargetMissing(key_of(order)))
-    assert desk.end(order).evidence == {"stopped": "asked"}
+def test_stop_without_process_ends_run(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.stop(command)
+    agent.handle(StopTargetMissing(key_of(command)))
+    assert agent.end(command).evidence == {"stopped": "asked"}
 
 
-def test_a_second_stop_hastens_the_first(desk: Desk) -> None:
-    order = desk.start()
-    desk.runs(order)
-    desk.stop(order, notice_ms=9_000)
-    halts = [e for e in desk.stop(order, Outcome.SUPERSEDED, 0) if isinstance(e, StopProcess)]
-    assert [halt.notice_ms for halt in halts] == [0]
+def test_second_stop_shortens_notice(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.report_running(command)
+    agent.stop(command, notice_ms=9_000)
+    stops = [e for e in agent.stop(command, Outcome.SUPERSEDED, 0) if isinstance(e, StopProcess)]
+    assert [stop.notice_ms for stop in stops] == [0]
 
 
-def test_a_refused_launch_is_tried_again_only_where_that_helps(desk: Desk) -> None:
-    order = desk.start()
-    desk.tell(StartRejected(key=key_of(order), retry=True))
-    assert any(isinstance(e, StartProcess) for e in desk.tick(1.1))
-    desk.tell(StartRejected(key=key_of(order), retry=False, evidence={"errno": "E2BIG"}))
-    assert desk.end(order).evidence == {"errno": "E2BIG"}
+def test_only_temporary_start_rejection_is_retried(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.handle(StartRejected(key=key_of(command), retry=True))
+    assert any(isinstance(e, StartProcess) for e in agent.tick(1.1))
+    agent.handle(StartRejected(key=key_of(command), retry=False, evidence={"errno": "E2BIG"}))
+    assert agent.end(command).evidence == {"errno": "E2BIG"}
 
 
-def test_an_older_order_is_refused_while_a_newer_run_is_here(desk: Desk) -> None:
-    desk.start(sub=3)
-    old = desk.start(sub=2)
-    assert "superseded" in desk.end(old).evidence
-    assert len([e for e in desk.outward if isinstance(e, StartProcess)]) == 1
+def test_older_token_is_rejected_while_newer_run_exists(agent: CoreHarness) -> None:
+    agent.start(sub=3)
+    old = agent.start(sub=2)
+    assert "superseded" in agent.end(old).evidence
+    assert len([e for e in agent.effects if isinstance(e, StartProcess)]) == 1
 
 
-def test_a_newer_order_stops_what_runs_under_the_older(desk: Desk) -> None:
-    old = desk.start(sub=1)
-    process = desk.runs(old)
-    new = desk.start(sub=2)
-    halt = next(e for e in desk.outward if isinstance(e, StopProcess))
-    assert (halt.key, halt.notice_ms) == (key_of(old), 0)
-    desk.exits(process, exit_code=None, signal=9, evidence={"superseded": "1"})
-    assert "superseded" in desk.end(old).evidence
-    assert any(isinstance(e, StartProcess) and e.key == key_of(new) for e in desk.outward)
+def test_newer_token_stops_older_run(agent: CoreHarness) -> None:
+    old = agent.start(sub=1)
+    process = agent.report_running(old)
+    new = agent.start(sub=2)
+    stop = next(e for e in agent.effects if isinstance(e, StopProcess))
+    assert (stop.key, stop.notice_ms) == (key_of(old), 0)
+    agent.report_exit(process, exit_code=None, signal=9, evidence={"superseded": "1"})
+    assert "superseded" in agent.end(old).evidence
+    assert any(isinstance(e, StartProcess) and e.key == key_of(new) for e in agent.effects)
 
 
-def test_a_node_outside_of_the_bounds_refuses_with_the_rule(desk: Desk) -> None:
-    order = desk.start(not_within=("DE/DE-HE",))
-    end = desk.end(order)
+def test_residency_violation_is_rejected_with_rule(agent: CoreHarness) -> None:
+    command = agent.start(not_within=("DE/DE-HE",))
+    end = agent.end(command)
     assert end.outcome is Outcome.REJECTED
     assert "DE/DE-HE" in end.evidence["residency"]
-    assert desk.outward == []
+    assert agent.effects == []
 
 
-def test_without_a_site_of_its_own_a_node_is_where_its_region_is(bare_desk: Desk) -> None:
-    bare_desk.site = ""
-    bare_desk.restart()
-    bare_desk.ready()
-    assert bare_desk.end(bare_desk.start(within=("FR",))).outcome is Outcome.REJECTED
+def test_node_without_site_uses_region_jurisdiction() -> None:
+    agent = CoreHarness(site="").ready()
+    assert agent.end(agent.start(within=("FR",))).outcome is Outcome.REJECTED
 
 
-def test_a_full_node_refuses_and_a_forgotten_run_makes_room(bare_desk: Desk) -> None:
-    desk = type(bare_desk)(slots=1).ready()
-    first = desk.start()
-    other = desk.start(task=first.task[:-1] + "4", sub=9)
-    assert "slots" in desk.end(other).evidence["staging"]
-    desk.exits(desk.runs(first))
-    desk.ack_all(first)
-    third = desk.start(task=first.task[:-1] + "5", sub=8)
-    assert any(isinstance(e, StartProcess) and e.key == key_of(third) for e in desk.outward)
+def test_full_node_rejects_runs_until_slot_is_released() -> None:
+    agent = CoreHarness(slots=1).ready()
+    first = agent.start()
+    other = agent.start(task=first.task[:-1] + "4", sub=9)
+    assert "slots" in agent.end(other).evidence["staging"]
+    agent.report_exit(agent.report_running(first))
+    agent.ack_all(first)
+    third = agent.start(task=first.task[:-1] + "5", sub=8)
+    assert any(isinstance(e, StartProcess) and e.key == key_of(third) for e in agent.effects)
 
 
-def test_an_end_is_told_after_collecting_and_forgotten_after_the_answer(desk: Desk) -> None:
-    order = desk.start(outputs=("out.txt",))
-    process = desk.runs(order)
-    desk.clock.advance(2.5)
-    desk.exits(process, log_bytes=10)
-    assert [type(effect) for effect in desk.outward[-1:]] == [Collect]
-    assert all(u.state is not RunState.ENDED for u in desk.updates(order))
-    desk.tell(Collected(key=key_of(order), outputs=(FILE,), logs=()))
-    end = desk.end(order)
+def test_end_is_reported_after_collection_and_purged_after_ack(agent: CoreHarness) -> None:
+    command = agent.start(outputs=("out.txt",))
+    process = agent.report_running(command)
+    agent.clock.advance(2.5)
+    agent.report_exit(process, log_bytes=10)
+    assert [type(effect) for effect in agent.effects[-1:]] == [Collect]
+    assert all(u.state is not RunState.ENDED for u in agent.updates(command))
+    agent.handle(Collected(key=key_of(command), outputs=(FILE,), logs=()))
+    end = agent.end(command)
     assert (end.boot_ms, end.outputs, dict(end.evidence)) == (2_500, (FILE,), {})
-    desk.ack_all(order)
-    assert desk.outward[-1] == PurgeRun(key_of(order), 1)
-    assert desk.rows == {}
+    agent.ack_all(command)
+    assert agent.effects[-1] == PurgeRun(key_of(command), 1)
+    assert agent.rows == {}
 
 
-def test_a_missing_output_is_the_fault_of_a_run_that_did_its_work(desk: Desk) -> None:
-    order = desk.start(outputs=("out.txt",))
-    desk.exits(desk.runs(order))
-    desk.tell(Collected(key=key_of(order), output_error="not written"))
-    assert desk.end(order).evidence == {"output": "not written"}
+def test_missing_output_fails_successful_run(agent: CoreHarness) -> None:
+    command = agent.start(outputs=("out.txt",))
+    agent.report_exit(agent.report_running(command))
+    agent.handle(Collected(key=key_of(command), output_error="not written"))
+    assert agent.end(command).evidence == {"output": "not written"}
 
 
-@pytest.mark.parametrize(("code", "told"), [(3, {"tail": "ab12"}), (0, {})])
-def test_only_a_failure_tells_the_digest_of_its_last_words(
-    desk: Desk, code: int, told: dict[str, str]
+@pytest.mark.parametrize(("code", "evidence"), [(3, {"tail": "ab12"}), (0, {})])
+def test_log_tail_digest_is_reported_only_for_failures(
+    agent: CoreHarness, code: int, evidence: dict[str, str]
 ) -> None:
-    order = desk.start(outputs=("out.txt",))
-    desk.exits(desk.runs(order), exit_code=code)
-    desk.tell(Collected(key=key_of(order), tail="ab12"))
-    assert desk.end(order).evidence == told
+    command = agent.start(outputs=("out.txt",))
+    agent.report_exit(agent.report_running(command), exit_code=code)
+    agent.handle(Collected(key=key_of(command), tail="ab12"))
+    assert agent.end(command).evidence == evidence
 
 
-def test_a_run_that_left_nothing_ends_without_collecting(desk: Desk) -> None:
-    order = desk.start()
-    desk.exits(desk.runs(order))
-    assert desk.end(order).exit_code == 0
-    assert not any(isinstance(e, Collect) for e in desk.outward)
+def test_run_without_files_or_logs_skips_collection(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.report_exit(agent.report_running(command))
+    assert agent.end(command).exit_code == 0
+    assert not any(isinstance(e, Collect) for e in agent.effects)
 
 
-def test_the_last_checkpoint_of_a_failed_run_goes_before_its_end(desk: Desk) -> None:
-    order = desk.start(checkpoint_interval_ms=60_000)
-    process = desk.runs(order)
-    desk.clock.advance(10)
-    written_ns = desk.clock.now().boot_ns - 1_000_000_000
-    desk.exits(process, exit_code=143, evidence={"stopped": "1"}, has_outputs=True)
-    assert desk.outward[-1].snapshot.above_step == 0
+def test_final_checkpoint_is_offered_before_end(agent: CoreHarness) -> None:
+    command = agent.start(checkpoint_interval_ms=60_000)
+    process = agent.report_running(command)
+    agent.clock.advance(10)
+    written_ns = agent.clock.now().boot_ns - 1_000_000_000
+    agent.report_exit(process, exit_code=143, evidence={"stopped": "1"}, has_outputs=True)
+    collect = agent.effects[-1]
+    assert isinstance(collect, Collect)
+    assert collect.snapshot.above_step == 0
     saved = SavedCheckpoint(step=7, manifest="cd" * 32, size=5, written_ns=written_ns)
-    desk.tell(Collected(key=key_of(order), saved=saved))
-    kinds = [type(m) for m in desk.said[-2:]]
-    assert kinds[0] is CheckpointOffer
-    assert desk.said[-2].written_boot_ms == 9_000
-    assert desk.said[-1].state is RunState.ENDED
+    agent.handle(Collected(key=key_of(command), saved=saved))
+    offer, update = agent.sent[-2:]
+    assert isinstance(offer, CheckpointOffer)
+    assert offer.written_boot_ms == 9_000
+    assert isinstance(update, AgentRunUpdate)
+    assert update.state is RunState.ENDED
 
 
-def test_a_successful_run_gets_a_final_snapshot(desk: Desk) -> None:
-    order = desk.start(checkpoint_interval_ms=60_000)
-    desk.exits(desk.runs(order), has_outputs=True)
-    assert any(isinstance(e, Collect) for e in desk.outward)
+def test_successful_run_gets_final_snapshot(agent: CoreHarness) -> None:
+    command = agent.start(checkpoint_interval_ms=60_000)
+    agent.report_exit(agent.report_running(command), has_outputs=True)
+    assert any(isinstance(e, Collect) for e in agent.effects)
 
 
-def test_nothing_is_told_of_a_run_that_the_region_does_not_answer_for_but_its_end(
-    desk: Desk,
+def test_stop_of_unknown_run_reports_it_lost(
+    agent: CoreHarness,
 ) -> None:
-    order = desk.order()
-    desk.stop(order)
-    assert "lost" in desk.end(order).evidence
-    assert isinstance(desk.said[-2], UsageSample)
-    assert desk.rows == {}
+    command = agent.command()
+    agent.stop(command)
+    assert "lost" in agent.end(command).evidence
+    assert isinstance(agent.sent[-2], UsageSample)
+    assert agent.rows == {}
 
 
-def test_an_early_acknowledgement_forgets_nothing(desk: Desk) -> None:
-    order = desk.start()
-    desk.runs(order)
-    desk.hear(AckRun(task=order.task, token=order.token))
-    assert desk.rows
-    assert not any(isinstance(e, PurgeRun) for e in desk.outward)
+def test_early_ack_does_not_purge_run(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.report_running(command)
+    agent.receive(AckRun(task=command.task, token=command.token))
+    assert agent.rows
+    assert not any(isinstance(e, PurgeRun) for e in agent.effects)
 
 
-def test_an_unkillable_run_is_told_while_it_stops(desk: Desk) -> None:
-    order = desk.start()
-    desk.runs(order)
-    desk.stop(order)
-    desk.tell(ProcessUpdated(desk.process(order, running=True, unkillable=True)))
-    assert desk.updates(order)[-1].evidence == {"unkillable": "1"}
+def test_unkillable_run_is_reported_while_stopping(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.report_running(command)
+    agent.stop(command)
+    agent.handle(ProcessUpdated(agent.process(command, running=True, unkillable=True)))
+    assert agent.updates(command)[-1].evidence == {"unkillable": "1"}
 
 
-def test_a_boot_proves_the_death_of_what_could_not_be_killed_before_it(desk: Desk) -> None:
-    order = desk.start()
-    process = desk.runs(order)
-    desk.clock.reboot()
-    desk.restart()
-    desk.supervisor(process)
-    desk.exits(process, exit_code=None, lost=True, evidence={"lost": "1", "unkillable": "1"})
-    assert desk.core.store.runs[process.key].end.evidence == {"lost": "1"}
+def test_reboot_clears_unkillable_evidence(agent: CoreHarness) -> None:
+    command = agent.start()
+    process = agent.report_running(command)
+    agent.clock.reboot()
+    agent.restart()
+    agent.connect_supervisor(process)
+    agent.report_exit(process, exit_code=None, lost=True, evidence={"lost": "1", "unkillable": "1"})
+    end = agent.core.store.runs[process.key].end
+    assert end is not None
+    assert end.evidence == {"lost": "1"}
 
 
-def test_an_order_to_stop_what_cannot_be_killed_is_not_answered_for_ever(desk: Desk) -> None:
-    """A region that gave the run up answers each word of it by such an order."""
-    order = desk.start()
-    desk.runs(order)
-    seen = ProcessUpdated(desk.process(order, running=True, unkillable=True))
-    desk.stop(order)
-    desk.tell(seen)
-    told = len(desk.updates(order))
-    desk.stop(order)
-    desk.tell(seen)
-    assert len(desk.updates(order)) == told
+def test_unkillable_run_is_reported_once_per_session(agent: CoreHarness) -> None:
+    """A region that has fenced the run replies to each update with a stop command."""
+    command = agent.start()
+    agent.report_running(command)
+    observed = ProcessUpdated(agent.process(command, running=True, unkillable=True))
+    agent.stop(command)
+    agent.handle(observed)
+    count = len(agent.updates(command))
+    agent.stop(command)
+    agent.handle(observed)
+    assert len(agent.updates(command)) == count
 
 
-def test_an_order_to_stop_what_is_being_collected_is_answered_by_its_end(desk: Desk) -> None:
-    order = desk.start(outputs=("out.txt",))
-    desk.exits(desk.runs(order))
-    told = len(desk.updates(order))
-    desk.stop(order)
-    assert len(desk.updates(order)) == told
-    desk.tell(Collected(key=key_of(order), outputs=(FILE,)))
-    assert desk.updates(order)[-1].state is RunState.ENDED
+def test_stop_during_collection_is_answered_by_final_update(agent: CoreHarness) -> None:
+    command = agent.start(outputs=("out.txt",))
+    agent.report_exit(agent.report_running(command))
+    count = len(agent.updates(command))
+    agent.stop(command)
+    assert len(agent.updates(command)) == count
+    agent.handle(Collected(key=key_of(command), outputs=(FILE,)))
+    assert agent.updates(command)[-1].state is RunState.ENDED
 
 
-# --- the supervisor
-# --------------------------------------------------------------------------------
+# --- reconciliation with the supervisor ---------------------------------------------------------
 
 
-def test_nothing_is_launched_before_a_supervisor_answers(bare_desk: Desk) -> None:
-    bare_desk.attach()
-    order = bare_desk.start()
-    assert bare_desk.outward == []
-    bare_desk.supervisor()
-    assert bare_desk.outward == [StartProcess(key_of(order), order, 0, None, "k1")]
+def test_start_waits_for_supervisor(offline_agent: CoreHarness) -> None:
+    offline_agent.attach()
+    command = offline_agent.start()
+    assert offline_agent.effects == []
+    offline_agent.connect_supervisor()
+    assert offline_agent.effects == [StartProcess(key_of(command), command, 0, None, "k1")]
 
 
-def test_a_restarted_link_adopts_what_its_supervisor_runs(desk: Desk) -> None:
-    order = desk.start()
-    process = desk.runs(order)
-    desk.restart()
-    desk.outward.clear()
-    desk.supervisor(process)
-    desk.attach()
-    assert desk.outward == []
-    assert desk.updates(order)[-1].state is RunState.RUNNING
-    desk.exits(process)
-    assert desk.end(order).exit_code == 0
+def test_restarted_agent_adopts_running_process(agent: CoreHarness) -> None:
+    command = agent.start()
+    process = agent.report_running(command)
+    agent.restart()
+    agent.effects.clear()
+    agent.connect_supervisor(process)
+    agent.attach()
+    assert agent.effects == []
+    assert agent.updates(command)[-1].state is RunState.RUNNING
+    agent.report_exit(process)
+    assert agent.end(command).exit_code == 0
 
 
-def test_a_restarted_link_stops_again_what_it_was_told_to_stop(desk: Desk) -> None:
-    order = desk.start()
-    process = desk.runs(order)
-    desk.stop(order)
-    desk.restart()
-    desk.outward.clear()
-    desk.supervisor(process)
-    assert [type(e) for e in desk.outward] == [StopProcess]
+def test_restarted_agent_repeats_stop(agent: CoreHarness) -> None:
+    command = agent.start()
+    process = agent.report_running(command)
+    agent.stop(command)
+    agent.restart()
+    agent.effects.clear()
+    agent.connect_supervisor(process)
+    assert [type(e) for e in agent.effects] == [StopProcess]
 
 
-def test_a_restarted_link_stages_and_collects_anew(desk: Desk) -> None:
-    staging = desk.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
-    collecting = desk.start(task=staging.task[:-1] + "4", sub=2, outputs=("a",))
-    desk.exits(desk.runs(collecting))
-    desk.restart()
-    desk.outward.clear()
-    desk.supervisor()
-    assert {type(e) for e in desk.outward} == {Stage, Collect}
+def test_restarted_agent_repeats_staging_and_collection(agent: CoreHarness) -> None:
+    staging = agent.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
+    collecting = agent.start(task=staging.task[:-1] + "4", sub=2, outputs=("a",))
+    agent.report_exit(agent.report_running(collecting))
+    agent.restart()
+    agent.effects.clear()
+    agent.connect_supervisor()
+    assert {type(e) for e in agent.effects} == {Stage, Collect}
 
 
-def test_a_run_that_a_new_supervisor_does_not_know_is_lost(desk: Desk) -> None:
-    order = desk.start()
-    desk.runs(order)
-    desk.clock.advance(3)
-    desk.tell(SupervisorDown())
-    desk.clock.advance(10)
-    desk.supervisor(incarnation="k2")
-    desk.tell(Collected(key=key_of(order)))
-    end = desk.end(order)
+def test_run_missing_from_new_supervisor_is_lost(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.report_running(command)
+    agent.clock.advance(3)
+    agent.handle(SupervisorDown())
+    agent.clock.advance(10)
+    agent.connect_supervisor(incarnation="k2")
+    agent.handle(Collected(key=key_of(command)))
+    end = agent.end(command)
     assert "lost" in end.evidence
     assert end.boot_ms == 3_000
 
 
-def test_a_lost_run_counts_until_the_supervisor_was_last_seen(desk: Desk) -> None:
-    order = desk.start()
-    process = desk.runs(order)
-    desk.clock.advance(5)
-    desk.tell(SupervisorDown())
-    desk.clock.advance(60)
-    lost = ProcessEnd(at_ns=desk.clock.now().boot_ns, evidence={"lost": "1"}, lost=True)
-    desk.supervisor(desk.process(order, started_ns=process.started_ns, end=lost))
-    desk.tell(Collected(key=key_of(order)))
-    assert desk.end(order).boot_ms == 5_000
+def test_lost_run_is_metered_until_supervisor_disconnected(agent: CoreHarness) -> None:
+    command = agent.start()
+    process = agent.report_running(command)
+    agent.clock.advance(5)
+    agent.handle(SupervisorDown())
+    agent.clock.advance(60)
+    lost = ProcessEnd(at_ns=agent.clock.now().boot_ns, evidence={"lost": "1"}, lost=True)
+    agent.connect_supervisor(agent.process(command, started_ns=process.started_ns, end=lost))
+    agent.handle(Collected(key=key_of(command)))
+    assert agent.end(command).boot_ms == 5_000
 
 
-def test_after_a_reboot_a_run_counts_what_its_samples_told(desk: Desk) -> None:
-    order = desk.start()
-    process = desk.runs(order)
-    desk.clock.reboot(30)
-    desk.restart()
-    lost = ProcessEnd(at_ns=desk.clock.now().boot_ns, evidence={"lost": "1"}, lost=True)
-    desk.supervisor(desk.process(order, started_ns=process.started_ns, end=lost))
-    desk.attach()
-    desk.tell(Collected(key=key_of(order)))
-    end = desk.end(order)
+def test_run_lost_in_reboot_is_metered_by_its_samples(agent: CoreHarness) -> None:
+    command = agent.start()
+    process = agent.report_running(command)
+    agent.clock.reboot(30)
+    agent.restart()
+    lost = ProcessEnd(at_ns=agent.clock.now().boot_ns, evidence={"lost": "1"}, lost=True)
+    agent.connect_supervisor(agent.process(command, started_ns=process.started_ns, end=lost))
+    agent.attach()
+    agent.handle(Collected(key=key_of(command)))
+    end = agent.end(command)
     assert end.boot_ms == 0
     assert "lost" in end.evidence
 
 
-def test_a_run_that_only_the_supervisor_knows_is_stopped_and_forgotten(desk: Desk) -> None:
-    order = desk.order()
-    process = desk.process(order, running=True)
-    desk.supervisor(process)
-    assert [type(effect) for effect in desk.outward] == [StopProcess]
-    desk.exits(process)
-    assert desk.outward[-1] == PurgeRun(key_of(order), 1)
+def test_orphan_found_after_hello_is_stopped_and_purged(agent: CoreHarness) -> None:
+    command = agent.command()
+    process = agent.process(command, running=True)
+    agent.connect_supervisor(process)
+    assert [type(effect) for effect in agent.effects] == [StopProcess]
+    agent.report_exit(process)
+    assert agent.effects[-1] == PurgeRun(key_of(command), 1)
 
 
 @pytest.mark.parametrize("times", [1, 3])
-def test_an_end_that_is_seen_again_changes_nothing(desk: Desk, times: int) -> None:
-    order = desk.start()
-    process = desk.runs(order)
+def test_duplicate_process_end_is_ignored(agent: CoreHarness, times: int) -> None:
+    command = agent.start()
+    process = agent.report_running(command)
     for _ in range(times):
-        desk.exits(process)
-    assert len([u for u in desk.updates(order) if u.state is RunState.ENDED]) == 1
+        agent.report_exit(process)
+    assert len([u for u in agent.updates(command) if u.state is RunState.ENDED]) == 1
 
 
-def test_an_unanswered_end_is_told_again_with_its_samples(desk: Desk) -> None:
-    order = desk.start()
-    desk.exits(desk.runs(order))
-    again = desk.tick(3.1)
+def test_unacknowledged_end_is_resent_with_samples(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.report_exit(agent.report_running(command))
+    again = agent.tick(3.1)
     assert [type(m).__name__ for m in again] == ["UsageSample", "AgentRunUpdate"]
-    desk.ack_all(order)
-    assert desk.core.deadline is None or not any(isinstance(m, UsageSample) for m in desk.tick(10))
+    agent.ack_all(command)
+    assert agent.core.deadline is None or not any(
+        isinstance(m, UsageSample) for m in agent.tick(10)
+    )
 
 
-def test_a_tick_without_anything_due_says_nothing(desk: Desk) -> None:
-    assert desk.tell(Tick()) == []
+def test_idle_tick_has_no_effects(agent: CoreHarness) -> None:
+    assert agent.handle(Tick()) == []
 
 
-def _found(bare_desk: Desk, **end: Any) -> tuple[Any, StartRun]:
-    """The supervisor has a run, and the journal was lost."""
-    desk, order = bare_desk, bare_desk.order()
-    process = desk.process(order, running=not end, slot=3)
-    desk.clock.advance(5)
+def _with_orphan(offline_agent: CoreHarness, **end: Any) -> tuple[CoreHarness, StartRun]:
+    """Connect a supervisor that has a run which is missing from the journal."""
+    agent, command = offline_agent, offline_agent.command()
+    process = agent.process(command, running=not end, slot=3)
+    agent.clock.advance(5)
     if end:
-        process = changed(process, end=ProcessEnd(at_ns=desk.clock.now().boot_ns, **end))
-    assert desk.supervisor(process) == [], "nothing is stopped, nothing forgotten"
-    (listed,) = desk.core.orphans.inventory
+        process = changed(process, end=ProcessEnd(at_ns=agent.clock.now().boot_ns, **end))
+    assert agent.connect_supervisor(process) == [], "the orphan is neither stopped nor purged"
+    (listed,) = agent.core.orphans.inventory
     assert (listed.task, listed.token, listed.needs_start_command) == (
-        order.task,
-        order.token,
+        command.task,
+        command.token,
         True,
     )
-    desk.attach()
-    return desk, order
+    agent.attach()
+    return agent, command
 
 
-def test_a_run_that_lives_though_the_journal_was_lost_goes_on_under_its_order(
-    bare_desk: Desk,
+def test_orphan_is_adopted_on_start_command(
+    offline_agent: CoreHarness,
 ) -> None:
-    desk, order = _found(bare_desk)
-    effects = desk.hear(order)
+    agent, command = _with_orphan(offline_agent)
+    effects = agent.receive(command)
     assert not any(isinstance(effect, StartProcess | Stage | StopProcess) for effect in effects)
-    assert desk.updates(order)[-1].state is RunState.RUNNING
-    assert desk.core.store.runs[key_of(order)].slot == 3
-    assert desk.core.orphans.inventory == ()
+    assert agent.updates(command)[-1].state is RunState.RUNNING
+    assert agent.core.store.runs[key_of(command)].slot == 3
+    assert agent.core.orphans.inventory == ()
 
 
-def test_samples_of_a_run_whose_journal_was_lost_are_cut_as_before(bare_desk: Desk) -> None:
-    desk, order = _found(bare_desk, exit_code=0)
-    began_ms = desk.clock.now().utc_ms - 5_007  # the clocks were read a little apart
-    desk.hear(changed(order, started_ms=began_ms))
-    assert desk.samples(order)[0].start_ms == began_ms
+def test_adopted_orphan_keeps_its_sample_intervals(offline_agent: CoreHarness) -> None:
+    agent, command = _with_orphan(offline_agent, exit_code=0)
+    # slightly different from the supervisor's start time
+    started_ms = agent.clock.now().utc_ms - 5_007
+    agent.receive(changed(command, started_ms=started_ms))
+    assert agent.samples(command)[0].start_ms == started_ms
 
 
-def test_an_end_that_only_the_supervisor_knows_is_told_with_exit_and_usage(bare_desk: Desk) -> None:
-    desk, order = _found(bare_desk, exit_code=7, cpu_ms=90, log_bytes=9)
-    (collect,) = (each for each in desk.hear(order) if isinstance(each, Collect))
+def test_ended_orphan_is_reported_with_exit_code_and_usage(offline_agent: CoreHarness) -> None:
+    agent, command = _with_orphan(offline_agent, exit_code=7, cpu_ms=90, log_bytes=9)
+    (collect,) = (each for each in agent.receive(command) if isinstance(each, Collect))
     assert collect.slot == 3
-    desk.tell(Collected(key=collect.key))
-    assert desk.end(order).exit_code == 7
-    assert sum(sample.boot_ms for sample in desk.samples(order)) == 5_000
-    assert sum(sample.cpu_used_ms for sample in desk.samples(order)) == 90
+    agent.handle(Collected(key=collect.key))
+    assert agent.end(command).exit_code == 7
+    assert sum(sample.boot_ms for sample in agent.samples(command)) == 5_000
+    assert sum(sample.cpu_used_ms for sample in agent.samples(command)) == 90
 
 
-def test_a_run_without_order_that_the_region_replaced_is_stopped_and_its_death_told(
-    bare_desk: Desk,
+def test_superseded_orphan_is_stopped_and_reported(
+    offline_agent: CoreHarness,
 ) -> None:
-    desk, order = _found(bare_desk)
+    agent, command = _with_orphan(offline_agent)
     for _ in range(2):
-        (halt,) = desk.stop(order, outcome=Outcome.SUPERSEDED)
-        assert isinstance(halt, StopProcess)
-    desk.exits(desk.process(order), exit_code=None, signal=9)
-    assert desk.end(order).state is RunState.ENDED
-    assert desk.core.orphans.inventory == ()
+        (stop,) = agent.stop(command, outcome=Outcome.SUPERSEDED)
+        assert isinstance(stop, StopProcess)
+    agent.report_exit(agent.process(command), exit_code=None, signal=9)
+    assert agent.end(command).state is RunState.ENDED
+    assert agent.core.orphans.inventory == ()

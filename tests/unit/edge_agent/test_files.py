@@ -1,11 +1,10 @@
-"""Directories, trees, the cache, and files that tasks wrote."""
+"""The pool of run directories and the blob cache."""
 
 import asyncio
 import hashlib
 import os
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -42,9 +41,7 @@ def gone(tmp_path: Path) -> None:
     eventually_sync(lambda: not list((tmp_path / "runs").iterdir()), what="the tree is gone")
 
 
-def test_the_directories_of_a_run_are_named_by_task_and_token(
-    trees: TreePool, tmp_path: Path
-) -> None:
+def test_run_directories_are_named_by_task_and_token(trees: TreePool, tmp_path: Path) -> None:
     directories = trees.create(key(), 0)
     root = tmp_path / "runs" / "07-01a22e89-65ab-704c-b12f-be4a9bae32c3-1-2.1"
     assert Path(directories.root) == root
@@ -53,13 +50,13 @@ def test_the_directories_of_a_run_are_named_by_task_and_token(
         assert (root / name).stat().st_mode & 0o777 == 0o700
 
 
-def test_a_name_that_is_no_task_makes_no_directory(trees: TreePool, tmp_path: Path) -> None:
+def test_invalid_task_name_creates_no_directory(trees: TreePool, tmp_path: Path) -> None:
     with pytest.raises(IntertieError):
         trees.create(RunKey("projects/p/tasks/../../etc", key().token), 0)
     assert not list((tmp_path / "runs").iterdir())
 
 
-def test_an_untouched_tree_is_used_again_without_its_logs(trees: TreePool, tmp_path: Path) -> None:
+def test_untouched_tree_is_reused_without_logs(trees: TreePool, tmp_path: Path) -> None:
     directories = trees.create(key(), 0)
     Path(directories.log("stdout") + ".0").write_text("printed")
     inode = Path(directories.root).stat().st_ino
@@ -72,7 +69,7 @@ def test_an_untouched_tree_is_used_again_without_its_logs(trees: TreePool, tmp_p
 
 
 @pytest.mark.parametrize("touch", ["file", "mode", "attribute", "replaced"])
-def test_a_touched_tree_is_never_used_again(trees: TreePool, tmp_path: Path, touch: str) -> None:
+def test_modified_tree_is_not_reused(trees: TreePool, tmp_path: Path, touch: str) -> None:
     directories = trees.create(key(), 0)
     scratch = Path(directories.scratch)
     match touch:
@@ -92,12 +89,12 @@ def test_a_touched_tree_is_never_used_again(trees: TreePool, tmp_path: Path, tou
     assert not spares(tmp_path)
 
 
-def test_a_file_that_came_and_went_is_a_touch_too(trees: TreePool, tmp_path: Path) -> None:
+def test_tree_with_created_and_deleted_file_is_not_reused(trees: TreePool, tmp_path: Path) -> None:
     directories = trees.create(key(), 0)
     before = Path(directories.work).stat().st_ctime_ns
 
     def come_and_go() -> bool:
-        """Change times are no finer than a tick of the kernel."""
+        """Retry, because the ctime has only tick resolution."""
         (Path(directories.work) / "x").write_text("")
         (Path(directories.work) / "x").unlink()
         return Path(directories.work).stat().st_ctime_ns != before
@@ -108,7 +105,7 @@ def test_a_file_that_came_and_went_is_a_touch_too(trees: TreePool, tmp_path: Pat
     assert not spares(tmp_path)
 
 
-def test_trees_of_an_earlier_life_are_not_trusted(trees: TreePool, tmp_path: Path) -> None:
+def test_spare_trees_are_deleted_at_startup(trees: TreePool, tmp_path: Path) -> None:
     trees.create(key(), 0)
     trees.discard(key())
     eventually_sync(lambda: spares(tmp_path), what="a spare tree")
@@ -118,17 +115,15 @@ def test_trees_of_an_earlier_life_are_not_trusted(trees: TreePool, tmp_path: Pat
     later.stop()
 
 
-def test_what_forgotten_runs_left_is_removed_at_the_next_start(
-    trees: TreePool, tmp_path: Path
-) -> None:
+def test_trees_of_unknown_runs_are_removed(trees: TreePool, tmp_path: Path) -> None:
     trees.create(key(1), 0)
-    kept = trees.create(key(2), 1)
+    stored = trees.create(key(2), 1)
     trees.discard_unknown([key(2)])
     eventually_sync(lambda: len(list((tmp_path / "runs").iterdir())) == 1)
-    assert Path(kept.root).exists()
+    assert Path(stored.root).exists()
 
 
-def test_a_tree_deeper_than_a_recursion_is_removed(tmp_path: Path) -> None:
+def test_tree_deeper_than_recursion_limit_is_removed(tmp_path: Path) -> None:
     root = tmp_path / "deep"
     root.mkdir()
     here = os.open(root, os.O_RDONLY)
@@ -161,7 +156,7 @@ async def put(cache: BlobCache, name: str, size: int) -> Path:
         return await cache.get(name, size, fetch)
 
 
-async def test_the_blob_that_was_unused_longest_goes_first(cache: BlobCache) -> None:
+async def test_cache_evicts_least_recently_used_blob(cache: BlobCache) -> None:
     first, second = await put(cache, "aa1", 40), await put(cache, "bb2", 40)
     await put(cache, "aa1", 40)
     third = await put(cache, "cc3", 40)
@@ -169,7 +164,7 @@ async def test_the_blob_that_was_unused_longest_goes_first(cache: BlobCache) -> 
     assert cache.bytes == 80
 
 
-async def test_a_blob_that_is_held_stays_beyond_the_bound(cache: BlobCache) -> None:
+async def test_pinned_blob_is_not_evicted(cache: BlobCache) -> None:
     with cache.pin(["aa1"]):
         held = await put(cache, "aa1", 90)
         await put(cache, "bb2", 90)
@@ -177,26 +172,26 @@ async def test_a_blob_that_is_held_stays_beyond_the_bound(cache: BlobCache) -> N
     assert cache.bytes <= 100
 
 
-async def test_a_failed_fetch_leaves_the_next_one_its_part(cache: BlobCache) -> None:
+async def test_failed_fetch_keeps_partial_file(cache: BlobCache) -> None:
     async def broken(part: Path) -> None:
         part.write_bytes(b"half")
         raise OSError("cut")
 
-    seen: list[bytes] = []
+    observed: list[bytes] = []
 
     async def resumed(part: Path) -> None:
-        seen.append(part.read_bytes())
+        observed.append(part.read_bytes())
         part.write_bytes(b"whole")
 
     with cache.pin(["aa1"]):
         with pytest.raises(OSError, match="cut"):
             await cache.get("aa1", 5, broken)
         path = await cache.get("aa1", 5, resumed)
-    assert seen == [b"half"]
+    assert observed == [b"half"]
     assert path.read_bytes() == b"whole"
 
 
-async def test_many_who_ask_at_once_fetch_once(cache: BlobCache) -> None:
+async def test_concurrent_requests_share_one_fetch(cache: BlobCache) -> None:
     fetches: list[Path] = []
 
     async def fetch(part: Path) -> None:
@@ -204,7 +199,7 @@ async def test_many_who_ask_at_once_fetch_once(cache: BlobCache) -> None:
         await asyncio.sleep(0)
         part.write_bytes(b"x")
 
-    async def ask() -> Any:
+    async def ask() -> Path:
         with cache.pin(["aa1"]):
             return await cache.get("aa1", 1, fetch)
 
@@ -212,6 +207,7 @@ async def test_many_who_ask_at_once_fetch_once(cache: BlobCache) -> None:
     assert len(fetches) == 1
 
 
+ReadBlob = Callable[[BlobCache], Awaitable[bytes]]
 WHOLE = b"the whole blob"
 DIGEST = hashlib.sha256(WHOLE).hexdigest()
 
@@ -222,18 +218,18 @@ def fetches() -> list[Path]:
 
 
 @pytest.fixture
-def use(fetches: list[Path]) -> Any:
-    """Needs the blob from a cache; each fetch is remembered."""
+def read_blob(fetches: list[Path]) -> ReadBlob:
+    """A function that reads the blob through a cache and records each fetch."""
 
     async def fetch(part: Path) -> None:
         fetches.append(part)
         part.write_bytes(WHOLE)
 
-    async def use(cache: BlobCache) -> bytes:
+    async def read_blob(cache: BlobCache) -> bytes:
         with cache.pin([DIGEST]):
             return (await cache.get(DIGEST, len(WHOLE), fetch)).read_bytes()
 
-    return use
+    return read_blob
 
 
 def restarted(cache: BlobCache, tmp_path: Path) -> BlobCache:
@@ -243,45 +239,50 @@ def restarted(cache: BlobCache, tmp_path: Path) -> BlobCache:
     return again
 
 
-async def test_a_restarted_cache_finds_what_it_had(
-    cache: BlobCache, tmp_path: Path, use: Any, fetches: list[Path]
+async def test_restarted_cache_keeps_its_blobs(
+    cache: BlobCache, tmp_path: Path, read_blob: ReadBlob, fetches: list[Path]
 ) -> None:
-    await use(cache)
+    await read_blob(cache)
     again = restarted(cache, tmp_path)
-    assert await use(again) == await use(again) == WHOLE
+    assert await read_blob(again) == await read_blob(again) == WHOLE
     assert len(fetches) == 1
 
 
 @pytest.mark.parametrize("torn", [b"", WHOLE[:5], bytes(len(WHOLE)), WHOLE + b"x"])
 @pytest.mark.parametrize("restart", [True, False])
-async def test_a_torn_blob_is_fetched_again(
-    cache: BlobCache, tmp_path: Path, use: Any, fetches: list[Path], torn: bytes, restart: bool
+async def test_corrupt_blob_is_fetched_again(
+    cache: BlobCache,
+    tmp_path: Path,
+    read_blob: ReadBlob,
+    fetches: list[Path],
+    torn: bytes,
+    restart: bool,
 ) -> None:
-    await use(cache)
+    await read_blob(cache)
     path = cache.path(DIGEST)
-    os.utime(path, ns=(0, 0))  # an earlier instant, whatever the kernel's tick
+    os.utime(path, ns=(0, 0))  # independent of the timestamp resolution
     path.chmod(0o644)
     path.write_bytes(torn)
     again = BlobCache(tmp_path / "cache", 100) if restart else cache
     if restart:
         again.load()
-    assert await use(again) == WHOLE
+    assert await read_blob(again) == WHOLE
     assert len(fetches) == 2
     assert again.bytes == len(WHOLE)
     assert path.stat().st_mode & 0o777 == 0o444
 
 
-async def test_a_blob_that_vanished_is_fetched_again(
-    cache: BlobCache, use: Any, fetches: list[Path]
+async def test_deleted_blob_is_fetched_again(
+    cache: BlobCache, read_blob: ReadBlob, fetches: list[Path]
 ) -> None:
-    await use(cache)
+    await read_blob(cache)
     cache.path(DIGEST).unlink()
-    assert await use(cache) == WHOLE
+    assert await read_blob(cache) == WHOLE
     assert len(fetches) == 2
 
 
-async def test_a_blob_is_synced_before_it_gets_its_name(
-    cache: BlobCache, use: Any, monkeypatch: pytest.MonkeyPatch
+async def test_blob_is_synced_before_rename(
+    cache: BlobCache, read_blob: ReadBlob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     named: list[bool] = []
     real = os.fsync
@@ -291,5 +292,5 @@ async def test_a_blob_is_synced_before_it_gets_its_name(
         real(fd)
 
     monkeypatch.setattr("os.fsync", synced)
-    await use(cache)
+    await read_blob(cache)
     assert named == [False]

@@ -48,7 +48,7 @@ STEP = [file("step1/a", OLD), file("step1/b", OLD)]
         ([*STEP, file("step2/a", RECENT), link("latest", "step2")], ""),
     ],
 )
-def test_a_running_task(files: list[Observed], saved: str) -> None:
+def test_running_task_saves_only_complete_files(files: list[Observed], saved: str) -> None:
     assert paths(POLICY.while_running(files, NOW, 0)) == saved
 
 
@@ -68,18 +68,20 @@ def test_a_running_task(files: list[Observed], saved: str) -> None:
         (file("a", NOW + 400), changed(TERMINATED, at_ms=NOW + 9_000, forced=True), True),
     ],
 )
-def test_an_ended_task(observed: Observed, end: Exit, is_saved: bool) -> None:
+def test_ended_task_saves_only_complete_files(
+    observed: Observed, end: Exit, is_saved: bool
+) -> None:
     selection = POLICY.after_exit([observed], end, 0)
     assert bool(selection.files) == is_saved
     assert bool(selection.warning) != is_saved
 
 
-def test_without_a_good_snapshot_the_closed_files_are_kept_provisionally() -> None:
+def test_first_snapshot_is_provisional_if_unsettled() -> None:
     files = [file("a", RECENT), file("b", RECENT, open_until=NOW + 1)]
     selection = changed(POLICY, has_good=False).after_exit(files, TERMINATED, 0)
     assert (paths(selection), selection.provisional) == ("a", True)
 
 
-def test_a_rank_does_not_leave_out_its_part_of_a_step() -> None:
+def test_gang_rank_does_not_omit_partial_step() -> None:
     files = [*STEP, file("step2/a", RECENT)]
     assert changed(POLICY, in_gang=True).after_exit(files, TERMINATED, 0).files is None

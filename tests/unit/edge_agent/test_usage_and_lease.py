@@ -1,8 +1,6 @@
-"""Samples that add up, and leases that count from when they were asked for."""
+"""Usage samples and the node's lease."""
 
-from collections.abc import Callable
 from itertools import pairwise
-from typing import Any
 
 import pytest
 from hypothesis import given
@@ -12,55 +10,51 @@ from edge_agent.domain.events import (
     ExtendDeadline,
     HeartbeatSent,
     MeasureUsage,
+    Process,
     RegionDown,
-    RunKey,
     StartProcess,
     UsageMeasured,
 )
 from edge_agent.domain.lease import Lease, LeaseMargin
 from intertie.errors import IntertieError, Reason
 from intertie.metering.intervals import INTERVAL_MS
-from intertie.model.agent_session import AckUsage, UsageSample
-from tests.support.edge_agent import Desk
+from intertie.model.agent_session import AckUsage, StartRun, UsageSample
+from tests.support.edge_agent import CoreHarness, key_of
 
 MS = 1_000_000
-RESERVE = LeaseMargin(kill_ms=2_000, delta_ms=1_000)
+MARGIN = LeaseMargin(kill_ms=2_000, delta_ms=1_000)
 
 
-def key_of(order: Any) -> RunKey:
-    return RunKey(order.task, order.token)
-
-
-def measured(desk: Desk, order: Any, cpu_ms: int = 100) -> None:
-    now = desk.clock.now()
-    desk.tell(
-        UsageMeasured(key=key_of(order), at_ns=now.boot_ns, cpu_ms=cpu_ms, memory_peak=1 << 20)
+def measured(agent: CoreHarness, command: StartRun, cpu_ms: int = 100) -> None:
+    now = agent.clock.now()
+    agent.handle(
+        UsageMeasured(key=key_of(command), at_ns=now.boot_ns, cpu_ms=cpu_ms, memory_peak=1 << 20)
     )
 
 
-def run_for(desk: Desk, order: Any, seconds: float) -> None:
-    """Let a run go on; measurements are answered at once."""
-    end_ns = desk.clock.now().boot_ns + round(seconds * 1e9)
+def run_for(agent: CoreHarness, command: StartRun, seconds: float) -> None:
+    """Advance the clock, answering each measurement request immediately."""
+    end_ns = agent.clock.now().boot_ns + round(seconds * 1e9)
     cpu_ms = 0
-    while desk.clock.now().boot_ns < end_ns:
-        due = min(desk.core.deadline or end_ns, end_ns)
-        desk.clock.advance_ns(max(0, due - desk.clock.now().boot_ns))
-        for effect in desk.tick(0):
+    while agent.clock.now().boot_ns < end_ns:
+        due = min(agent.core.deadline or end_ns, end_ns)
+        agent.clock.advance_ns(max(0, due - agent.clock.now().boot_ns))
+        for effect in agent.tick(0):
             if isinstance(effect, MeasureUsage):
                 cpu_ms += 1_000
-                measured(desk, order, cpu_ms)
+                measured(agent, command, cpu_ms)
 
 
-def test_a_long_run_is_cut_at_the_minutes_of_utc(desk: Desk) -> None:
-    desk.clock.advance(42.5)
-    order = desk.start()
-    process = desk.runs(order)
-    run_for(desk, order, 150)
-    desk.exits(process, cpu_ms=5_000)
-    samples = desk.samples(order)
+def test_samples_are_aligned_to_utc_minutes(agent: CoreHarness) -> None:
+    agent.clock.advance(42.5)
+    command = agent.start()
+    process = agent.report_running(command)
+    run_for(agent, command, 150)
+    agent.report_exit(process, cpu_ms=5_000)
+    samples = agent.samples(command)
     assert [s.end_ms % INTERVAL_MS for s in samples[:-1]] == [0, 0, 0]
     assert [s.final for s in samples] == [False, False, False, True]
-    assert sum(s.boot_ms for s in samples) == desk.end(order).boot_ms == 150_000
+    assert sum(s.boot_ms for s in samples) == agent.end(command).boot_ms == 150_000
     assert sum(s.cpu_used_ms for s in samples) == 5_000
     assert all(a.end_ms == b.start_ms for a, b in pairwise(samples))
 
@@ -76,77 +70,79 @@ def test_a_long_run_is_cut_at_the_minutes_of_utc(desk: Desk) -> None:
     ),
     last_ms=st.integers(0, 130_000),
 )
-def test_samples_add_up_whatever_happens_meanwhile(
-    make_desk: Callable[[], Desk], starts_in_ms: int, steps: list[tuple[str, int]], last_ms: int
+def test_samples_add_up_to_run_time_despite_failures(
+    starts_in_ms: int, steps: list[tuple[str, int]], last_ms: int
 ) -> None:
-    desk = make_desk()
-    desk.clock.advance(starts_in_ms / 1000)
-    order = desk.start()
-    process = desk.runs(order)
-    begun_ns = desk.clock.now().boot_ns
+    agent = CoreHarness().ready()
+    agent.clock.advance(starts_in_ms / 1000)
+    command = agent.start()
+    process = agent.report_running(command)
+    started_ns = agent.clock.now().boot_ns
     for what, amount in steps:
-        _happen(desk, order, process, what, amount)
-    run_for(desk, order, last_ms / 1000)
-    if not desk.core.outbox.session:
-        desk.attach()
-    ran_ms = (desk.clock.now().boot_ns - begun_ns) // MS
-    desk.exits(process, cpu_ms=10**9)
+        _happen(agent, command, process, what, amount)
+    run_for(agent, command, last_ms / 1000)
+    if not agent.core.outbox.session:
+        agent.attach()
+    ran_ms = (agent.clock.now().boot_ns - started_ns) // MS
+    agent.report_exit(process, cpu_ms=10**9)
     for _ in range(200):
-        if any(u.boot_ms for u in desk.updates(order) if u.state.value == "ENDED") or not ran_ms:
+        if any(u.boot_ms for u in agent.updates(command) if u.state.value == "ENDED") or not ran_ms:
             break
-        desk.ack_all(order)
-    samples = desk.samples(order)
+        agent.ack_all(command)
+    samples = agent.samples(command)
     assert sum(s.boot_ms for s in samples) == ran_ms
     assert [s.final for s in samples] == [False] * (len(samples) - 1) + [True]
     assert all(0 <= s.boot_ms == s.end_ms - s.start_ms <= INTERVAL_MS for s in samples)
     assert all(a.end_ms == b.start_ms for a, b in pairwise(samples))
-    assert desk.end(order).boot_ms == ran_ms
+    assert agent.end(command).boot_ms == ran_ms
 
 
-def _happen(desk: Desk, order: Any, process: Any, what: str, amount: int) -> None:
+def _happen(
+    agent: CoreHarness, command: StartRun, process: Process, what: str, amount: int
+) -> None:
     match what:
         case "run":
-            run_for(desk, order, amount / 1000)
+            run_for(agent, command, amount / 1000)
         case "step":
-            desk.clock.step_utc(amount - 200_000)
-        case "away" if desk.core.outbox.session:
-            desk.tell(RegionDown(session=desk.link))
-        case "back" if not desk.core.outbox.session:
-            desk.attach()
+            agent.clock.step_utc(amount - 200_000)
+        case "away" if agent.core.outbox.session:
+            agent.handle(RegionDown(session=agent.session))
+        case "back" if not agent.core.outbox.session:
+            agent.attach()
         case "restart":
-            desk.restart()
-            desk.supervisor(process)
+            agent.restart()
+            agent.connect_supervisor(process)
         case "ack":
-            desk.ack_all(order)
+            agent.ack_all(command)
 
 
-def test_samples_are_sent_in_windows_and_go_on_with_acknowledgements(desk: Desk) -> None:
-    order = desk.start()
-    desk.runs(order)
-    desk.clock.advance(100 * 60)
-    measured(desk, order)
-    sent = [m for m in desk.said if isinstance(m, UsageSample)]
+def test_acks_advance_sample_window(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.report_running(command)
+    agent.clock.advance(100 * 60)
+    measured(agent, command)
+    sent = [m for m in agent.sent if isinstance(m, UsageSample)]
     assert [s.interval for s in sent] == list(range(1, 65))
-    more = desk.hear(AckUsage(task=order.task, token=order.token, interval=10))
-    assert [m.interval for m in more] == list(range(65, 75))
+    more = agent.receive(AckUsage(task=command.task, token=command.token, interval=10))
+    assert [m.interval for m in more if isinstance(m, UsageSample)] == list(range(65, 75))
 
 
-def test_durable_samples_leave_the_rows(desk: Desk) -> None:
-    order = desk.start()
-    desk.runs(order)
-    desk.clock.advance(200)
-    measured(desk, order)
-    kept = [key for kind, key in desk.rows if kind == "sample"]
-    assert len(kept) == 3
-    desk.hear(AckUsage(task=order.task, token=order.token, interval=2))
-    assert len([key for kind, key in desk.rows if kind == "sample"]) == 1
+def test_acknowledged_samples_are_erased(agent: CoreHarness) -> None:
+    command = agent.start()
+    agent.report_running(command)
+    agent.clock.advance(200)
+    measured(agent, command)
+    stored = [key for kind, key in agent.rows if kind == "sample"]
+    assert len(stored) == 3
+    agent.receive(AckUsage(task=command.task, token=command.token, interval=2))
+    assert len([key for kind, key in agent.rows if kind == "sample"]) == 1
 
 
 # --- leases ------------------------------------------------------------------------------------
 
 
-def test_a_lease_counts_from_when_its_heartbeat_was_sent() -> None:
-    lease = Lease(RESERVE)
+def test_lease_counts_from_heartbeat_send_time() -> None:
+    lease = Lease(MARGIN)
     lease.on_heartbeat_sent(1, 10_000 * MS)
     assert lease.on_heartbeat_ack(1, 6_000)
     assert lease.stop_at_ns == 13_000 * MS
@@ -154,26 +150,26 @@ def test_a_lease_counts_from_when_its_heartbeat_was_sent() -> None:
     assert not lease.is_valid(13_000 * MS)
 
 
-def test_a_lease_keeps_back_what_the_region_counts_with() -> None:
-    lease = Lease(RESERVE)
-    lease.set_margin(RESERVE.negotiate(3_000, 500))
+def test_lease_subtracts_negotiated_margin() -> None:
+    lease = Lease(MARGIN)
+    lease.set_margin(MARGIN.negotiate(3_000, 500))
     lease.on_heartbeat_sent(1, 10_000 * MS)
     assert lease.on_heartbeat_ack(1, 6_000)
     assert lease.stop_at_ns == 12_000 * MS
 
 
-def test_a_region_that_does_not_say_what_it_counts_with_changes_nothing() -> None:
-    assert RESERVE.negotiate(0, 0) == RESERVE
+def test_margin_is_unchanged_if_region_sends_none() -> None:
+    assert MARGIN.negotiate(0, 0) == MARGIN
 
 
-def test_a_node_that_kills_slower_than_its_region_counts_on_refuses_by_name() -> None:
-    with pytest.raises(IntertieError, match=r"timing\.kill") as refused:
-        RESERVE.negotiate(1_999, 1_000)
-    assert refused.value.reason is Reason.CONFIG_INVALID
+def test_kill_time_above_region_limit_is_rejected() -> None:
+    with pytest.raises(IntertieError, match=r"timing\.kill") as raised:
+        MARGIN.negotiate(1_999, 1_000)
+    assert raised.value.reason is Reason.CONFIG_INVALID
 
 
-def test_a_lease_of_nothing_extends_nothing() -> None:
-    lease = Lease(RESERVE)
+def test_zero_lease_does_not_extend_deadline() -> None:
+    lease = Lease(MARGIN)
     lease.on_heartbeat_sent(1, 10_000 * MS)
     assert lease.on_heartbeat_ack(1, 6_000)
     lease.on_heartbeat_sent(2, 11_000 * MS)
@@ -181,8 +177,8 @@ def test_a_lease_of_nothing_extends_nothing() -> None:
     assert lease.stop_at_ns == 13_000 * MS
 
 
-def test_a_shorter_lease_takes_nothing_back_that_was_granted() -> None:
-    lease = Lease(RESERVE)
+def test_shorter_lease_does_not_shorten_deadline() -> None:
+    lease = Lease(MARGIN)
     lease.on_heartbeat_sent(1, 10_000 * MS)
     lease.on_heartbeat_ack(1, 6_000)
     lease.on_heartbeat_sent(2, 10_500 * MS)
@@ -191,16 +187,16 @@ def test_a_shorter_lease_takes_nothing_back_that_was_granted() -> None:
 
 
 @pytest.mark.parametrize("seq", [2, 7])
-def test_an_answer_to_no_heartbeat_or_twice_grants_nothing(seq: int) -> None:
-    lease = Lease(RESERVE)
+def test_unknown_or_duplicate_ack_is_ignored(seq: int) -> None:
+    lease = Lease(MARGIN)
     lease.on_heartbeat_sent(1, 10_000 * MS)
     assert not lease.on_heartbeat_ack(seq, 6_000)
     assert lease.on_heartbeat_ack(1, 6_000)
     assert not lease.on_heartbeat_ack(1, 60_000)
 
 
-def test_a_start_counts_from_the_last_heartbeat_that_was_answered() -> None:
-    lease = Lease(RESERVE)
+def test_start_lease_counts_from_last_acked_heartbeat() -> None:
+    lease = Lease(MARGIN)
     lease.on_heartbeat_sent(1, 10_000 * MS)
     assert not lease.on_start_command(60_000), "no heartbeat was answered yet"
     lease.on_heartbeat_ack(1, 6_000)
@@ -209,31 +205,31 @@ def test_a_start_counts_from_the_last_heartbeat_that_was_answered() -> None:
     assert lease.stop_at_ns == 15_000 * MS
 
 
-def test_many_unanswered_heartbeats_are_not_kept_for_ever() -> None:
-    lease = Lease(RESERVE)
+def test_unacknowledged_heartbeats_are_bounded() -> None:
+    lease = Lease(MARGIN)
     for seq in range(1, 1_000):
         lease.on_heartbeat_sent(seq, seq * MS)
     assert not lease.on_heartbeat_ack(1, 6_000)
     assert lease.on_heartbeat_ack(999, 6_000)
 
 
-def test_move_runs_wait_for_a_lease_and_live_by_it(desk: Desk) -> None:
-    order = desk.start(is_move=True, lease_ms=0)
-    assert not any(isinstance(e, StartProcess) for e in desk.outward)
-    sent_ns = desk.clock.now().boot_ns
-    desk.tell(HeartbeatSent(seq=1, sent_ns=sent_ns))
-    desk.clock.advance(0.4)
-    effects = desk.lease(1, 6_000)
+def test_move_run_waits_for_lease_and_follows_extensions(agent: CoreHarness) -> None:
+    command = agent.start(is_move=True, lease_ms=0)
+    assert not any(isinstance(e, StartProcess) for e in agent.effects)
+    sent_ns = agent.clock.now().boot_ns
+    agent.handle(HeartbeatSent(seq=1, sent_ns=sent_ns))
+    agent.clock.advance(0.4)
+    effects = agent.lease(1, 6_000)
     launch = next(e for e in effects if isinstance(e, StartProcess))
     assert launch.deadline_ns == sent_ns + 3_000 * MS
-    desk.runs(order)
-    desk.clock.advance(1)
-    desk.tell(HeartbeatSent(seq=2, sent_ns=desk.clock.now().boot_ns))
-    assert desk.lease(2, 6_000) == [ExtendDeadline(desk.clock.now().boot_ns + 3_000 * MS)]
+    agent.report_running(command)
+    agent.clock.advance(1)
+    agent.handle(HeartbeatSent(seq=2, sent_ns=agent.clock.now().boot_ns))
+    assert agent.lease(2, 6_000) == [ExtendDeadline(agent.clock.now().boot_ns + 3_000 * MS)]
 
 
-def test_stay_runs_need_no_lease_and_move_nobodys_deadline(desk: Desk) -> None:
-    order = desk.start()
-    assert desk.outward == [StartProcess(key_of(order), order, 0, None, "k1")]
-    desk.tell(HeartbeatSent(seq=1, sent_ns=desk.clock.now().boot_ns))
-    assert desk.lease(1, 6_000) == []
+def test_stay_run_needs_no_lease(agent: CoreHarness) -> None:
+    command = agent.start()
+    assert agent.effects == [StartProcess(key_of(command), command, 0, None, "k1")]
+    agent.handle(HeartbeatSent(seq=1, sent_ns=agent.clock.now().boot_ns))
+    assert agent.lease(1, 6_000) == []

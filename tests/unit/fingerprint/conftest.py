@@ -1,4 +1,4 @@
-"""Another machine for the probes: laid-out files, and a stand-in of NVML in a process apart."""
+"""Fixtures that simulate a host: a fake file system root and a fake NVML library."""
 
 import json
 import subprocess
@@ -16,8 +16,8 @@ RunWithNvml = Callable[[str], Any]
 
 
 @pytest.fixture
-def lay_out(tmp_path: Path) -> Callable[[dict[str, str]], Path]:
-    """Write files below a fresh root; returns the root."""
+def fake_root(tmp_path: Path) -> Callable[[dict[str, str]], Path]:
+    """A function that writes files below a temporary root and returns the root."""
 
     def write(files: dict[str, str]) -> Path:
         root = tmp_path / "root"
@@ -32,7 +32,7 @@ def lay_out(tmp_path: Path) -> Callable[[dict[str, str]], Path]:
 
 @pytest.fixture(scope="session")
 def nvml_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The stand-in of libnvidia-ml.so.1, compiled once."""
+    """The fake libnvidia-ml.so.1, compiled once."""
     try:
         return fake_nvml.build(tmp_path_factory.mktemp("nvml"))
     except NoCompilerError:
@@ -41,13 +41,13 @@ def nvml_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def nvml_state(tmp_path: Path) -> Path:
-    """Where the stand-in's machine is described."""
+    """The file that describes the fake library's devices."""
     return tmp_path / "nvml.state"
 
 
 @pytest.fixture
 def run_with_nvml(nvml_library: Path, nvml_state: Path) -> RunWithNvml:
-    """Run Python lines that set `result`, against the stand-in, and return it (through JSON)."""
+    """A function that runs Python code with the fake library and returns its `result` as JSON."""
 
     def run(lines: str) -> Any:
         program = (

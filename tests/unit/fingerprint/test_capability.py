@@ -1,4 +1,4 @@
-"""From probes to a node's capability, and all probes of a node in one go."""
+"""The conversion of probe results to a node's capability."""
 
 import json
 import subprocess
@@ -65,7 +65,7 @@ def with_devices(*devices: NvidiaDevice, faults: tuple[DeviceFailure, ...] = ())
     return replace(PROBES, nvidia=Found(inventory, "nvml"))
 
 
-def test_limits_and_not_the_machine_are_what_a_node_advertises() -> None:
+def test_node_advertises_cgroup_limits() -> None:
     capability = node_capability(PROBES)
     assert capability.cpu == 2500
     assert capability.memory == 2048 << 20
@@ -74,14 +74,14 @@ def test_limits_and_not_the_machine_are_what_a_node_advertises() -> None:
     assert capability.software == {"python": "3.11.7"}
 
 
-def test_what_is_missing_is_told_with_its_reason() -> None:
+def test_missing_values_have_reasons() -> None:
     found = node_capability(PROBES).probe_details
     assert found["cpu"] == "sched_getaffinity(2)"
     assert found["nvidia"] == "ABSENT: libnvidia-ml.so.1 is not installed (nvmlInit)"
     assert found["cann"] == "ABSENT: not installed (/opt)"
 
 
-def test_a_node_whose_probes_all_failed_advertises_nothing_and_says_why() -> None:
+def test_failed_probes_advertise_zero_with_reason() -> None:
     failed = NotFound(Absence.FAILED, "broken", "somewhere")
     nothing = replace(
         PROBES, host=failed, cpu=failed, memory=failed, disk=failed, numa=failed, nvidia=failed
@@ -91,7 +91,7 @@ def test_a_node_whose_probes_all_failed_advertises_nothing_and_says_why() -> Non
     assert capability.probe_details["memory"] == "FAILED: broken (somewhere)"
 
 
-def test_a_device_is_advertised_with_its_place_and_cuda_is_what_the_driver_serves() -> None:
+def test_device_is_advertised_with_numa_node_and_driver_cuda_version() -> None:
     capability = node_capability(with_devices(GPU))
     assert capability.devices == (
         Device(
@@ -118,25 +118,25 @@ def test_a_device_is_advertised_with_its_place_and_cuda_is_what_the_driver_serve
         replace(GPU, ecc=Found(Ecc(True, 0, 1, 1), "nvml")),
     ],
 )
-def test_a_device_whose_memory_is_not_to_be_trusted_is_unhealthy(sick: NvidiaDevice) -> None:
+def test_device_with_memory_errors_is_unhealthy(sick: NvidiaDevice) -> None:
     assert not node_capability(with_devices(sick)).devices[0].healthy
 
 
-def test_a_device_that_cannot_tell_its_health_is_not_called_sick() -> None:
-    silent = replace(GPU, ecc=NONE, row_remapping=NONE, numa_node=NONE)
-    (device,) = node_capability(with_devices(silent)).devices
+def test_device_without_health_data_is_healthy() -> None:
+    no_health_data = replace(GPU, ecc=NONE, row_remapping=NONE, numa_node=NONE)
+    (device,) = node_capability(with_devices(no_health_data)).devices
     assert device.healthy
     assert device.numa == -1
 
 
-def test_a_lost_device_is_not_advertised_and_is_named_among_the_findings() -> None:
+def test_lost_device_is_reported_but_not_advertised() -> None:
     lost = DeviceFailure("GPU-b", DeviceCondition.LOST, "GPU is lost", "nvmlDeviceGetName")
     capability = node_capability(with_devices(GPU, faults=(lost,)))
     assert [device.uuid for device in capability.devices] == ["GPU-a"]
     assert capability.probe_details["nvidia/GPU-b"] == "LOST: GPU is lost (nvmlDeviceGetName)"
 
 
-def test_this_machine_is_probed_whole_and_repeatably(tmp_path: Path) -> None:
+def test_real_host_probe_is_repeatable(tmp_path: Path) -> None:
     first, second = (node_capability(probe_node(tmp_path)) for _ in range(2))
     assert first.cpu > 0
     assert first.memory > 0
@@ -144,7 +144,7 @@ def test_this_machine_is_probed_whole_and_repeatably(tmp_path: Path) -> None:
     assert first.cpu == second.cpu
 
 
-def test_a_process_apart_prints_the_probes_as_json(tmp_path: Path) -> None:
+def test_module_prints_probes_as_json(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "edge_agent.fingerprint", str(tmp_path)],
         capture_output=True,
@@ -167,13 +167,13 @@ def test_a_process_apart_prints_the_probes_as_json(tmp_path: Path) -> None:
         (NONE, ""),
     ],
 )
-def test_the_class_of_a_link_is_that_of_its_other_end(
+def test_link_class_depends_on_peer(
     links: Found[tuple[NvLinkGroup, ...]] | NotFound, expected: str
 ) -> None:
     (device,) = node_capability(with_devices(replace(GPU, nvlinks=links))).devices
     assert device.link == expected
 
 
-def test_a_node_says_what_it_runs_on() -> None:
+def test_deployment_is_advertised() -> None:
     vm = replace(PROBES, deployment=Found(Deployment.VM, "dmi"))
     assert node_capability(vm).deployment == "vm"

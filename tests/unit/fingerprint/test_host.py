@@ -1,4 +1,4 @@
-"""Probes of the host, on this machine and on laid-out ones."""
+"""Host probes, on the real host and on simulated ones."""
 
 import os
 from collections.abc import Callable
@@ -26,7 +26,7 @@ from edge_agent.fingerprint.model import (
     Probe,
 )
 
-LayOut = Callable[[dict[str, str]], Path]
+FakeRoot = Callable[[dict[str, str]], Path]
 T = TypeVar("T")
 
 NO_GROUPS = {"proc/self/cgroup": "0::/\n", "proc/self/mountinfo": ""}
@@ -43,21 +43,21 @@ def missing(probe: Probe[T]) -> NotFound:
     return probe
 
 
-def test_this_machine_has_a_name_an_architecture_and_a_boot() -> None:
+def test_real_host_has_architecture_kernel_and_boot_id() -> None:
     host = value_of(probe_host())
     assert host.architecture == os.uname().machine
     assert host.kernel == os.uname().release
     assert len(host.boot_id) == 36
 
 
-def test_this_machine_has_the_processors_that_affinity_allows() -> None:
+def test_real_host_cpus_match_affinity() -> None:
     cpu = value_of(probe_cpu())
     assert set(cpu.allowed) == os.sched_getaffinity(0)
     assert cpu.sockets >= 1
     assert 0 < cpu.usable_millicores <= 1000 * len(cpu.allowed)
 
 
-def test_this_machine_has_memory_disk_and_where_it_has_them_numa_nodes(tmp_path: Path) -> None:
+def test_real_host_has_memory_disk_and_numa_nodes(tmp_path: Path) -> None:
     memory = value_of(probe_memory())
     assert 0 < memory.usable_mib <= memory.total_mib
     disk = value_of(probe_disk(tmp_path))
@@ -66,25 +66,25 @@ def test_this_machine_has_memory_disk_and_where_it_has_them_numa_nodes(tmp_path:
     assert isinstance(numa, NotFound) or len(numa.value) >= 1
 
 
-def test_a_quota_below_the_allowed_processors_is_what_can_be_used() -> None:
+def test_cpu_quota_limits_usable_cores() -> None:
     assert Cpu((0, 1, 2, 3), 1500, "", 1).usable_millicores == 1500
     assert Cpu((0, 1), 8000, "", 1).usable_millicores == 2000
     assert Cpu((0, 1), None, "", 1).usable_millicores == 2000
 
 
-def test_an_arm_processor_is_told_by_its_numbers(lay_out: LayOut) -> None:
+def test_arm_cpu_model_uses_numeric_codes(fake_root: FakeRoot) -> None:
     cpuinfo = "processor\t: 0\nCPU implementer\t: 0x48\nCPU part\t: 0xd01\n"
     sockets = {
         f"sys/devices/system/cpu/cpu{cpu}/topology/physical_package_id": f"{cpu // 2}\n"
         for cpu in range(4)
     }
-    cpu = value_of(probe_cpu(lay_out(NO_GROUPS | sockets | {"proc/cpuinfo": cpuinfo})))
+    cpu = value_of(probe_cpu(fake_root(NO_GROUPS | sockets | {"proc/cpuinfo": cpuinfo})))
     assert cpu.model == "implementer 0x48 part 0xd01"
     assert cpu.sockets == 2
 
 
-def test_a_memory_limit_of_the_group_is_what_can_be_used(lay_out: LayOut) -> None:
-    root = lay_out(
+def test_cgroup_limit_caps_usable_memory(fake_root: FakeRoot) -> None:
+    root = fake_root(
         {
             "proc/meminfo": MEMINFO,
             "proc/self/cgroup": "0::/task\n",
@@ -98,25 +98,25 @@ def test_a_memory_limit_of_the_group_is_what_can_be_used(lay_out: LayOut) -> Non
     assert memory.usable_mib == 512
 
 
-def test_memory_without_a_limit_is_all_of_it(lay_out: LayOut) -> None:
-    memory = value_of(probe_memory(lay_out(NO_GROUPS | {"proc/meminfo": MEMINFO})))
+def test_unlimited_memory_is_fully_usable(fake_root: FakeRoot) -> None:
+    memory = value_of(probe_memory(fake_root(NO_GROUPS | {"proc/meminfo": MEMINFO})))
     assert memory.limit_mib is None
     assert memory.usable_mib == 8192
 
 
-def test_a_file_that_is_not_as_the_kernel_writes_it_is_a_finding(lay_out: LayOut) -> None:
-    probe = missing(probe_memory(lay_out(NO_GROUPS | {"proc/meminfo": "nonsense\n"})))
+def test_malformed_meminfo_fails_probe(fake_root: FakeRoot) -> None:
+    probe = missing(probe_memory(fake_root(NO_GROUPS | {"proc/meminfo": "nonsense\n"})))
     assert probe.absence is Absence.FAILED
     assert "MemTotal" in probe.reason
 
 
-def test_a_path_that_is_not_there_has_no_disk_and_says_so(tmp_path: Path) -> None:
+def test_missing_disk_path_is_absent(tmp_path: Path) -> None:
     probe = missing(probe_disk(tmp_path / "nowhere"))
     assert probe.absence is Absence.ABSENT
     assert "nowhere" in probe.reason
 
 
-def test_numa_nodes_come_with_processors_memory_and_distances(lay_out: LayOut) -> None:
+def test_numa_nodes_have_cpus_memory_and_distances(fake_root: FakeRoot) -> None:
     directory = "sys/devices/system/node"
     files = {f"{directory}/online": "0-1\n"}
     for node in range(2):
@@ -125,13 +125,13 @@ def test_numa_nodes_come_with_processors_memory_and_distances(lay_out: LayOut) -
             f"{directory}/node{node}/meminfo": f"Node {node} MemTotal:  1048576 kB\n",
             f"{directory}/node{node}/distance": "10 21\n" if node == 0 else "21 10\n",
         }
-    assert value_of(probe_numa(lay_out(files))) == (
+    assert value_of(probe_numa(fake_root(files))) == (
         NumaNode(0, (0, 1, 2, 3), 1024, (10, 21)),
         NumaNode(1, (4, 5, 6, 7), 1024, (21, 10)),
     )
 
 
-def test_a_kernel_without_numa_is_a_normal_absence(tmp_path: Path) -> None:
+def test_kernel_without_numa_is_absent(tmp_path: Path) -> None:
     assert missing(probe_numa(tmp_path)).absence is Absence.ABSENT
 
 
@@ -167,12 +167,12 @@ def test_a_kernel_without_numa_is_a_normal_absence(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_the_form_of_deployment_is_read_from_what_the_machine_shows(
-    lay_out: LayOut, files: dict[str, str], expected: Deployment
+def test_deployment_is_detected(
+    fake_root: FakeRoot, files: dict[str, str], expected: Deployment
 ) -> None:
-    assert value_of(probe_deployment(lay_out(files))) is expected
+    assert value_of(probe_deployment(fake_root(files))) is expected
 
 
-def test_a_form_of_deployment_that_nothing_shows_is_not_guessed(lay_out: LayOut) -> None:
-    probe = missing(probe_deployment(lay_out({"proc/cpuinfo": "CPU part\t: 0xd0c\n"})))
+def test_unknown_deployment_is_unsupported(fake_root: FakeRoot) -> None:
+    probe = missing(probe_deployment(fake_root({"proc/cpuinfo": "CPU part\t: 0xd0c\n"})))
     assert probe.absence is Absence.UNSUPPORTED

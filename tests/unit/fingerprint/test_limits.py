@@ -1,4 +1,4 @@
-"""Limits of cgroups, on file systems of both versions."""
+"""Reading CPU and memory limits from cgroup v1 and v2."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from edge_agent.fingerprint.limits import cpu_quota_millicores, memory_limit_bytes
 from edge_agent.fingerprint.sysfs import id_list
 
-LayOut = Callable[[dict[str, str]], Path]
+FakeRoot = Callable[[dict[str, str]], Path]
 
 MOUNTS_V1 = (
     "30 24 0:26 / /sys/fs/cgroup/cpu,cpuacct rw shared:9 - cgroup cgroup rw,cpu,cpuacct\n"
@@ -28,14 +28,16 @@ def v2(files: dict[str, str], group: str = "/jobs/one", mounted: str = "/") -> d
     } | {f"sys/fs/cgroup/{name}": content for name, content in files.items()}
 
 
-def test_version_2_quota_and_limit_are_read_from_the_group(lay_out: LayOut) -> None:
-    root = lay_out(v2({"jobs/one/cpu.max": "150000 100000\n", "jobs/one/memory.max": "1048576\n"}))
+def test_v2_limits_are_read_from_own_cgroup(fake_root: FakeRoot) -> None:
+    root = fake_root(
+        v2({"jobs/one/cpu.max": "150000 100000\n", "jobs/one/memory.max": "1048576\n"})
+    )
     assert cpu_quota_millicores(root) == 1500
     assert memory_limit_bytes(root) == 1048576
 
 
-def test_the_tightest_ancestor_counts_and_max_means_no_limit(lay_out: LayOut) -> None:
-    root = lay_out(
+def test_lowest_ancestor_limit_applies(fake_root: FakeRoot) -> None:
+    root = fake_root(
         v2(
             {
                 "jobs/one/cpu.max": "max 100000\n",
@@ -49,19 +51,19 @@ def test_the_tightest_ancestor_counts_and_max_means_no_limit(lay_out: LayOut) ->
     assert memory_limit_bytes(root) == 4096
 
 
-def test_a_container_that_sees_only_its_own_group_finds_the_limit_at_the_mount(
-    lay_out: LayOut,
+def test_container_limit_is_read_at_mount_point(
+    fake_root: FakeRoot,
 ) -> None:
     seen = v2({"memory.max": "8192\n"}, group="/docker/abc", mounted="/docker/abc")
-    assert memory_limit_bytes(lay_out(seen)) == 8192
+    assert memory_limit_bytes(fake_root(seen)) == 8192
 
 
-def test_a_group_outside_of_the_mount_is_read_at_the_mount(lay_out: LayOut) -> None:
-    assert memory_limit_bytes(lay_out(v2({"memory.max": "16384\n"}, group="/../other"))) == 16384
+def test_cgroup_outside_mount_is_read_at_mount_point(fake_root: FakeRoot) -> None:
+    assert memory_limit_bytes(fake_root(v2({"memory.max": "16384\n"}, group="/../other"))) == 16384
 
 
-def test_version_1_quota_and_limit_are_read_from_their_own_hierarchies(lay_out: LayOut) -> None:
-    root = lay_out(
+def test_v1_limits_are_read_per_hierarchy(fake_root: FakeRoot) -> None:
+    root = fake_root(
         {
             "proc/self/cgroup": GROUPS_V1,
             "proc/self/mountinfo": MOUNTS_V1,
@@ -74,8 +76,8 @@ def test_version_1_quota_and_limit_are_read_from_their_own_hierarchies(lay_out: 
     assert memory_limit_bytes(root) == 2097152
 
 
-def test_version_1_writes_no_limit_as_minus_one_and_as_a_huge_number(lay_out: LayOut) -> None:
-    root = lay_out(
+def test_v1_unlimited_values_mean_no_limit(fake_root: FakeRoot) -> None:
+    root = fake_root(
         {
             "proc/self/cgroup": GROUPS_V1,
             "proc/self/mountinfo": MOUNTS_V1,
@@ -87,20 +89,20 @@ def test_version_1_writes_no_limit_as_minus_one_and_as_a_huge_number(lay_out: La
     assert memory_limit_bytes(root) is None
 
 
-def test_without_a_controller_there_is_no_limit(lay_out: LayOut) -> None:
-    root = lay_out(v2({}) | {"sys/fs/cgroup/cgroup.controllers": "pids\n"})
+def test_missing_controller_means_no_limit(fake_root: FakeRoot) -> None:
+    root = fake_root(v2({}) | {"sys/fs/cgroup/cgroup.controllers": "pids\n"})
     assert cpu_quota_millicores(root) is None
     assert memory_limit_bytes(root) is None
 
 
-def test_limits_of_this_very_process_can_be_read() -> None:
+def test_real_process_limits_are_readable() -> None:
     quota, limit = cpu_quota_millicores(Path("/")), memory_limit_bytes(Path("/"))
     assert quota is None or quota > 0
     assert limit is None or limit > 0
 
 
 @given(st.sets(st.integers(0, 300)))
-def test_a_kernel_list_gives_back_the_ids_it_was_written_from(ids: set[int]) -> None:
+def test_id_list_round_trips(ids: set[int]) -> None:
     ranges: list[list[int]] = []
     for number in sorted(ids):
         if ranges and ranges[-1][1] == number - 1:

@@ -1,4 +1,4 @@
-"""By what a machine is known again after a boot, and told from its copies."""
+"""The machine ID is stable across reboots and differs between clones."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -7,25 +7,25 @@ import pytest
 
 from edge_agent.fingerprint.machine_id import machine_id
 
-LayOut = Callable[[dict[str, str]], Path]
+FakeRoot = Callable[[dict[str, str]], Path]
 FIRMWARE = "sys/class/dmi/id/product_uuid"
 INSTALLATION = "etc/machine-id"
 HOST = "proc/sys/kernel/hostname"
 
 
 @pytest.mark.parametrize("differs", [FIRMWARE, HOST])
-def test_a_copied_disk_does_not_make_another_machine_the_same(
-    lay_out: LayOut, differs: str
-) -> None:
+def test_cloned_disk_gets_different_id(fake_root: FakeRoot, differs: str) -> None:
     files = {FIRMWARE: "4c4c", INSTALLATION: "3d12", HOST: "n1"}
-    assert machine_id("j", lay_out(files)) != machine_id("j", lay_out(files | {differs: "other"}))
+    assert machine_id("j", fake_root(files)) != machine_id(
+        "j", fake_root(files | {differs: "other"})
+    )
 
 
-def test_a_machine_without_a_disk_is_known_by_its_firmware(lay_out: LayOut) -> None:
-    before = machine_id("j1", lay_out({FIRMWARE: "4c4c", INSTALLATION: "3d12"}))
-    assert machine_id("j2", lay_out({FIRMWARE: "4c4c", INSTALLATION: "77ab"})) == before
+def test_diskless_machine_is_identified_by_firmware(fake_root: FakeRoot) -> None:
+    before = machine_id("j1", fake_root({FIRMWARE: "4c4c", INSTALLATION: "3d12"}))
+    assert machine_id("j2", fake_root({FIRMWARE: "4c4c", INSTALLATION: "77ab"})) == before
 
 
-def test_without_firmware_machines_of_one_image_differ_by_their_journals(lay_out: LayOut) -> None:
-    root = lay_out({INSTALLATION: "3d12", HOST: "localhost"})
+def test_clones_without_firmware_uuid_differ_by_journal(fake_root: FakeRoot) -> None:
+    root = fake_root({INSTALLATION: "3d12", HOST: "localhost"})
     assert machine_id("j1", root) != machine_id("j2", root)

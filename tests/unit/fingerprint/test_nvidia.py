@@ -1,4 +1,4 @@
-"""NVIDIA devices by the real nvidia-ml-py over a stand-in library with NVML's ABI."""
+"""NVIDIA probes, using the real nvidia-ml-py with a fake NVML library."""
 
 import os
 import subprocess
@@ -40,7 +40,7 @@ def gpu_b(**changes: Any) -> FakeGpu:
     return FakeGpu(uuid="GPU-b", bus_id=BUS_B, **changes)
 
 
-def test_a_device_is_read_with_all_that_it_tells(
+def test_inventory_reads_all_device_properties(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:
     write_state(nvml_state, [gpu_a(ecc=(1, 5, 1, 2), remapped_rows=(1, 2, 1, 0))])
@@ -70,9 +70,7 @@ def test_a_device_is_read_with_all_that_it_tells(
     }
 
 
-def test_links_are_grouped_by_what_they_lead_to_and_inactive_ones_do_not_count(
-    run_with_nvml: RunWithNvml, nvml_state: Path
-) -> None:
+def test_active_nvlinks_are_grouped_by_peer(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
     links = [FakeLink(BUS_B)] * 2 + [FakeLink(SWITCH, peer=2), FakeLink(BUS_B, active=False)]
     write_state(nvml_state, [gpu_a(links=links), gpu_b()])
     first, second = run_with_nvml(INVENTORY)["value"]["devices"]
@@ -83,7 +81,7 @@ def test_links_are_grouped_by_what_they_lead_to_and_inactive_ones_do_not_count(
     assert second["nvlinks"]["value"] == []
 
 
-def test_a_device_in_mig_mode_is_told_with_its_instances_although_slots_are_sparse(
+def test_mig_instances_are_listed_from_sparse_slots(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:
     instances = [FakeMig(1, "MIG-x", 9856, 16, 7), FakeMig(4, "MIG-y", 20096, 32, 3)]
@@ -100,15 +98,13 @@ def test_a_device_in_mig_mode_is_told_with_its_instances_although_slots_are_spar
     }
 
 
-def test_a_change_of_mig_mode_that_waits_for_a_reset_is_seen(
-    run_with_nvml: RunWithNvml, nvml_state: Path
-) -> None:
+def test_pending_mig_change_is_reported(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
     write_state(nvml_state, [gpu_a(mig=(0, 1))])
     mig = run_with_nvml(INVENTORY)["value"]["devices"][0]["mig"]["value"]
     assert mig == {"enabled": False, "pending": True, "instances": []}
 
 
-def test_what_a_small_device_cannot_tell_is_unsupported_one_by_one(
+def test_unsupported_properties_are_reported_individually(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:
     small = gpu_a(ecc=None, mig=None, remapped_rows=None, power_limit_mw=None)
@@ -118,14 +114,14 @@ def test_what_a_small_device_cannot_tell_is_unsupported_one_by_one(
         assert device[part]["absence"] == "UNSUPPORTED", part
 
 
-def test_switched_off_ecc_is_found_and_off(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
+def test_disabled_ecc_is_reported(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
     write_state(nvml_state, [gpu_a(ecc=(0, 0, 0, 0))])
     (device,) = run_with_nvml(INVENTORY)["value"]["devices"]
     assert device["ecc"]["value"]["enabled"] is False
 
 
 @pytest.mark.parametrize("calls", range(16))
-def test_a_device_lost_after_any_call_is_a_fault_and_hides_no_other(
+def test_device_lost_at_any_call_does_not_hide_others(
     run_with_nvml: RunWithNvml, nvml_state: Path, calls: int
 ) -> None:
     write_state(nvml_state, [gpu_a(lost_after=calls), gpu_b()])
@@ -139,7 +135,7 @@ def test_a_device_lost_after_any_call_is_a_fault_and_hides_no_other(
         assert failure["source"].startswith("nvml")
 
 
-def test_the_calls_of_the_lost_device_test_reach_to_the_end_of_the_inventory(
+def test_inventory_makes_at_most_16_calls_per_device(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:
     write_state(nvml_state, [gpu_a(lost_after=16)])
@@ -155,7 +151,7 @@ def test_the_calls_of_the_lost_device_test_reach_to_the_end_of_the_inventory(
         ("nvmlDeviceGetMemoryInfo", UNKNOWN, "UNREADABLE"),
     ],
 )
-def test_a_device_that_cannot_be_used_is_a_typed_fault(
+def test_unusable_device_has_typed_condition(
     run_with_nvml: RunWithNvml, nvml_state: Path, function: str, code: int, condition: str
 ) -> None:
     write_state(nvml_state, [gpu_a(errors={function: code})])
@@ -164,9 +160,7 @@ def test_a_device_that_cannot_be_used_is_a_typed_fault(
     assert inventory["failures"][0]["condition"] == condition
 
 
-def test_a_part_that_may_not_be_read_is_denied_and_the_device_stays(
-    run_with_nvml: RunWithNvml, nvml_state: Path
-) -> None:
+def test_denied_property_keeps_device(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
     denied = {
         "nvmlDeviceGetNvLinkState": NO_PERMISSION,
         "nvmlDeviceGetTotalEccErrors": NO_PERMISSION,
@@ -177,22 +171,20 @@ def test_a_part_that_may_not_be_read_is_denied_and_the_device_stays(
     assert device["ecc"]["absence"] == "DENIED"
 
 
-def test_no_devices_is_an_inventory_that_says_so(
-    run_with_nvml: RunWithNvml, nvml_state: Path
-) -> None:
+def test_inventory_may_be_empty(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
     write_state(nvml_state, [])
     found = run_with_nvml(INVENTORY)
     assert found["value"]["devices"] == []
     assert "0 devices" in found["source"]
 
 
-def test_a_library_without_a_loaded_driver_is_a_normal_absence(run_with_nvml: RunWithNvml) -> None:
+def test_unloaded_driver_is_absent(run_with_nvml: RunWithNvml) -> None:
     missing = run_with_nvml(INVENTORY)
     assert missing["absence"] == "ABSENT"
     assert "driver is not loaded" in missing["reason"]
 
 
-def test_a_library_that_does_not_fit_the_driver_is_a_failure_with_its_remedy(
+def test_driver_version_mismatch_fails_with_remedy(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:
     write_state(nvml_state, [gpu_a()], errors={"nvmlInitWithFlags": 18})
@@ -201,19 +193,17 @@ def test_a_library_that_does_not_fit_the_driver_is_a_failure_with_its_remedy(
     assert "reload the driver or reboot" in missing["reason"]
 
 
-def test_a_driver_that_cannot_count_is_a_failure(
-    run_with_nvml: RunWithNvml, nvml_state: Path
-) -> None:
+def test_device_count_error_fails_probe(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
     write_state(nvml_state, [gpu_a()], errors={"nvmlDeviceGetCount_v2": UNKNOWN})
     assert run_with_nvml(INVENTORY)["absence"] == "FAILED"
 
 
-def test_the_numa_node_is_the_one_of_the_pci_place(
-    run_with_nvml: RunWithNvml, nvml_state: Path, lay_out: Callable[[dict[str, str]], Path]
+def test_numa_node_comes_from_pci_device(
+    run_with_nvml: RunWithNvml, nvml_state: Path, fake_root: Callable[[dict[str, str]], Path]
 ) -> None:
     write_state(nvml_state, [gpu_a(), gpu_b()])
     directory = "sys/bus/pci/devices"
-    root = lay_out(
+    root = fake_root(
         {
             f"{directory}/0000:17:00.0/numa_node": "1\n",
             f"{directory}/0000:18:00.0/numa_node": "-1\n",
@@ -229,9 +219,7 @@ def test_the_numa_node_is_the_one_of_the_pci_place(
     assert second["numa_node"]["absence"] == "UNSUPPORTED"
 
 
-def test_samples_come_in_the_order_asked_with_what_each_device_has(
-    run_with_nvml: RunWithNvml, nvml_state: Path
-) -> None:
+def test_samples_follow_requested_order(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
     write_state(nvml_state, [gpu_b(utilization=None, power_mw=None), gpu_a()])
     first, second = run_with_nvml(SAMPLE)
     assert first == {
@@ -247,7 +235,7 @@ def test_samples_come_in_the_order_asked_with_what_each_device_has(
     assert second["temperature_c"] == 41
 
 
-def test_a_sample_of_a_lost_or_unknown_device_is_a_fault_in_its_place(
+def test_sample_of_lost_or_unknown_device_is_failure(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:
     write_state(nvml_state, [gpu_a(lost_after=2)])
@@ -261,7 +249,7 @@ def test_a_sample_of_a_lost_or_unknown_device_is_a_fault_in_its_place(
     }
 
 
-def test_critical_errors_are_told_once_and_by_device_as_they_come(
+def test_xid_events_are_reported_once_per_device(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:
     write_state(nvml_state, [gpu_a(xids=[79]), gpu_b()])
@@ -288,7 +276,7 @@ result = [first, second, third]
     assert third["value"] == [{"uuid": "GPU-b", "xid": 48}, {"uuid": "GPU-b", "xid": 63}]
 
 
-def test_a_watch_over_a_lost_device_says_lost(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
+def test_xid_watch_reports_lost_device(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
     write_state(nvml_state, [gpu_a(lost_after=2)])
     lines = """
 from edge_agent.fingerprint.nvidia import open_nvml, watch_xids
@@ -298,7 +286,7 @@ result = watch_xids(["GPU-a"]).value.poll()
     assert run_with_nvml(lines)["absence"] == "LOST"
 
 
-def test_devices_that_report_no_errors_cannot_be_watched(
+def test_xid_watch_is_unsupported_without_capable_device(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:
     write_state(nvml_state, [gpu_a(xids=None)])
@@ -310,7 +298,7 @@ result = watch_xids(["GPU-a"])
     assert run_with_nvml(lines)["absence"] == "UNSUPPORTED"
 
 
-def test_a_machine_without_the_library_says_that_it_has_none(tmp_path: Path) -> None:
+def test_missing_library_is_reported(tmp_path: Path) -> None:
     program = (
         "from edge_agent.fingerprint.nvidia import session\n"
         "import pynvml\n"
@@ -344,5 +332,5 @@ def test_a_machine_without_the_library_says_that_it_has_none(tmp_path: Path) -> 
         ((2, 0), "sm_20"),
     ],
 )
-def test_a_compute_capability_names_its_generation(capability: tuple[int, int], name: str) -> None:
+def test_compute_capability_maps_to_architecture(capability: tuple[int, int], name: str) -> None:
     assert architecture(capability) == name

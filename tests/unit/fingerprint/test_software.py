@@ -1,4 +1,4 @@
-"""The software stack: version files as vendors write them, runtimes that answer or do not."""
+"""Software probes: vendor version files and container runtimes."""
 
 import sys
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from edge_agent.fingerprint.software import (
     probe_software,
 )
 
-LayOut = Callable[[dict[str, str]], Path]
+FakeRoot = Callable[[dict[str, str]], Path]
 
 OPEN_DRIVER = (
     "NVRM version: NVIDIA UNIX Open Kernel Module for x86_64  560.35.03  Release Build\n"
@@ -47,17 +47,15 @@ OPEN_DRIVER = (
         ("neuware", "usr/local/neuware/version.txt", "Neuware Version 3.8.4\n", "3.8.4"),
     ],
 )
-def test_a_vendor_stack_is_found_by_its_own_file(
-    lay_out: LayOut, package: str, path: str, content: str, version: str
+def test_vendor_stack_is_found_by_version_file(
+    fake_root: FakeRoot, package: str, path: str, content: str, version: str
 ) -> None:
-    probe = getattr(probe_software(lay_out({path: content})), package)
+    probe = getattr(probe_software(fake_root({path: content})), package)
     assert probe == Found(version, f"/{path}")
 
 
 @pytest.mark.parametrize("package", ["nvidia_driver", "cuda", "cann", "rocm", "neuware"])
-def test_a_stack_that_is_not_installed_is_absent_and_says_where_we_looked(
-    tmp_path: Path, package: str
-) -> None:
+def test_missing_stack_is_absent_with_searched_paths(tmp_path: Path, package: str) -> None:
     probe = getattr(probe_software(tmp_path), package)
     assert isinstance(probe, NotFound)
     assert probe.absence is Absence.ABSENT
@@ -65,28 +63,26 @@ def test_a_stack_that_is_not_installed_is_absent_and_says_where_we_looked(
 
 
 @pytest.mark.parametrize("content", ["not json", "[]", '{"cuda": {}}'])
-def test_a_version_file_that_makes_no_sense_is_a_failure_not_an_absence(
-    lay_out: LayOut, content: str
-) -> None:
-    probe = probe_software(lay_out({"usr/local/cuda/version.json": content})).cuda
+def test_malformed_version_file_fails_probe(fake_root: FakeRoot, content: str) -> None:
+    probe = probe_software(fake_root({"usr/local/cuda/version.json": content})).cuda
     assert isinstance(probe, NotFound)
     assert probe.absence is Absence.FAILED
 
 
-def test_a_version_file_without_a_version_is_a_failure(lay_out: LayOut) -> None:
-    probe = probe_software(lay_out({"opt/rocm/.info/version": "unknown\n"})).rocm
+def test_version_file_without_version_fails_probe(fake_root: FakeRoot) -> None:
+    probe = probe_software(fake_root({"opt/rocm/.info/version": "unknown\n"})).rocm
     assert isinstance(probe, NotFound)
     assert probe.absence is Absence.FAILED
 
 
-def test_python_is_the_one_that_runs_us(tmp_path: Path) -> None:
+def test_python_probe_reports_current_interpreter(tmp_path: Path) -> None:
     python = probe_software(tmp_path).python
     assert python == Found(sys.version.split()[0], sys.executable)
 
 
 @pytest.fixture
 def command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, str], None]:
-    """Put a shell script in front of PATH."""
+    """A function that installs a shell script at the front of PATH."""
 
     def install(name: str, script: str) -> None:
         path = tmp_path / "bin" / name
@@ -98,7 +94,7 @@ def command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, s
     return install
 
 
-def test_a_runtime_that_starts_a_process_is_found_with_that_proof(
+def test_working_sandbox_is_found_as_started(
     command: Callable[[str, str], None],
 ) -> None:
     command("bwrap", 'if [ "$1" = --version ]; then echo bubblewrap 0.8.0; fi')
@@ -108,7 +104,7 @@ def test_a_runtime_that_starts_a_process_is_found_with_that_proof(
     assert probe.value.proof is Proof.STARTED
 
 
-def test_an_installed_runtime_that_may_not_start_says_the_reason(
+def test_forbidden_sandbox_reports_reason(
     command: Callable[[str, str], None],
 ) -> None:
     refusal = "echo 'bwrap: setting up uid map: Permission denied' >&2; exit 1"
@@ -119,14 +115,14 @@ def test_an_installed_runtime_that_may_not_start_says_the_reason(
     assert "uid map: Permission denied" in probe.reason
 
 
-def test_a_runtime_without_its_daemon_is_not_found(command: Callable[[str, str], None]) -> None:
+def test_runtime_without_daemon_is_not_found(command: Callable[[str, str], None]) -> None:
     command("docker", 'if [ "$1" = --version ]; then echo Docker version 26.1; else exit 3; fi')
     probe = probe_docker()
     assert isinstance(probe, NotFound)
     assert probe.reason == "exit code 3: nothing on stderr"
 
 
-def test_a_runtime_that_hangs_is_given_up(
+def test_hanging_runtime_times_out(
     command: Callable[[str, str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("edge_agent.fingerprint.software.COMMAND_TIMEOUT_S", 0.2)
@@ -136,7 +132,7 @@ def test_a_runtime_that_hangs_is_given_up(
     assert probe.reason == "no answer within 0.2 s"
 
 
-def test_a_command_that_is_no_program_is_a_failure(
+def test_unexecutable_command_fails_probe(
     command: Callable[[str, str], None], tmp_path: Path
 ) -> None:
     command("podman", "")
@@ -146,7 +142,7 @@ def test_a_command_that_is_no_program_is_a_failure(
     assert "cannot be started" in probe.reason
 
 
-def test_a_runtime_that_is_not_installed_is_absent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_runtime_is_absent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
     probe = probe_podman()
     assert isinstance(probe, NotFound)

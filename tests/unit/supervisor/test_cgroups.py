@@ -1,4 +1,4 @@
-"""Cgroups: what is written, what is read, and how a backend is chosen."""
+"""The cgroup v1 and v2 backends, and the choice between them."""
 
 import os
 import signal
@@ -27,10 +27,8 @@ def sleeper() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_v2_limits_are_written_in_the_kernels_words(
-    tmp_path: Path, fake_v2: type[FakeCgroupV2]
-) -> None:
-    fs = fake_v2(tmp_path, ALL)
+def test_v2_writes_limit_files(tmp_path: Path) -> None:
+    fs = FakeCgroupV2(tmp_path, ALL)
     backend = BackendV2.probe(fs, str(tmp_path), "k1")
     assert backend is not None
     assert backend.name == "cgroup2:cpu,memory,pids"
@@ -44,10 +42,8 @@ def test_v2_limits_are_written_in_the_kernels_words(
     assert group.join_paths() == (str(base / "cgroup.procs"),)
 
 
-def test_v2_counters_become_usage_and_oom_kills_are_seen(
-    tmp_path: Path, fake_v2: type[FakeCgroupV2]
-) -> None:
-    backend = BackendV2.probe(fake_v2(tmp_path, ALL), str(tmp_path), "k1")
+def test_v2_reads_usage_and_oom_kills(tmp_path: Path) -> None:
+    backend = BackendV2.probe(FakeCgroupV2(tmp_path, ALL), str(tmp_path), "k1")
     assert backend is not None
     group = backend.create("mark", LIMITS)
     events = tmp_path / "intertie-k1" / "mark" / "memory.events"
@@ -59,10 +55,10 @@ def test_v2_counters_become_usage_and_oom_kills_are_seen(
 
 
 @pytest.mark.parametrize("has_kill", [True, False])
-def test_v2_kills_a_whole_group_with_and_without_cgroup_kill(
-    tmp_path: Path, fake_v2: type[FakeCgroupV2], has_kill: bool, sleeper: subprocess.Popen[bytes]
+def test_v2_kills_cgroup_with_and_without_cgroup_kill(
+    tmp_path: Path, has_kill: bool, sleeper: subprocess.Popen[bytes]
 ) -> None:
-    fs = fake_v2(tmp_path, ALL, has_kill=has_kill)
+    fs = FakeCgroupV2(tmp_path, ALL, has_kill=has_kill)
     backend = BackendV2.probe(fs, str(tmp_path), "k1")
     assert backend is not None
     group = backend.create("mark", Limits())
@@ -81,10 +77,8 @@ def test_v2_kills_a_whole_group_with_and_without_cgroup_kill(
     assert backend.existing() == {}
 
 
-def test_v2_moves_the_supervisor_into_a_leaf_where_its_own_group_is_in_the_way(
-    tmp_path: Path, fake_v2: type[FakeCgroupV2]
-) -> None:
-    fs = fake_v2(tmp_path, ALL)
+def test_v2_moves_supervisor_to_leaf_to_enable_controllers(tmp_path: Path) -> None:
+    fs = FakeCgroupV2(tmp_path, ALL)
     for name in ALL.split():
         fs.write(f"{tmp_path}/cgroup.subtree_control", f"+{name}")
     slice_ = str(tmp_path / "agent.service")
@@ -97,26 +91,22 @@ def test_v2_moves_the_supervisor_into_a_leaf_where_its_own_group_is_in_the_way(
     assert fs.pids(f"{slice_}/cgroup.procs") == []
 
 
-def test_v2_offers_what_it_was_given_and_writes_no_other_limit(
-    tmp_path: Path, fake_v2: type[FakeCgroupV2]
-) -> None:
-    backend = BackendV2.probe(fake_v2(tmp_path, "pids"), str(tmp_path), "k1")
+def test_v2_uses_only_available_controllers(tmp_path: Path) -> None:
+    backend = BackendV2.probe(FakeCgroupV2(tmp_path, "pids"), str(tmp_path), "k1")
     assert backend is not None
     assert backend.controllers == {"pids"}
     assert backend.create("mark", LIMITS).usage().oom_kills is None
 
 
-def test_a_directory_that_is_no_cgroup_is_no_backend(tmp_path: Path) -> None:
+def test_plain_directory_is_not_a_backend(tmp_path: Path) -> None:
     (tmp_path / "cgroup.controllers").write_text(ALL)
     assert BackendV2.probe(CgroupFs(), str(tmp_path), "k1") is None
     assert BackendV1.probe(CgroupFs(), {"pids": [str(tmp_path)]}, "k1") is None
     assert [path.name for path in tmp_path.iterdir()] == ["cgroup.controllers"]
 
 
-def test_where_our_own_group_refuses_the_root_is_taken(
-    tmp_path: Path, fake_v2: type[FakeCgroupV2]
-) -> None:
-    fs = fake_v2(tmp_path, ALL)
+def test_detect_falls_back_to_root_cgroup(tmp_path: Path) -> None:
+    fs = FakeCgroupV2(tmp_path, ALL)
     fs.mkdir(str(tmp_path / "own"))
     fs.denied.add(str(tmp_path / "own" / "intertie-k1"))
     backend = detect(fs, [Mount(str(tmp_path), 2, (), "/own")], "k1")
@@ -126,10 +116,8 @@ def test_where_our_own_group_refuses_the_root_is_taken(
     assert not (tmp_path / "own" / "intertie-k1").exists()
 
 
-def test_groups_of_an_earlier_supervisor_are_found_again(
-    tmp_path: Path, fake_v2: type[FakeCgroupV2]
-) -> None:
-    fs = fake_v2(tmp_path, ALL)
+def test_existing_finds_cgroups_of_previous_supervisor(tmp_path: Path) -> None:
+    fs = FakeCgroupV2(tmp_path, ALL)
     first = BackendV2.probe(fs, str(tmp_path), "k1")
     assert first is not None
     first.create("mark", Limits())
@@ -141,11 +129,11 @@ def test_groups_of_an_earlier_supervisor_are_found_again(
     assert other.existing() == {}
 
 
-def test_no_hierarchy_means_no_backend() -> None:
+def test_detect_returns_none_without_hierarchy() -> None:
     assert detect(CgroupFs(), [], "k1") is None
 
 
-def test_mounts_are_read_with_the_place_of_this_process_inside() -> None:
+def test_read_mounts_resolves_own_cgroup() -> None:
     mountinfo = (
         "31 23 0:27 / /sys/fs/cgroup/memory rw,relatime shared:9 - cgroup cgroup rw,memory\n"
         "32 23 0:28 /box /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n"
@@ -170,7 +158,7 @@ def _real_unified() -> str | None:
 
 
 @pytest.mark.skipif(_real_unified() is None, reason="no writable version 2 hierarchy here")
-def test_the_real_kernel_kills_a_v2_group(sleeper: subprocess.Popen[bytes]) -> None:
+def test_v2_kill_works_on_real_kernel(sleeper: subprocess.Popen[bytes]) -> None:
     root = _real_unified()
     assert root is not None
     fs = CgroupFs()
@@ -209,7 +197,7 @@ def real_v1() -> Iterator[BackendV1]:
 
 
 def _burn(group: Group) -> None:
-    """Run something in a group until it has used a visible amount of CPU."""
+    """Run a process in the cgroup until it has used measurable CPU time."""
     code = "import os; os.read(0, 1); x = b'x' * (1 << 24); sum(range(1 << 21))"
     with subprocess.Popen(["python3", "-S", "-c", code], stdin=subprocess.PIPE) as process:
         for path in group.join_paths():
@@ -218,7 +206,7 @@ def _burn(group: Group) -> None:
     assert (group.usage().cpu_ns or 0) > 10_000_000
 
 
-def test_a_held_v1_group_serves_the_next_run_with_the_same_limits_from_zero(
+def test_v1_reuses_idle_cgroup_with_reset_counters(
     real_v1: BackendV1,
 ) -> None:
     limits = Limits(memory_bytes=64 << 20, cpu_millis=1000, pids=9)
@@ -239,7 +227,7 @@ def test_a_held_v1_group_serves_the_next_run_with_the_same_limits_from_zero(
     assert real_v1.release(second) is None
 
 
-def test_a_v1_group_in_which_anything_is_left_is_not_held(
+def test_v1_does_not_reuse_nonempty_cgroup(
     real_v1: BackendV1, sleeper: subprocess.Popen[bytes]
 ) -> None:
     group = real_v1.create("a", LIMITS)
@@ -256,7 +244,7 @@ def test_a_v1_group_in_which_anything_is_left_is_not_held(
     assert "b" not in real_v1.existing()
 
 
-def test_a_v1_group_that_was_killed_can_not_fork_and_is_not_held(
+def test_v1_killed_cgroup_blocks_forks_and_is_not_reused(
     real_v1: BackendV1, sleeper: subprocess.Popen[bytes]
 ) -> None:
     group = real_v1.create("a", LIMITS)
@@ -270,7 +258,7 @@ def test_a_v1_group_that_was_killed_can_not_fork_and_is_not_held(
     assert real_v1.existing() == {}
 
 
-def test_no_more_than_a_bound_of_v1_groups_is_held(real_v1: BackendV1) -> None:
+def test_v1_idle_cgroups_are_bounded(real_v1: BackendV1) -> None:
     groups = [real_v1.create(f"g{n}", Limits(pids=n + 1)) for n in range(MAX_IDLE + 3)]
     assert [real_v1.release(group) for group in groups] == [None] * (MAX_IDLE + 3)
     assert len(real_v1.existing()) == MAX_IDLE

@@ -17,7 +17,7 @@ from edge_agent.supervisor.spec import Limits, Token
 
 
 class CrashError(Exception):
-    """The process died here."""
+    """A simulated crash of the process."""
 
 
 def run_of(n: int, state: str = RUNNING) -> Run:
@@ -28,7 +28,7 @@ def run_of(n: int, state: str = RUNNING) -> Run:
 
 
 def crash_after(monkeypatch: pytest.MonkeyPatch, calls: int) -> Callable[[], int]:
-    """Every file system call that changes something counts; the one after `calls` never happens."""
+    """Allow `calls` modifying file system calls, then raise CrashError instead of the next one."""
     done = 0
 
     def counted(real: Callable[..., Any]) -> Callable[..., Any]:
@@ -46,7 +46,7 @@ def crash_after(monkeypatch: pytest.MonkeyPatch, calls: int) -> Callable[[], int
     return lambda: done
 
 
-def test_what_was_saved_is_loaded_again(tmp_path: Path) -> None:
+def test_saved_runs_are_loaded(tmp_path: Path) -> None:
     journal = Journal(str(tmp_path), "id1")
     for run in (run_of(1), run_of(2, ENDED)):
         journal.save(run)
@@ -60,7 +60,7 @@ def test_what_was_saved_is_loaded_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("calls", range(3))
-def test_a_crash_while_saving_leaves_the_old_or_the_new_record(
+def test_crash_during_save_leaves_old_or_new_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, calls: int
 ) -> None:
     journal = Journal(str(tmp_path), "id")
@@ -84,7 +84,7 @@ def test_a_crash_while_saving_leaves_the_old_or_the_new_record(
 
 
 @pytest.mark.parametrize("cut", [1, 5, 20, 200])
-def test_a_torn_line_costs_nothing_that_was_promised(tmp_path: Path, cut: int) -> None:
+def test_torn_last_line_is_ignored(tmp_path: Path, cut: int) -> None:
     journal = Journal(str(tmp_path), "id")
     journal.save(run_of(1))
     journal.write(durable=True)
@@ -94,10 +94,10 @@ def test_a_torn_line_costs_nothing_that_was_promised(tmp_path: Path, cut: int) -
     log = tmp_path / "journal.log"
     log.write_bytes(log.read_bytes()[:-cut])
     again = Journal(str(tmp_path), "id")
-    kept = again.load()
-    assert [run.state for run in kept.runs] == [RUNNING]
+    state = again.load()
+    assert [run.state for run in state.runs] == [RUNNING]
     assert not again.damaged
-    again.rewrite(kept.runs, kept.fences)
+    again.rewrite(state.runs, state.fences)
     again.save(run_of(2))
     again.write(durable=True)
     assert [run.mark for run in again.load().runs] == ["mark1", "mark2"]
@@ -105,7 +105,7 @@ def test_a_torn_line_costs_nothing_that_was_promised(tmp_path: Path, cut: int) -
 
 
 @pytest.mark.parametrize("calls", range(5))
-def test_a_crash_while_rewriting_leaves_the_old_log_or_the_new_one(
+def test_crash_during_rewrite_leaves_old_or_new_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, calls: int
 ) -> None:
     journal = Journal(str(tmp_path), "id")
@@ -118,16 +118,14 @@ def test_a_crash_while_rewriting_leaves_the_old_log_or_the_new_one(
             journal.rewrite([run_of(1, ENDED)], fences)
     journal.close()
     again = Journal(str(tmp_path), "id")
-    kept = again.load()
-    assert [run.mark for run in kept.runs] == ["mark1"]
-    assert kept.fences == (fences if calls >= 3 else {})
+    state = again.load()
+    assert [run.mark for run in state.runs] == ["mark1"]
+    assert state.fences == (fences if calls >= 3 else {})
     assert not again.damaged
     again.close()
 
 
-def test_a_write_that_fails_midway_is_taken_back(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_partial_write_is_rolled_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     journal = Journal(str(tmp_path), "id")
     journal.save(run_of(1))
     journal.write(durable=True)
@@ -150,20 +148,20 @@ def test_a_write_that_fails_midway_is_taken_back(
     journal.close()
 
 
-def test_a_forgotten_run_leaves_its_fence_and_fences_only_rise(tmp_path: Path) -> None:
+def test_purge_keeps_highest_fence(tmp_path: Path) -> None:
     journal = Journal(str(tmp_path), "id")
     for n, sub in ((3, 1), (2, 9)):
         run = run_of(n, ENDED)
         journal.save(run)
         journal.purge("projects/p/tasks/t/runs/1", Token(1, n, sub), run.mark)
     journal.write(durable=False)
-    kept = journal.load()
-    assert kept.runs == []
-    assert kept.fences == {"projects/p/tasks/t": Token(1, 3, 1)}
+    state = journal.load()
+    assert state.runs == []
+    assert state.fences == {"projects/p/tasks/t": Token(1, 3, 1)}
     journal.close()
 
 
-def test_a_rewritten_log_has_the_same_fences_in_the_same_order(tmp_path: Path) -> None:
+def test_rewrite_preserves_fence_order(tmp_path: Path) -> None:
     journal = Journal(str(tmp_path), "id")
     fences = {f"projects/p/tasks/{name}": Token(1, 2, 3) for name in "zay"}
     journal.rewrite([], fences)
@@ -174,9 +172,7 @@ def test_a_rewritten_log_has_the_same_fences_in_the_same_order(tmp_path: Path) -
 @pytest.mark.parametrize(
     "content", [b"{", b'00000000 ["run", {}]', b"\xff", b"e13ca943 [5]", b"\0" * 40, b"xyz []"]
 )
-def test_a_record_that_cannot_be_read_is_set_aside_and_the_rest_is_used(
-    tmp_path: Path, content: bytes
-) -> None:
+def test_corrupt_record_is_preserved_and_skipped(tmp_path: Path, content: bytes) -> None:
     journal = Journal(str(tmp_path), "id")
     journal.save(run_of(1))
     journal.write(durable=True)
@@ -184,10 +180,10 @@ def test_a_record_that_cannot_be_read_is_set_aside_and_the_rest_is_used(
         log.write(content + b"\n")
     journal.save(run_of(2))
     journal.write(durable=True)
-    kept = journal.load()
-    assert [run.mark for run in kept.runs] == ["mark1", "mark2"]
+    state = journal.load()
+    assert [run.mark for run in state.runs] == ["mark1", "mark2"]
     assert journal.damaged == ["line 2"]
-    journal.rewrite(kept.runs, kept.fences)
+    journal.rewrite(state.runs, state.fences)
     assert content in (tmp_path / "journal.log.damaged.1").read_bytes()
     assert content + b"\n" not in (tmp_path / "journal.log").read_bytes().splitlines(keepends=True)
     journal.close()
@@ -196,7 +192,7 @@ def test_a_record_that_cannot_be_read_is_set_aside_and_the_rest_is_used(
 @pytest.mark.parametrize(
     "schema", [{"schema": 3, "supervisor": "x"}, {"schema": 1, "supervisor": "x"}]
 )
-def test_another_schema_is_refused_by_name(tmp_path: Path, schema: dict[str, Any]) -> None:
+def test_other_schema_version_is_rejected(tmp_path: Path, schema: dict[str, Any]) -> None:
     (tmp_path / "schema.json").write_text(json.dumps(schema))
     with pytest.raises(
         SchemaError, match=f"has schema {schema['schema']}, this supervisor reads 2"
@@ -204,14 +200,14 @@ def test_another_schema_is_refused_by_name(tmp_path: Path, schema: dict[str, Any
         Journal(str(tmp_path), "id")
 
 
-def test_a_damaged_schema_is_refused_not_overwritten(tmp_path: Path) -> None:
+def test_damaged_schema_is_rejected_and_kept(tmp_path: Path) -> None:
     (tmp_path / "schema.json").write_text("{")
     with pytest.raises(SchemaError, match="damaged"):
         Journal(str(tmp_path), "id")
     assert (tmp_path / "schema.json").read_text() == "{"
 
 
-def test_environment_and_arguments_never_reach_the_disk(tmp_path: Path) -> None:
+def test_env_and_argv_are_not_stored(tmp_path: Path) -> None:
     journal = Journal(str(tmp_path), "id")
     journal.save(run_of(1))
     journal.write(durable=True)

@@ -1,4 +1,4 @@
-"""Task output: bounded on disk, true offsets, the head and the newest bytes always there."""
+"""Task logs: the size limit, absolute offsets and segment rotation."""
 
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -21,7 +21,7 @@ def pattern(length: int) -> bytes:
     offset=st.integers(0, 2_000),
     limit=st.integers(1, 500),
 )
-def test_what_is_read_is_what_was_written_at_that_offset_and_the_bound_holds(
+def test_reads_match_writes_within_size_limit(
     cap: int, sizes: list[int], offset: int, limit: int
 ) -> None:
     with TemporaryDirectory() as directory:
@@ -43,7 +43,7 @@ def test_what_is_read_is_what_was_written_at_that_offset_and_the_bound_holds(
         assert reader.read(len(whole) - newest, newest).offset == len(whole) - newest
 
 
-def test_a_reader_that_follows_sees_every_byte_or_a_gap_never_the_same_byte_twice(
+def test_following_reader_never_repeats_bytes(
     tmp_path: Path,
 ) -> None:
     base = str(tmp_path / "out")
@@ -59,7 +59,7 @@ def test_a_reader_that_follows_sees_every_byte_or_a_gap_never_the_same_byte_twic
     writer.close()
 
 
-def test_a_full_disk_loses_bytes_but_neither_the_task_nor_the_offsets(
+def test_full_disk_drops_bytes_but_keeps_offsets(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     base = str(tmp_path / "out")
@@ -75,12 +75,12 @@ def test_a_full_disk_loses_bytes_but_neither_the_task_nor_the_offsets(
     assert reader.read(4, 100) == Chunk(8, b"kept again")
 
 
-def test_a_stream_that_never_began_is_empty(tmp_path: Path) -> None:
+def test_missing_stream_is_empty(tmp_path: Path) -> None:
     assert LogReader(str(tmp_path / "no" / "out")).read(7, 10) == Chunk(7, b"")
     assert LogReader(str(tmp_path / "out")).end() == 0
 
 
-def test_other_files_beside_the_segments_are_not_read(tmp_path: Path) -> None:
+def test_unrelated_files_are_ignored(tmp_path: Path) -> None:
     writer = LogWriter(str(tmp_path / "out"), 100)
     writer.write(b"mine")
     writer.close()
@@ -89,7 +89,7 @@ def test_other_files_beside_the_segments_are_not_read(tmp_path: Path) -> None:
     assert len(LogReader(str(tmp_path / "out")).segments()) == 1
 
 
-def test_a_run_does_not_write_over_the_log_of_another(tmp_path: Path) -> None:
+def test_existing_log_is_not_overwritten(tmp_path: Path) -> None:
     writer = LogWriter(str(tmp_path / "out"), 100)
     writer.write(b"x")
     writer.close()
@@ -97,7 +97,7 @@ def test_a_run_does_not_write_over_the_log_of_another(tmp_path: Path) -> None:
         LogWriter(str(tmp_path / "out"), 100)
 
 
-def test_a_silent_stream_makes_no_file_but_one_that_cannot_be_is_refused(tmp_path: Path) -> None:
+def test_empty_stream_creates_no_file_and_missing_directory_fails(tmp_path: Path) -> None:
     LogWriter(str(tmp_path / "out"), 100).close()
     assert list(tmp_path.iterdir()) == []
     with pytest.raises(FileNotFoundError):

@@ -1,4 +1,4 @@
-"""Reading /proc, measuring disk, and the boot timer: small parts against the real machine."""
+"""/proc access, disk scans and the boot timer, tested on the real host."""
 
 import os
 import select
@@ -13,14 +13,14 @@ from edge_agent.supervisor.machine import linux, members, procfs, quota
 from edge_agent.supervisor.machine.procfs import MARK_VARIABLE
 
 
-def test_a_process_is_read_with_its_start_time_and_parent() -> None:
+def test_read_proc_returns_parent_and_session() -> None:
     own = procfs.read_proc(os.getpid())
     assert own is not None
     assert (own.ppid, own.session, own.dead) == (os.getppid(), os.getsid(0), False)
     assert procfs.read_proc(2**22 + 1) is None
 
 
-def test_a_signal_reaches_only_the_process_that_was_meant() -> None:
+def test_signal_is_not_sent_to_reused_pid() -> None:
     with subprocess.Popen(["sleep", "600"]) as sleeper:
         proc = procfs.read_proc(sleeper.pid)
         assert proc is not None
@@ -31,13 +31,13 @@ def test_a_signal_reaches_only_the_process_that_was_meant() -> None:
         procfs.send(proc, signal.SIGKILL)
 
 
-def test_descent_is_followed_upward() -> None:
+def test_descends_from_follows_parents() -> None:
     assert procfs.descends_from(os.getpid(), os.getppid())
     assert procfs.descends_from(os.getpid(), os.getpid())
     assert not procfs.descends_from(os.getppid(), os.getpid())
 
 
-def test_marked_processes_and_what_they_forked_are_killed_and_no_others() -> None:
+def test_kill_marked_kills_only_marked_processes_and_descendants() -> None:
     code = "import subprocess as s; s.Popen(['sleep','600'], env={}); print(1, flush=True); input()"
     mark = os.urandom(8).hex()
     pipe = subprocess.PIPE
@@ -66,7 +66,7 @@ def drain(meter: quota.DiskMeter) -> int:
             return total
 
 
-def test_disk_is_measured_in_blocks_without_following_links(tmp_path: Path) -> None:
+def test_disk_scan_counts_blocks_and_ignores_symlinks(tmp_path: Path) -> None:
     work = tmp_path / "work"
     (work / "deep" / "er").mkdir(parents=True)
     (work / "deep" / "er" / "file").write_bytes(bytes(1 << 20))
@@ -85,7 +85,7 @@ def test_disk_is_measured_in_blocks_without_following_links(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("files", [0, quota.ENTRIES_PER_SLICE, quota.ENTRIES_PER_SLICE * 2 + 3])
-def test_a_large_directory_is_measured_in_slices(tmp_path: Path, files: int) -> None:
+def test_large_directory_is_scanned_in_slices(tmp_path: Path, files: int) -> None:
     for number in range(files):
         (tmp_path / f"f{number}").write_bytes(b"x")
     meter = quota.DiskMeter((str(tmp_path),), 0)
@@ -94,11 +94,11 @@ def test_a_large_directory_is_measured_in_slices(tmp_path: Path, files: int) -> 
     assert meter.used_bytes == sum(path.stat().st_blocks * 512 for path in tmp_path.iterdir())
 
 
-def test_a_vanished_directory_takes_nothing(tmp_path: Path) -> None:
+def test_missing_directory_uses_no_disk(tmp_path: Path) -> None:
     assert drain(quota.DiskMeter((str(tmp_path / "gone"),), 0)) == 0
 
 
-def test_the_boot_timer_fires_at_its_instant_and_can_be_disarmed() -> None:
+def test_boot_timer_fires_and_can_be_disarmed() -> None:
     timer = linux.BootTimer()
     try:
         at = linux.boot_ns() + 30_000_000

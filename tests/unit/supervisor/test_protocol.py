@@ -1,4 +1,4 @@
-"""The wire between link and supervisor: frames, versions, and requests that name what is wrong."""
+"""The protocol between agent and supervisor: framing, versions and request validation."""
 
 from typing import Any
 
@@ -28,7 +28,7 @@ SPEC = StartSpec(
 )
 
 
-def test_a_start_comes_out_of_the_wire_as_it_went_in() -> None:
+def test_start_request_round_trips() -> None:
     frame = protocol.request(4, "start", **SPEC.to_body())
     assert read_start(protocol.decode(frame)) == SPEC
 
@@ -66,7 +66,7 @@ def test_a_start_comes_out_of_the_wire_as_it_went_in() -> None:
         ("surprise", 1, "surprise"),
     ],
 )
-def test_a_bad_field_of_a_start_is_named(field: str, value: Any, named: str) -> None:
+def test_invalid_start_field_is_named(field: str, value: object, named: str) -> None:
     with pytest.raises(ProtocolError) as refused:
         read_start({**SPEC.to_body(), field: value})
     assert refused.value.reason == protocol.INVALID_ARGUMENT
@@ -74,7 +74,7 @@ def test_a_bad_field_of_a_start_is_named(field: str, value: Any, named: str) -> 
 
 
 @pytest.mark.parametrize("field", ["run", "token", "reason"])
-def test_a_stop_without_a_field_names_it(field: str) -> None:
+def test_missing_stop_field_is_named(field: str) -> None:
     body = {"run": SPEC.run, "token": [1, 1, 1], "reason": "x"}
     del body[field]
     with pytest.raises(ProtocolError) as refused:
@@ -91,7 +91,7 @@ def test_a_stop_without_a_field_names_it(field: str) -> None:
         ({"deadline_boot_ns": 5, "boot_id": "b", "runs": ["x"]}, "run"),
     ],
 )
-def test_a_bad_extend_names_the_field(body: dict[str, Any], field: str) -> None:
+def test_invalid_extend_field_is_named(body: dict[str, Any], field: str) -> None:
     with pytest.raises(ProtocolError) as refused:
         parse_change("extend", body, 1)
     assert refused.value.field == field
@@ -101,9 +101,7 @@ def test_a_bad_extend_names_the_field(body: dict[str, Any], field: str) -> None:
     bodies=st.lists(st.dictionaries(st.text(max_size=3), st.text(max_size=5), max_size=3)),
     cuts=st.lists(st.integers(1, 40)),
 )
-def test_frames_come_out_whole_however_the_stream_is_cut(
-    bodies: list[dict[str, str]], cuts: list[int]
-) -> None:
+def test_framer_handles_any_split(bodies: list[dict[str, str]], cuts: list[int]) -> None:
     stream = b"".join(protocol.encode(body) for body in bodies)
     framer, lines, at = Framer(), [], 0
     for cut in [*cuts, len(stream)]:
@@ -114,7 +112,7 @@ def test_frames_come_out_whole_however_the_stream_is_cut(
 
 
 @pytest.mark.parametrize("data", [b"x" * 11, b"x" * 11 + b"\n"])
-def test_a_frame_above_the_bound_is_refused(data: bytes) -> None:
+def test_oversized_frame_is_rejected(data: bytes) -> None:
     framer = Framer(10)
     assert framer.feed(b"x" * 10 + b"\n") == [b"x" * 10]
     with pytest.raises(ProtocolError, match="10 bytes"):
@@ -124,28 +122,26 @@ def test_a_frame_above_the_bound_is_refused(data: bytes) -> None:
 @pytest.mark.parametrize(
     "line", [b"", b"{", b"[]", b"5", b"\xff", b'"' + b"[" * 50, b"[" * 100_000]
 )
-def test_anything_but_an_object_is_malformed(line: bytes) -> None:
+def test_non_object_frame_is_malformed(line: bytes) -> None:
     with pytest.raises(ProtocolError) as refused:
         protocol.decode(line)
     assert refused.value.reason == protocol.MALFORMED
 
 
 @pytest.mark.parametrize(("offered", "agreed"), [([1, 1], 1), ([1, 9], 1), ([0, 1], 1)])
-def test_both_sides_speak_the_newest_version_that_both_know(
-    offered: list[int], agreed: int
-) -> None:
+def test_negotiation_picks_newest_common_version(offered: list[int], agreed: int) -> None:
     assert protocol.negotiate_version(offered) == agreed
 
 
 @pytest.mark.parametrize("offered", [[2, 3], [0, 0], None, [1], ["1", "1"], [True, True]])
-def test_no_common_version_is_refused(offered: Any) -> None:
+def test_negotiation_fails_without_common_version(offered: object) -> None:
     with pytest.raises(ProtocolError):
         protocol.negotiate_version(offered)
 
 
-def test_reports_come_out_of_the_wire_as_they_went_in() -> None:
-    fault = StartFailure("exec", "ENOENT", "no")
-    ended = Ended(by="SELF", boot_ns=5, start_failure=fault, oom="kernel")
+def test_reports_round_trip() -> None:
+    failure = StartFailure("exec", "ENOENT", "no")
+    ended = Ended(by="SELF", boot_ns=5, start_failure=failure, oom="kernel")
     view = RunView(SPEC.run, SPEC.token, "ENDED", 7, "boot", 1, 2, None, None, False, ended)
     frame = protocol.notification("ended", view.to_body())
     assert RunView.from_body(protocol.decode(frame)["run"]) == view
@@ -156,5 +152,5 @@ def test_reports_come_out_of_the_wire_as_they_went_in() -> None:
     assert (again.reason, again.message, again.field) == (given.reason, "why", "token")
 
 
-def test_the_task_of_a_run_is_its_name_without_the_attempt() -> None:
+def test_task_of_strips_run_number() -> None:
     assert task_of("projects/p/tasks/t/runs/12") == "projects/p/tasks/t"

@@ -1,4 +1,4 @@
-"""The supervisor imports the standard library and its own package, nothing else, and stays small."""
+"""The supervisor imports only its own package and lightweight standard library modules."""
 
 import subprocess
 import sys
@@ -28,7 +28,7 @@ def loaded(*modules: str) -> set[str]:
     return set(done.stdout.split())
 
 
-def test_only_the_standard_library_and_the_package_itself_are_loaded() -> None:
+def test_supervisor_loads_only_standard_library() -> None:
     names = loaded(*MODULES)
     foreign = {
         name
@@ -40,12 +40,12 @@ def test_only_the_standard_library_and_the_package_itself_are_loaded() -> None:
     assert foreign == set()
 
 
-def test_nothing_heavy_and_no_threads_are_loaded() -> None:
-    needed = loaded("ctypes")  # of Python 3.14 on it brings `threading`, and starts none
+def test_supervisor_loads_no_heavy_modules() -> None:
+    needed = loaded("ctypes")  # imports `threading` from Python 3.14 on, but starts no thread
     assert not (loaded("edge_agent.supervisor.main") - needed) & set(BANNED)
 
 
-def test_the_command_line_starts_it_without_site_packages() -> None:
+def test_supervisor_starts_without_site_packages() -> None:
     command = launch.command("state")
     assert command[:3] == [sys.executable, "-I", "-S"]
     usage = subprocess.run(command[:4], capture_output=True, text=True, check=False)

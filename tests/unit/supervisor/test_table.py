@@ -1,6 +1,6 @@
-"""The supervisor's decisions, by example: an event in, effects out, no process and no clock."""
+"""Example-based tests of the supervisor's state machine."""
 
-from typing import Any
+from typing import Any, TypeVar
 
 import pytest
 
@@ -9,6 +9,7 @@ from edge_agent.supervisor.domain.events import (
     Admission,
     DiskUsed,
     Effect,
+    Event,
     ExecFailed,
     Executed,
     Exited,
@@ -38,6 +39,7 @@ from edge_agent.supervisor.report import ENDED, RUNNING, STARTING, STOPPING, Sta
 from edge_agent.supervisor.spec import Limits, StopRequest, Token
 
 MS = 1_000_000
+T = TypeVar("T")
 BOOT = "boot-a"
 FINAL = FinalStats(Usage(cpu_ns=5, memory_peak_bytes=7), 11, 13)
 
@@ -51,11 +53,11 @@ def admission(key: Key, **changes: Any) -> Admission:
     return base._replace(**changes)
 
 
-def fresh() -> RunTable:
+def new_table() -> RunTable:
     return RunTable(BOOT, t_kill_ms=10_000)
 
 
-def of(effects: list[Effect], kind: type) -> list[Any]:
+def of_type(effects: list[Effect], kind: type[T]) -> list[T]:
     return [effect for effect in effects if isinstance(effect, kind)]
 
 
@@ -66,21 +68,21 @@ def running(table: RunTable, key: Key, now: int = 0, **changes: Any) -> None:
     assert table.runs[key].state == RUNNING
 
 
-def refusal(effects: list[Effect]) -> str:
-    (refused,) = of(effects, Reject)
+def rejection_reason(effects: list[Effect]) -> str:
+    (refused,) = of_type(effects, Reject)
     return str(refused.error.reason)
 
 
-def test_a_start_is_saved_then_acknowledged_then_spawned() -> None:
-    effects = fresh().handle(Start(admission(key_of()), 9), 0)
+def test_start_is_saved_then_acknowledged_then_spawned() -> None:
+    effects = new_table().handle(Start(admission(key_of()), 9), 0)
     assert [type(effect) for effect in effects] == [Save, Reply, Spawn]
     assert effects[0] == Save(key_of(), durable=True)
-    (reply,) = of(effects, Reply)
+    (reply,) = of_type(effects, Reply)
     assert reply.result["state"] == STARTING
 
 
-def test_an_end_is_reported_only_when_nothing_is_left() -> None:
-    table = fresh()
+def test_end_is_reported_only_after_all_processes_die() -> None:
+    table = new_table()
     running(table, key_of())
     effects = table.handle(Exited(key_of(), 0, None, 1, 2), 5)
     assert effects == [Sweep(key_of())]
@@ -98,30 +100,30 @@ def test_an_end_is_reported_only_when_nothing_is_left() -> None:
 
 
 @pytest.mark.parametrize("token", [Token(1, 5, 2), Token(1, 5, 1), Token(1, 4, 9), Token(0, 9, 9)])
-def test_a_token_at_or_below_the_fence_is_stale(token: Token) -> None:
-    table = fresh()
+def test_token_at_or_below_fence_is_stale(token: Token) -> None:
+    table = new_table()
     table.handle(Start(admission(key_of(5, Token(1, 5, 2))), 1), 0)
     effects = table.handle(Start(admission(key_of(6, token)), 2), 0)
-    assert refusal(effects) == protocol.STALE_TOKEN
-    assert not of(effects, Spawn)
+    assert rejection_reason(effects) == protocol.STALE_TOKEN
+    assert not of_type(effects, Spawn)
 
 
-def test_the_same_start_again_is_answered_and_spawns_nothing() -> None:
-    table = fresh()
+def test_duplicate_start_does_not_spawn() -> None:
+    table = new_table()
     running(table, key_of())
     (reply,) = table.handle(Start(admission(key_of()), 7), 1)
     assert isinstance(reply, Reply)
     assert (reply.tag, reply.result["state"]) == (7, RUNNING)
 
 
-def test_a_higher_token_is_spawned_only_after_the_older_death_is_verified() -> None:
-    table = fresh()
+def test_higher_token_spawns_after_older_run_dies() -> None:
+    table = new_table()
     old, new = key_of(1), key_of(2)
     running(table, old)
     effects = table.handle(Start(admission(new), 2), 10)
     assert Sweep(old) in effects
-    assert not of(effects, Spawn)
-    assert not of(table.handle(Exited(old, None, 9, 0, 0), 11), Spawn)
+    assert not of_type(effects, Spawn)
+    assert not of_type(table.handle(Exited(old, None, 9, 0, 0), 11), Spawn)
     effects = table.handle(Swept(old, 0, 0, FINAL), 12)
     assert effects.index(Notify("ended", old)) < effects.index(Spawn(new))
     ended = table.runs[old].ended
@@ -129,19 +131,19 @@ def test_a_higher_token_is_spawned_only_after_the_older_death_is_verified() -> N
     assert ended.by == "SUPERSEDED"
 
 
-def test_a_third_token_ends_the_second_before_it_ever_ran() -> None:
-    table = fresh()
+def test_third_token_ends_waiting_second_run() -> None:
+    table = new_table()
     running(table, key_of(1))
     table.handle(Start(admission(key_of(2)), 2), 10)
     effects = table.handle(Start(admission(key_of(3)), 3), 11)
     assert Notify("ended", key_of(2)) in effects
-    assert not of(effects, Spawn)
+    assert not of_type(effects, Spawn)
     table.handle(Exited(key_of(1), None, 9, 0, 0), 12)
-    assert of(table.handle(Swept(key_of(1), 0, 0, FINAL), 13), Spawn) == [Spawn(key_of(3))]
+    assert of_type(table.handle(Swept(key_of(1), 0, 0, FINAL), 13), Spawn) == [Spawn(key_of(3))]
 
 
-def test_what_does_not_die_within_t_kill_is_reported_and_blocks_its_successor() -> None:
-    table = fresh()
+def test_unkillable_run_is_reported_and_fails_successor() -> None:
+    table = new_table()
     old, new = key_of(1), key_of(2)
     running(table, old)
     table.handle(Start(admission(new), 2), 0)
@@ -161,34 +163,34 @@ def test_what_does_not_die_within_t_kill_is_reported_and_blocks_its_successor() 
     assert late.unkillable
 
 
-def test_a_stop_gives_notice_then_term_then_kills() -> None:
-    table = fresh()
+def test_stop_sends_notice_then_term_then_kill() -> None:
+    table = new_table()
     running(table, key_of())
-    order = StopRequest(key_of().run, Token(1, 1, 1), "reclaim", notice_ms=100, grace_ms=50)
-    effects = table.handle(Stop(order, 3), 0)
-    assert of(effects, Notice) == [Notice(key_of(), "STOP", "reclaim", 100 * MS, 150 * MS)]
-    assert not of(effects, Terminate)
+    request = StopRequest(key_of().run, Token(1, 1, 1), "reclaim", notice_ms=100, grace_ms=50)
+    effects = table.handle(Stop(request, 3), 0)
+    assert of_type(effects, Notice) == [Notice(key_of(), "STOP", "reclaim", 100 * MS, 150 * MS)]
+    assert not of_type(effects, Terminate)
     assert table.next_due() == 100 * MS
     assert table.handle(Tick(), 100 * MS) == [Terminate(key_of())]
     assert table.next_due() == 150 * MS
     assert table.handle(Tick(), 150 * MS) == [Sweep(key_of())]
 
 
-def test_a_second_stop_can_only_hasten_the_first_and_does_not_change_its_cause() -> None:
-    table = fresh()
+def test_second_stop_only_shortens_grace_and_keeps_cause() -> None:
+    table = new_table()
     running(table, key_of())
     for grace_ms, expected in ((500, 500), (900, 500), (100, 100)):
-        order = StopRequest(key_of().run, Token(1, 1, 1), f"r{grace_ms}", 0, grace_ms)
-        table.handle(Stop(order, 3), 0)
+        request = StopRequest(key_of().run, Token(1, 1, 1), f"r{grace_ms}", 0, grace_ms)
+        table.handle(Stop(request, 3), 0)
         assert table.runs[key_of()].kill_at == expected * MS
     assert table.runs[key_of()].reason == "r500"
 
 
-def test_a_deadline_outruns_the_grace_of_a_stop() -> None:
-    table = fresh()
+def test_deadline_overrides_stop_grace() -> None:
+    table = new_table()
     running(table, key_of(), deadline_boot_ns=100 * MS)
-    order = StopRequest(key_of().run, Token(1, 1, 1), "slow", 50_000, 10_000)
-    table.handle(Stop(order, 3), 0)
+    request = StopRequest(key_of().run, Token(1, 1, 1), "slow", 50_000, 10_000)
+    table.handle(Stop(request, 3), 0)
     assert table.next_due() == 100 * MS
     assert Terminate(key_of()) in table.handle(Tick(), 100 * MS)
     assert table.next_due() == 1_100 * MS
@@ -196,8 +198,8 @@ def test_a_deadline_outruns_the_grace_of_a_stop() -> None:
     assert table.runs[key_of()].by == "STOP"
 
 
-def test_at_its_deadline_a_run_is_told_then_killed_with_half_of_t_kill_left() -> None:
-    table = fresh()
+def test_deadline_grace_is_capped_at_half_of_t_kill() -> None:
+    table = new_table()
     running(table, key_of(), deadline_boot_ns=100 * MS, grace_ms=60_000)
     effects = table.handle(Tick(), 100 * MS)
     assert effects[1:] == [
@@ -212,42 +214,40 @@ def test_at_its_deadline_a_run_is_told_then_killed_with_half_of_t_kill_left() ->
     assert Notify("unkillable", key_of()) in table.handle(Tick(), 10_100 * MS)
 
 
-def test_a_grace_shorter_than_half_of_t_kill_is_kept_at_the_deadline() -> None:
-    table = fresh()
+def test_short_grace_is_kept_at_deadline() -> None:
+    table = new_table()
     running(table, key_of(), deadline_boot_ns=100 * MS, grace_ms=7)
     table.handle(Tick(), 100 * MS)
     assert table.next_due() == 107 * MS
 
 
 @pytest.mark.parametrize(("late_ms", "kill_ms"), [(0, 1_100), (999, 1_100), (1_000, None)])
-def test_who_looks_late_gives_only_what_is_left_of_the_grace(
-    late_ms: int, kill_ms: int | None
-) -> None:
-    table = fresh()
+def test_late_tick_shortens_grace(late_ms: int, kill_ms: int | None) -> None:
+    table = new_table()
     running(table, key_of(), deadline_boot_ns=100 * MS)
     effects = table.handle(Tick(), (100 + late_ms) * MS)
-    assert bool(of(effects, Sweep)) == (kill_ms is None)
+    assert bool(of_type(effects, Sweep)) == (kill_ms is None)
     assert table.runs[key_of()].kill_at == (None if kill_ms is None else kill_ms * MS)
 
 
-def test_a_stop_of_a_newer_token_stops_and_of_an_older_one_is_refused() -> None:
-    table = fresh()
+def test_stop_accepts_newer_token_and_rejects_older() -> None:
+    table = new_table()
     key = key_of(3, Token(1, 3, 2))
     running(table, key)
     older = table.handle(Stop(StopRequest(key.run, Token(1, 3, 1), "x"), 1), 0)
-    assert refusal(older) == protocol.STALE_TOKEN
+    assert rejection_reason(older) == protocol.STALE_TOKEN
     assert table.runs[key].state == RUNNING
     table.handle(Stop(StopRequest(key.run, Token(2, 0, 0), "x"), 2), 0)
     assert table.runs[key].state == STOPPING
 
 
-def test_a_stop_of_nothing_is_not_found() -> None:
-    effects = fresh().handle(Stop(StopRequest(key_of().run, Token(1, 1, 1), "x"), 1), 0)
-    assert refusal(effects) == protocol.NOT_FOUND
+def test_stop_of_unknown_run_is_not_found() -> None:
+    effects = new_table().handle(Stop(StopRequest(key_of().run, Token(1, 1, 1), "x"), 1), 0)
+    assert rejection_reason(effects) == protocol.NOT_FOUND
 
 
-def test_a_stop_between_decision_and_spawn_ends_the_run_without_a_process() -> None:
-    table = fresh()
+def test_stop_before_spawn_ends_run_without_process() -> None:
+    table = new_table()
     table.handle(Start(admission(key_of()), 1), 0)
     effects = table.handle(Stop(StopRequest(key_of().run, Token(1, 1, 1), "x"), 2), 0)
     assert Notify("ended", key_of()) in effects
@@ -265,8 +265,8 @@ def test_a_stop_between_decision_and_spawn_ends_the_run_without_a_process() -> N
         ("SHUTDOWN", Shutdown(), {}),
     ],
 )
-def test_each_cause_of_a_stop_is_told(by: str, event: Any, changes: dict[str, Any]) -> None:
-    table = fresh()
+def test_stop_cause_is_reported(by: str, event: Event, changes: dict[str, Any]) -> None:
+    table = new_table()
     running(table, key_of(), **changes)
     table.handle(event, 50 * MS)
     assert table.runs[key_of()].state == STOPPING
@@ -277,35 +277,35 @@ def test_each_cause_of_a_stop_is_told(by: str, event: Any, changes: dict[str, An
     assert (ended.by, ended.signal) == (by, 15)
 
 
-def test_disk_within_the_quota_stops_nothing() -> None:
-    table = fresh()
+def test_disk_usage_within_quota_is_allowed() -> None:
+    table = new_table()
     running(table, key_of(), limits=Limits(disk_bytes=10))
     assert table.handle(DiskUsed(key_of(), 10), 1) == []
 
 
-def test_a_program_that_cannot_be_executed_is_a_start_failure_without_exit_code() -> None:
-    table = fresh()
+def test_exec_failure_has_no_exit_code() -> None:
+    table = new_table()
     table.handle(Start(admission(key_of()), 1), 0)
     table.handle(Spawned(key_of(), 100, 5), 0)
-    fault = StartFailure("exec", "ENOENT", "No such file")
-    table.handle(ExecFailed(key_of(), fault), 1)
+    failure = StartFailure("exec", "ENOENT", "No such file")
+    table.handle(ExecFailed(key_of(), failure), 1)
     table.handle(Exited(key_of(), 127, None, 0, 0), 1)
     table.handle(Swept(key_of(), 0, 0, FINAL), 1)
     ended = table.runs[key_of()].ended
     assert ended is not None
-    assert (ended.by, ended.start_failure, ended.code) == ("START_FAILURE", fault, None)
+    assert (ended.by, ended.start_failure, ended.code) == ("START_FAILURE", failure, None)
 
 
-def test_a_spawn_that_fails_ends_the_run_and_lets_the_next_token_in() -> None:
-    table = fresh()
+def test_spawn_failure_ends_run_and_allows_next_token() -> None:
+    table = new_table()
     table.handle(Start(admission(key_of()), 1), 0)
     table.handle(SpawnFailed(key_of(), StartFailure("fork", "EAGAIN", "")), 0)
     assert table.runs[key_of()].state == ENDED
     assert Spawn(key_of(2)) in table.handle(Start(admission(key_of(2)), 1), 0)
 
 
-def test_extend_moves_deadlines_later_never_earlier_and_leaves_others_alone() -> None:
-    table = fresh()
+def test_extend_only_postpones_existing_deadlines() -> None:
+    table = new_table()
     moves, stays = key_of(1, task="a"), key_of(1, task="b")
     running(table, moves, deadline_boot_ns=100)
     running(table, stays)
@@ -314,41 +314,43 @@ def test_extend_moves_deadlines_later_never_earlier_and_leaves_others_alone() ->
     assert table.runs[moves].deadline_at == 200
     assert table.runs[stays].deadline_at is None
     assert Reply(3, {"extended": 0}) in table.handle(Extend(300, BOOT, frozenset(), 3), 0)
-    assert refusal(table.handle(Extend(400, "boot-b", None, 4), 0)) == protocol.BOOT_MISMATCH
+    assert (
+        rejection_reason(table.handle(Extend(400, "boot-b", None, 4), 0)) == protocol.BOOT_MISMATCH
+    )
 
 
-def test_extend_does_not_revive_a_run_that_is_being_killed() -> None:
-    table = fresh()
+def test_extend_does_not_revive_expired_run() -> None:
+    table = new_table()
     running(table, key_of(), deadline_boot_ns=100)
     table.handle(Tick(), 100)
     assert Reply(1, {"extended": 0}) in table.handle(Extend(10_000, BOOT, None, 1), 101)
 
 
-def test_a_start_whose_lease_is_over_already_is_refused_and_raises_no_fence() -> None:
-    table = fresh()
+def test_start_with_expired_lease_is_rejected_without_fence() -> None:
+    table = new_table()
     late = Start(admission(key_of(), deadline_boot_ns=5), 1)
-    assert refusal(table.handle(late, 5)) == protocol.DEADLINE_PASSED
+    assert rejection_reason(table.handle(late, 5)) == protocol.DEADLINE_PASSED
     assert table.fences == {}
 
 
-def test_only_an_ended_run_can_be_forgotten_and_its_fence_stays() -> None:
-    table = fresh()
+def test_purge_requires_ended_run_and_keeps_fence() -> None:
+    table = new_table()
     running(table, key_of())
-    assert refusal(table.handle(Purge(key_of(), 1), 0)) == protocol.NOT_ENDED
+    assert rejection_reason(table.handle(Purge(key_of(), 1), 0)) == protocol.NOT_ENDED
     table.handle(Exited(key_of(), 0, None, 0, 0), 0)
     table.handle(Swept(key_of(), 0, 0, FINAL), 0)
     assert Reply(1, {"purged": True}) in table.handle(Purge(key_of(), 1), 0)
     assert table.runs == {}
-    assert refusal(table.handle(Start(admission(key_of()), 1), 0)) == protocol.STALE_TOKEN
+    assert rejection_reason(table.handle(Start(admission(key_of()), 1), 0)) == protocol.STALE_TOKEN
     assert table.handle(Purge(key_of(), 1), 0) == [Reply(1, {"purged": False})]
 
 
-def test_the_table_and_the_fences_are_bounded() -> None:
-    table = fresh()
+def test_runs_and_fences_are_bounded() -> None:
+    table = new_table()
     for number in range(MAX_RUNS):
         table.handle(Start(admission(key_of(task=f"t{number}")), 1), 0)
     full = table.handle(Start(admission(key_of(task="more")), 1), 0)
-    assert refusal(full) == protocol.TABLE_FULL
+    assert rejection_reason(full) == protocol.TABLE_FULL
     fences = {f"projects/p/tasks/old{i}": Token(1, 1, 1) for i in range(MAX_IDLE_FENCES)}
     table = RunTable(BOOT, t_kill_ms=1, fences=fences)
     key = key_of(task="new")
@@ -360,7 +362,7 @@ def test_the_table_and_the_fences_are_bounded() -> None:
     assert "projects/p/tasks/new" in table.fences
 
 
-def test_fences_come_back_from_runs_and_from_what_was_forgotten() -> None:
+def test_fences_are_restored_from_runs_and_journal() -> None:
     run = Run(admission(key_of(4, Token(2, 1, 1))), accepted_at=0)
     table = RunTable(BOOT, t_kill_ms=1, runs=(run,), fences={"projects/p/tasks/u": Token(3, 0, 0)})
     assert table.fences == {
@@ -369,11 +371,11 @@ def test_fences_come_back_from_runs_and_from_what_was_forgotten() -> None:
     }
 
 
-def test_a_draining_table_accepts_nothing_new() -> None:
-    table = fresh()
+def test_draining_table_rejects_starts() -> None:
+    table = new_table()
     table.handle(Shutdown(), 0)
     effects = table.handle(Start(admission(key_of()), 1), 0)
-    assert refusal(effects) == protocol.SHUTTING_DOWN
+    assert rejection_reason(effects) == protocol.SHUTTING_DOWN
 
 
 @pytest.mark.parametrize(
@@ -385,10 +387,10 @@ def test_a_draining_table_accepts_nothing_new() -> None:
         (Usage(), None, 90, 1, None),
     ],
 )
-def test_evidence_of_too_little_memory(
+def test_oom_evidence_requires_oom_kill(
     usage: Usage, limit: int | None, rss: int, code: int | None, expected: str | None
 ) -> None:
-    table = fresh()
+    table = new_table()
     running(table, key_of(), limits=Limits(memory_bytes=limit))
     signal = 9 if code is None else None
     table.handle(Exited(key_of(), code, signal, 0, rss), 0)
@@ -398,15 +400,15 @@ def test_evidence_of_too_little_memory(
     assert ended.oom == expected
 
 
-def test_no_state_can_be_left_for_one_that_the_table_of_moves_lacks() -> None:
+def test_invalid_transition_is_rejected() -> None:
     assert NEXT[ENDED] == ()
     run = Run(admission(key_of()), accepted_at=0, state=ENDED)
     with pytest.raises(AssertionError):
         run.transition(RUNNING)
 
 
-def test_a_run_survives_its_own_record() -> None:
-    table = fresh()
+def test_run_record_round_trips() -> None:
+    table = new_table()
     running(table, key_of(), limits=Limits(memory_bytes=5), deadline_boot_ns=77, timeout_ms=3)
     run = table.runs[key_of()]
     again = Run.from_body(run.to_body())

@@ -1,6 +1,4 @@
-"""The supervisor's promises under any order of events: a pretended node against the real table."""
-
-from typing import Any
+"""Property-based tests of the supervisor's state machine against a model of a node."""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -9,6 +7,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from edge_agent.supervisor.domain.events import (
     Admission,
     Drop,
+    Effect,
     Event,
     ExecFailed,
     Executed,
@@ -42,13 +41,13 @@ runs = st.sampled_from([f"projects/p/tasks/{task}/runs/{n}" for task in "ab" for
 
 
 class Process:
-    """A pretended process tree: its first process, and children that may be slow to die."""
+    """A model of a process tree: the main process, and children that may be slow to die."""
 
     def __init__(self) -> None:
         self.first = True
         self.children = 0
         self.reaped = False
-        self.stubborn = 0
+        self.survives_sweeps = 0
 
     @property
     def alive(self) -> int:
@@ -56,7 +55,7 @@ class Process:
 
 
 class Node(RuleBasedStateMachine):
-    """Feeds the table; checks each effect against what is true on the node at that moment."""
+    """Feeds events to the table and checks each effect against the model."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -70,19 +69,20 @@ class Node(RuleBasedStateMachine):
         self.fail_next_spawn = False
         self.queue: list[Event] = []
 
-    # -- the world --------------------------------------------------------------------------------
+    # -- the model
+    # ----------------------------------------------------------------------------------
 
-    def feed(self, event: Event) -> list[Any]:
-        everything = []
+    def feed(self, event: Event) -> list[Effect]:
+        all_effects = []
         self.queue.append(event)
         while self.queue:
             effects = self.table.handle(self.queue.pop(0), self.now)
-            everything += effects
+            all_effects += effects
             for effect in effects:
-                self.carry_out(effect)
-        return everything
+                self.apply(effect)
+        return all_effects
 
-    def carry_out(self, effect: Any) -> None:
+    def apply(self, effect: Effect) -> None:
         if isinstance(effect, Spawn):
             self.spawn(effect.key)
         elif isinstance(effect, Sweep):
@@ -91,7 +91,7 @@ class Node(RuleBasedStateMachine):
             self.queue.append(Polled(effect.key, busy=self.processes[effect.key].alive > 0))
         elif isinstance(effect, Notify) and effect.note == "ended":
             process = self.processes.get(effect.key)
-            assert effect.key not in self.ended, "an end is told once"
+            assert effect.key not in self.ended, "an end is reported once"
             assert process is None or process.alive == 0, "an end is a verified death"
             self.ended.add(effect.key)
         elif isinstance(effect, Drop):
@@ -99,7 +99,7 @@ class Node(RuleBasedStateMachine):
 
     def spawn(self, key: Key) -> None:
         if self.table.runs[key].state != STARTING:
-            return  # the shell's own check: stopped between decision and commit
+            return  # stopped before the commit; the event loop makes the same check
         assert key not in self.spawned, "a run is spawned once"
         for other, process in self.processes.items():
             if task_of(other.run) == task_of(key.run):
@@ -115,8 +115,8 @@ class Node(RuleBasedStateMachine):
     def sweep(self, key: Key) -> None:
         process = self.processes[key]
         seen = process.alive
-        if process.stubborn:
-            process.stubborn -= 1
+        if process.survives_sweeps:
+            process.survives_sweeps -= 1
         else:
             process.first, process.children = False, 0
         final = FinalStats(Usage(), 0, 0) if seen == 0 and process.reaped else None
@@ -128,7 +128,8 @@ class Node(RuleBasedStateMachine):
     def living(self) -> list[Key]:
         return sorted(key for key, process in self.processes.items() if process.first)
 
-    # -- what may happen --------------------------------------------------------------------------
+    # -- rules
+    # --------------------------------------------------------------------------------------
 
     @rule(run=runs, token=tokens, fails=st.booleans(), lease=st.none() | st.integers(1, 50))
     def start(self, run: str, token: Token, fails: bool, lease: int | None) -> None:
@@ -155,7 +156,7 @@ class Node(RuleBasedStateMachine):
         for key, was in before.items():
             kill_at = self.table.runs[key].kill_at
             if was.kill_at is not None and kill_at is not None:
-                assert kill_at <= was.kill_at, "a stop is only ever hastened"
+                assert kill_at <= was.kill_at, "a stop is never postponed"
             if key.token > token or key.run != run:
                 assert self.table.runs[key] == was, "an older token stops nothing"
 
@@ -170,10 +171,10 @@ class Node(RuleBasedStateMachine):
         self.feed(Executed(data.draw(st.sampled_from(self.living()))))
 
     @precondition(lambda self: self.living())
-    @rule(data=st.data(), children=st.integers(0, 3), stubborn=st.integers(0, 3))
-    def first_process_exits(self, data: st.DataObject, children: int, stubborn: int) -> None:
+    @rule(data=st.data(), children=st.integers(0, 3), survives_sweeps=st.integers(0, 3))
+    def first_process_exits(self, data: st.DataObject, children: int, survives_sweeps: int) -> None:
         process = self.processes[data.draw(st.sampled_from(self.living()))]
-        process.first, process.children, process.stubborn = False, children, stubborn
+        process.first, process.children, process.survives_sweeps = False, children, survives_sweeps
 
     @precondition(lambda self: self.living())
     @rule(data=st.data())
@@ -202,7 +203,7 @@ class Node(RuleBasedStateMachine):
 
     @precondition(lambda self: self.ended)
     @rule(data=st.data())
-    def forget(self, data: st.DataObject) -> None:
+    def purge(self, data: st.DataObject) -> None:
         self.feed(Purge(data.draw(st.sampled_from(sorted(self.ended))), 1))
 
     @rule(sure=st.integers(0, 15))
@@ -210,7 +211,8 @@ class Node(RuleBasedStateMachine):
         if sure == 0:
             self.feed(Shutdown())
 
-    # -- what must hold ---------------------------------------------------------------------------
+    # -- invariants
+    # ---------------------------------------------------------------------------------
 
     @invariant()
     def fences_never_fall(self) -> None:
@@ -218,7 +220,7 @@ class Node(RuleBasedStateMachine):
             assert self.table.fences[task] == token
 
     @invariant()
-    def nothing_overdue_is_left_running_after_a_look_at_the_clock(self) -> None:
+    def overdue_runs_are_stopped_after_tick(self) -> None:
         self.feed(Tick())
         for key, deadline in self.deadlines.items():
             run = self.table.runs.get(key)
@@ -228,14 +230,14 @@ class Node(RuleBasedStateMachine):
                 assert run.killing_since is not None, "the grace counts from the deadline"
             elif run.killing_since is None:
                 assert run.state == STOPPING
-                assert run.term_at is None, "it was told"
+                assert run.term_at is None, "SIGTERM was sent"
                 assert run.kill_at is not None
                 assert run.kill_at <= deadline + GRACE_MS * MS
         due = self.table.next_due()
         assert due is None or due > self.now, "the loop would spin"
 
     @invariant()
-    def nothing_waits_for_the_dead(self) -> None:
+    def waiting_runs_have_live_predecessor(self) -> None:
         for key in self.table.live:
             if self.table.runs[key].waiting:
                 task = task_of(key.run)
@@ -243,7 +245,7 @@ class Node(RuleBasedStateMachine):
                 assert any(self.table.runs[other].may_have_processes for other in others)
 
     @invariant()
-    def every_live_run_will_be_looked_at_again(self) -> None:
+    def surviving_runs_are_swept_again(self) -> None:
         for key in self.table.live:
             run = self.table.runs[key]
             process = self.processes.get(key)
@@ -251,10 +253,10 @@ class Node(RuleBasedStateMachine):
                 assert run.sweep_at is not None
 
     def teardown(self) -> None:
-        """Liveness: once everything may die, everything ends, however it was left."""
+        """Check liveness: once all processes can be killed, every run ends."""
         self.feed(Shutdown())
         for process in self.processes.values():
-            process.stubborn = 0
+            process.survives_sweeps = 0
         for _ in range(20):
             self.now += 300 * MS
             self.feed(Tick())

@@ -1,4 +1,4 @@
-"""Which shared places and device files a run sees."""
+"""The choice of a run's private mounts and hidden device files."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ def gpu(index: int, uuid: str = "") -> Device:
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    """A machine with two GPUs whose files are numbered the other way round."""
+    """A host with two GPUs whose minor numbers are the reverse of their indexes."""
     dev = tmp_path / "dev"
     (dev / "nvidia-caps").mkdir(parents=True)
     for name in ("nvidia0", "nvidia1", "nvidiactl", "nvidia-uvm", "nvidia-caps/nvidia-cap1", "sda"):
@@ -29,22 +29,22 @@ def root(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_run_without_devices_sees_none(root: Path) -> None:
+def test_run_without_devices_has_all_hidden(root: Path) -> None:
     names = ("nvidia0", "nvidia1", "nvidiactl", "nvidia-uvm", "nvidia-caps/nvidia-cap1")
     assert hidden_devices([], root) == {f"/dev/{name}" for name in names}
 
 
-def test_a_run_does_not_see_the_gpu_of_another_whatever_its_number(root: Path) -> None:
+def test_other_gpus_are_hidden_by_minor_number(root: Path) -> None:
     assert hidden_devices([gpu(0)], root) == {"/dev/nvidia0"}
     assert hidden_devices([gpu(1)], root) == {"/dev/nvidia1"}
     assert hidden_devices([gpu(0), gpu(1)], root) == set()
 
 
-def test_a_part_of_a_gpu_hides_none(root: Path) -> None:
+def test_mig_instance_hides_no_devices(root: Path) -> None:
     assert hidden_devices([gpu(0, "MIG-1")], root) == set()
 
 
-def test_a_view_has_its_own_tmp_unless_something_needed_lies_in_the_shared_one(root: Path) -> None:
+def test_tmp_is_private_unless_a_needed_path_is_below_it(root: Path) -> None:
     view = private_mounts(SCRATCH, 1 << 20, [], root=root)
     assert (view.tmp_dir, view.shm_bytes) == (SCRATCH, 1 << 20)
     assert private_mounts("/tmp/agent/scratch", 0, [], root=root).tmp_dir is None

@@ -1,4 +1,4 @@
-"""What a run's directories take on disk, and what does not make it cheaper."""
+"""How the disk scan counts hard links and sparse files."""
 
 import os
 from pathlib import Path
@@ -28,7 +28,7 @@ def write(path: Path) -> None:
         os.fsync(file.fileno())  # blocks are allocated when they are written
 
 
-def test_a_file_counts_once_however_many_names_it_has(run: Path) -> None:
+def test_hard_linked_file_counts_once(run: Path) -> None:
     write(run / "file")
     before = measured(run)
     for number in range(20):
@@ -36,7 +36,7 @@ def test_a_file_counts_once_however_many_names_it_has(run: Path) -> None:
     assert SIZE <= before <= measured(run) < before + SIZE // 2
 
 
-def test_names_outside_of_the_run_make_a_file_no_cheaper(run: Path, tmp_path: Path) -> None:
+def test_links_outside_run_do_not_reduce_usage(run: Path, tmp_path: Path) -> None:
     write(run / "file")
     before = measured(run)
     for number in range(20):
@@ -44,9 +44,7 @@ def test_names_outside_of_the_run_make_a_file_no_cheaper(run: Path, tmp_path: Pa
     assert measured(run) == before
 
 
-def test_a_file_with_names_in_two_directories_of_a_run_counts_once(
-    run: Path, tmp_path: Path
-) -> None:
+def test_file_linked_in_two_run_directories_counts_once(run: Path, tmp_path: Path) -> None:
     write(run / "file")
     other = tmp_path / "other"
     other.mkdir()
@@ -54,7 +52,7 @@ def test_a_file_with_names_in_two_directories_of_a_run_counts_once(
     assert measured(run, other) == measured(run)
 
 
-def test_beyond_what_a_scan_remembers_each_name_counts(
+def test_links_beyond_tracking_limit_count_separately(
     run: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(quota, "MAX_TRACKED_LINKS", 0)
@@ -63,7 +61,7 @@ def test_beyond_what_a_scan_remembers_each_name_counts(
     assert measured(run) >= 2 * SIZE
 
 
-def test_a_sparse_file_is_free_and_a_vanished_directory_counts_nothing(run: Path) -> None:
+def test_sparse_file_and_missing_directory_count_as_empty(run: Path) -> None:
     with (run / "sparse").open("wb") as file:
         file.truncate(SIZE)
     assert measured(run) < SIZE
