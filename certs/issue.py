@@ -92,9 +92,9 @@ def main(argv: Sequence[str]) -> int:
     arguments = parser().parse_args(argv)
     try:
         message = COMMANDS[arguments.command](arguments)
-    except IntertieError as problem:
-        sys.stderr.write(f"{problem}\n")
-        return problem.entry.exit
+    except IntertieError as exc:
+        sys.stderr.write(f"{exc}\n")
+        return exc.entry.exit
     sys.stdout.write(f"{message}\n")
     return 0
 

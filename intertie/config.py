@@ -234,10 +234,10 @@ def _from_environment(settings: type[Settings], environment: Mapping[str, str]) 
 def _read_toml(file: Path) -> dict[str, Any]:
     try:
         return tomllib.loads(file.read_text(encoding="utf-8"))
-    except OSError as problem:
-        raise _invalid(f"{file} cannot be read: {problem.strerror}.", "Check the path.") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as problem:
-        raise _invalid(f"{file} is not valid TOML: {problem}.", "Fix that line.") from None
+    except OSError as exc:
+        raise _invalid(f"{file} cannot be read: {exc.strerror}.", "Check the path.") from None
+    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as exc:
+        raise _invalid(f"{file} is not valid TOML: {exc}.", "Fix that line.") from None
 
 
 def _from_flag(flag: str) -> dict[str, Any]:

@@ -59,6 +59,7 @@ class Reason(StrEnum):
     LOG_FORK = "LOG_FORK"
     LOG_CHANGED = "LOG_CHANGED"
     CONFIG_INVALID = "CONFIG_INVALID"
+    STATE_DIR_OLDER = "STATE_DIR_OLDER"
     STATE_DIR_NEWER = "STATE_DIR_NEWER"
     STATE_DIR_IN_USE = "STATE_DIR_IN_USE"
     PORT_IN_USE = "PORT_IN_USE"
@@ -196,6 +197,9 @@ CATALOGUE: Mapping[Reason, Entry] = {
         "The federation's copy of a log differs from what was cosigned.",
     ),
     Reason.CONFIG_INVALID: Entry(_ARG, Exit.USAGE, _C, "The configuration is invalid."),
+    Reason.STATE_DIR_OLDER: Entry(
+        _PRE, Exit.ERROR, _C, "The state has an old format that cannot be migrated."
+    ),
     Reason.STATE_DIR_NEWER: Entry(
         _PRE, Exit.ERROR, _C, "The state was written by a newer version."
     ),
@@ -297,4 +301,40 @@ def invalid(field: str, description: str, *, remedy: str = "") -> IntertieError:
         f"{field}: {description}",
         remedy=remedy,
         fields=[FieldViolation(field, description)],
+    )
+
+
+def check_format_version(location: str, found: int, *, oldest: int, newest: int) -> None:
+    """Refuse stored state whose format this version cannot read.
+
+    Args:
+        location: The directory, file or database, for the error message.
+        found: The format version of the stored state.
+        oldest: The oldest format version that can be read or migrated.
+        newest: The format version that this software writes.
+
+    Raises:
+        IntertieError: STATE_DIR_OLDER or STATE_DIR_NEWER.
+    """
+    if found < oldest:
+        raise older_state_error(location)
+    if found > newest:
+        raise error(
+            Reason.STATE_DIR_NEWER,
+            f"{location} has format version {found}; this software reads up to {newest}.",
+            remedy="Run the version of Intertie that wrote it, or a newer one.",
+            metadata={"found": str(found), "newest_known": str(newest), "path": location},
+        )
+
+
+def older_state_error(location: str) -> IntertieError:
+    """Return the STATE_DIR_OLDER error for a directory, file or database."""
+    return error(
+        Reason.STATE_DIR_OLDER,
+        f"{location} was written by an older version of Intertie and cannot be migrated.",
+        remedy=(
+            "Finish its tasks with the version that wrote it, then start this version with an "
+            "empty state directory or database."
+        ),
+        metadata={"path": location},
     )

@@ -32,7 +32,7 @@ from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime
 from intertie.store.codec import encode_body
 from intertie.store.open import open_store
 from intertie.store.sweeper import Sweeper
-from intertie.telemetry.circuit_breaker import report_circuit_breaker
+from intertie.telemetry.alarms import report_circuit_breaker
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import BUILD, LOG_SIZE, REGION_NODES, REGION_RUNS

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.domain.events import RunKey
-from intertie.errors import Reason, error
+from intertie.errors import Reason, error, older_state_error
 from intertie.model.names import TaskName
 
 TRAVERSABLE = 0o711
@@ -94,7 +94,11 @@ class Directories:
 
         Raises:
             IntertieError: CONFIG_INVALID if the users of tasks cannot reach their directories.
+                STATE_DIR_OLDER if Intertie 0.1 wrote the state directory.
         """
+        # Version 0.1 used other subdirectories, so the journals would not notice its state.
+        if (self.state / "link" / "journal").exists():
+            raise older_state_error(str(self.state))
         for directory, mode in (
             (self.state, TRAVERSABLE),
             (self.runs, TRAVERSABLE),

@@ -14,7 +14,7 @@ from federation.domain.effects import (
 from intertie.metering.dsse import StatementSigner
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import FromFederation, HighWater
-from intertie.telemetry.circuit_breaker import report_circuit_breaker
+from intertie.telemetry.alarms import report_circuit_breaker
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import ALARMS
 from intertie.telemetry.registry import Metrics

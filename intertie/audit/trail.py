@@ -96,8 +96,8 @@ class AuditTrail:
         try:
             response = await handler()
             outcome, subject = OK, "" if entry.subject else _text(response, rule.subject)
-        except Exception as problem:
-            outcome = _reason(problem)
+        except Exception as exc:
+            outcome = _reason(exc)
             raise
         else:
             return response
@@ -123,16 +123,16 @@ class AuditTrail:
         """Buffer an entry for the next flush, without waiting."""
         self._buffer.append(entry)
 
-    def record_refusal(self, call: Call, problem: IntertieError, *, in_handler: bool) -> None:
+    def record_refusal(self, call: Call, exc: IntertieError, *, in_handler: bool) -> None:
         """Count a refused call, unless it is an action whose outcome records the error."""
         if in_handler:
             rule = self.rule_for(call)
             if rule is not None and not rule.on_success_only:
                 return
             is_public = rule is not None or call.identity.role is Role.ANONYMOUS
-            if not is_public and problem.entry.code not in _DENIED:
+            if not is_public and exc.entry.code not in _DENIED:
                 return
-        refusal = Refusal(str(call.identity), _via(call), _short(call.method), problem.reason.value)
+        refusal = Refusal(str(call.identity), _via(call), _short(call.method), exc.reason.value)
         self._refusals.add(refusal, self._clock.now().utc_ms)
 
     async def _run(self) -> None:
@@ -151,10 +151,14 @@ class AuditTrail:
         errors = [result for result in written if isinstance(result, BaseException)]
         if errors:
             _log.warning(
-                "failed to write audit entries; will retry", count=len(errors), fault=str(errors[0])
+                "failed to write audit entries; will retry", count=len(errors), error=str(errors[0])
             )
             pairs = zip(entries, written, strict=True)
-            unwritten = [entry for entry, was in pairs if isinstance(was, BaseException)]
+            unwritten = [
+                entry
+                for entry, written_result in pairs
+                if isinstance(written_result, BaseException)
+            ]
             self._buffer[:0] = unwritten[:MAX_BUFFERED]
 
 
@@ -172,10 +176,10 @@ def _entry(call: Call, rule: AuditRule, at_ms: int) -> AuditEntry:
     )
 
 
-def _reason(problem: Exception) -> str:
-    if isinstance(problem, IntertieError):
-        return problem.reason.value
-    is_store = isinstance(problem, StoreUnavailableError)
+def _reason(exc: Exception) -> str:
+    if isinstance(exc, IntertieError):
+        return exc.reason.value
+    is_store = isinstance(exc, StoreUnavailableError)
     return (Reason.STORE_UNAVAILABLE if is_store else Reason.INTERNAL).value
 
 

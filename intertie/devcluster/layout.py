@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import Any, Self
 
 from intertie.devcluster.plan import Plan, RegionPlan
-from intertie.errors import Reason, error
+from intertie.errors import Reason, check_format_version, error
 
 REGION = "suzhou-core"
 JURISDICTION = "CN/CN-JS/suzhou-park"
 TRUST_DOMAIN = "intertie.example"
 PROJECT = "demo"
-FORMAT = 2
+FORMAT = 3
 ETCD_MEMBERS = 3
 """Size of etcd in a cluster with several replicas. It tolerates the loss of one member."""
 FIRST_PORT, LAST_PORT = 10_000, 32_768
@@ -290,12 +290,7 @@ class Layout:
                 f"{self.root} contains no development federation.",
                 remedy="Start one with: intertie dev up",
             ) from None
-        if raw["format"] > FORMAT:
-            raise error(
-                Reason.STATE_DIR_NEWER,
-                f"{self.root} was created by a newer version (format {raw['format']}).",
-                remedy="Use that version, or another --state directory.",
-            )
+        check_format_version(str(self.root), raw["format"], oldest=FORMAT, newest=FORMAT)
         return _description(raw)
 
     @classmethod
@@ -442,7 +437,7 @@ def _description(raw: Mapping[str, Any]) -> Description:
     return Description(
         etcd=tuple(raw["etcd"]),
         federation=Ports(**raw["federation"]),
-        regions={name: _region(value) for name, value in _regions(raw).items()},
+        regions={name: _region(value) for name, value in raw["regions"].items()},
         near=raw.get("near", ""),
         rtts=tuple(Rtt(**value) for value in raw.get("rtts", ())),
         readers=raw.get("readers", {}),
@@ -452,21 +447,6 @@ def _description(raw: Mapping[str, Any]) -> Description:
         postgres=raw.get("postgres", 0),
         etcd_others={name: tuple(ports) for name, ports in raw.get("etcd_others", {}).items()},
     )
-
-
-def _regions(raw: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the regions. Format 1 had a single unnamed region."""
-    if raw["format"] > 1:
-        return dict(raw["regions"])
-    agents = {name: {"ports": ports, "site": JURISDICTION} for name, ports in raw["agents"].items()}
-    return {
-        "region": {
-            "id": REGION,
-            "jurisdiction": JURISDICTION,
-            "ports": raw["region"],
-            "agents": agents,
-        }
-    }
 
 
 def _region(raw: Mapping[str, Any]) -> Region:

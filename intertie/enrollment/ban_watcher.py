@@ -61,7 +61,7 @@ class BanWatcher:
                 await self._etcd.txn((Absent(key),), (write,), repeatable=True)
             # the ban still applies here; another replica may succeed
             except IntertieError as exc:
-                _log.warning("failed to write the ban back", key=key, fault=str(exc))
+                _log.warning("failed to write the ban back", key=key, error=str(exc))
 
     def _apply(self, change: WatchEvent) -> None:
         match change:

@@ -6,11 +6,13 @@ must not affect clients or regions, so the listener keeps retrying until the por
 
 import asyncio
 from collections.abc import Iterable
+from urllib.parse import unquote
 
 from intertie.errors import IntertieError
 from intertie.model.condition import Condition
 from intertie.ports import Now
 from intertie.telemetry.logs import logger
+from intertie.transport.call import Context
 from intertie.transport.server import Server
 
 RETRY_S = 5.0
@@ -43,8 +45,8 @@ class JoinListener:
     async def start(self) -> None:
         """Start serving, now or as soon as the port is free."""
         if self._bind_error:
-            _log.warning("cannot bind the join port; retrying", problem=self._bind_error)
-            self._task = asyncio.create_task(self._retry_bind(), name="door")
+            _log.warning("cannot bind the join port; retrying", error=self._bind_error)
+            self._task = asyncio.create_task(self._retry_bind(), name="join listener")
         elif self.address:
             await self.server.start()
 
@@ -86,3 +88,13 @@ class JoinListener:
         else:
             self._bind_error = ""
             self.address = f"{self.address.rpartition(':')[0]}:{port}"
+
+
+def peer_address(context: Context) -> str:
+    """Return the peer's IP address, or the transport name (such as `unix`) if it has none."""
+    kind, _, rest = unquote(str(context.peer())).partition(":")
+    if kind not in ("ipv4", "ipv6"):
+        return kind
+    host = rest.rpartition(":")[0].removeprefix("[").removesuffix("]")
+    address = host.partition("%")[0]
+    return address.removeprefix("::ffff:")

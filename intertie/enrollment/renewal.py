@@ -114,7 +114,7 @@ class Renewal:
                 _log.info("certificate renewed", identity=str(own), serial=own.serial)
             except (IntertieError, OSError) as exc:
                 remaining_s = (self._identity.current.identity.not_after_ms - self._now_ms) // 1000
-                _log.warning("certificate renewal failed", problem=str(exc), left_s=remaining_s)
+                _log.warning("certificate renewal failed", error=str(exc), remaining_s=remaining_s)
                 await asyncio.sleep(pause_s * (0.5 + self._rng.random()))
                 pause_s = min(pause_s * 2, MAX_BACKOFF_S)
 

@@ -133,7 +133,7 @@ class ReplicaSession:
             )
             self._on_taken()
         else:
-            _log.info("etcd session", standing=status.value)
+            _log.info("etcd session", status=status.value)
 
 
 def remember_incarnation(directory: Path, incarnation: str) -> tuple[str, ...]:

@@ -21,12 +21,11 @@ until the server reports that the lease is gone. The session then starts over wi
 from dataclasses import dataclass
 from enum import Enum
 
-from intertie.ports import Now
+from intertie.ports import NS_PER_S, Now
 
 DRIFT = 0.002
 """Fraction of the TTL reserved for clock drift: twice the assumed maximum of 0.1%."""
 
-NANO = 1_000_000_000
 
 _RENEW_DIVISOR, _TIMEOUT_DIVISOR, _RETRY_DIVISOR = 3, 5, 12
 """Divisors of the TTL: renew after 1/3, time out after 1/5, and retry after 1/12. This leaves time
@@ -171,7 +170,7 @@ class LeaseSession:
         self.state = State.GRANTING
         self.lease = 0
         self._ttl_s = ttl_s
-        self._ttl_ns = ttl_s * NANO
+        self._ttl_ns = ttl_s * NS_PER_S
         self._fence_ns = 0
         self._boot_id = ""
         self._next_ns = 0
@@ -237,7 +236,7 @@ class LeaseSession:
 
     def _adopt_lease(self, granted: Granted, now: Now) -> None:
         self.lease = granted.lease
-        self._ttl_ns = granted.ttl_s * NANO
+        self._ttl_ns = granted.ttl_s * NS_PER_S
         self._boot_id = now.boot_id
         self._fence_ns = 0
         self._extend(granted.sent_ns)

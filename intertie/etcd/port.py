@@ -127,6 +127,11 @@ class Delete:
 WatchEvent = Resync | Put | Delete
 
 
+def revision_of(change: Put | Delete) -> int:
+    """Return the revision of a change."""
+    return change.entry.mod_revision if isinstance(change, Put) else change.revision
+
+
 class Membership(Protocol):
     """The etcd operations that Intertie uses.
 

@@ -15,7 +15,7 @@ from intertie.errors import InfrastructureError
 from intertie.etcd import lease_session
 from intertie.etcd.port import Membership
 from intertie.etcd.steps import Step, StepExecutor
-from intertie.ports import Clock, Now
+from intertie.ports import NS_PER_S, Clock, Now
 
 _log = structlog.get_logger(__name__)
 
@@ -161,7 +161,7 @@ class Registration:
     async def _next_event(self) -> lease_session.Event:
         if self._wake_ns is None:
             return await self._events.get()
-        delay_s = (self._wake_ns - self._clock.now().boot_ns) / lease_session.NANO
+        delay_s = (self._wake_ns - self._clock.now().boot_ns) / NS_PER_S
         try:
             async with asyncio.timeout(max(0.0, delay_s)):
                 return await self._events.get()
@@ -185,7 +185,7 @@ class Registration:
             self._set_status(_FINAL_STATUS[self._session.state])
 
     def _step_failed(self, exc: InfrastructureError) -> None:
-        _log.warning("registration step failed", key=self.key, fault=str(exc))
+        _log.warning("registration step failed", key=self.key, error=str(exc))
 
     async def _step(self, effect: Step) -> None:
         """Execute one effect and queue the resulting event."""

@@ -15,7 +15,7 @@ from intertie.etcd.errors import (
     SessionTakenError,
 )
 from intertie.etcd.port import Membership
-from intertie.ports import Clock
+from intertie.ports import NS_PER_S, Clock
 
 Step = (
     lease_session.Grant
@@ -77,7 +77,7 @@ class StepExecutor:
             case lease_session.Claim():
                 return await self._claim(effect.lease)
             case lease_session.Renew():
-                return await self._renew(effect.lease, effect.within_ns / lease_session.NANO)
+                return await self._renew(effect.lease, effect.within_ns / NS_PER_S)
             case lease_session.Check():
                 entry = await self._membership.get(self.key)
                 is_held = entry is not None and entry.lease == effect.lease

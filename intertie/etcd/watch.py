@@ -22,8 +22,7 @@ import structlog
 
 from intertie.api.etcd.v3 import etcd_pb2 as pb
 from intertie.etcd.channels import CallEndedError, Cluster, Limits, Member, Stream
-from intertie.etcd.model.keyspace import revision_of
-from intertie.etcd.port import Delete, Entry, Listing, Put, Resync, WatchEvent
+from intertie.etcd.port import Delete, Entry, Listing, Put, Resync, WatchEvent, revision_of
 from intertie.etcd.reads import Head, read_at, read_head, read_prefix
 from intertie.etcd.rpc import RANGE, WATCH, change_from_pb, prefix_range
 
@@ -105,7 +104,7 @@ async def follow(cluster: Cluster, prefix: str, limits: Limits) -> AsyncGenerato
                 "etcd watch interrupted",
                 prefix=prefix,
                 endpoint=member.target,
-                fault=_describe_error(exc),
+                error=_describe_error(exc),
             )
             cluster.demote(member)
         await asyncio.sleep(pause_s)

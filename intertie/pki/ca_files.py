@@ -78,8 +78,8 @@ def _load(path: Path, federation: str, region: str | None) -> Authority:
 def _certificate(path: Path) -> x509.Certificate:
     try:
         return x509.load_pem_x509_certificate(read_public(path))
-    except ValueError as problem:
-        raise file_error(path, "contains no PEM certificate", _RESTORE) from problem
+    except ValueError as exc:
+        raise file_error(path, "contains no PEM certificate", _RESTORE) from exc
 
 
 def _chain(path: Path) -> tuple[x509.Certificate, ...]:
@@ -90,8 +90,8 @@ def _chain(path: Path) -> tuple[x509.Certificate, ...]:
         return ()
     try:
         return tuple(x509.load_pem_x509_certificates(pem))
-    except ValueError as problem:
-        raise file_error(path, "contains no PEM certificates", _RESTORE) from problem
+    except ValueError as exc:
+        raise file_error(path, "contains no PEM certificates", _RESTORE) from exc
 
 
 def _pem(cert: x509.Certificate) -> bytes:

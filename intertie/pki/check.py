@@ -84,8 +84,8 @@ class PeerCheck:
         # Cache errors too, so that retries with an invalid certificate are cheap.
         try:
             return read_leaf(leaf_pem, self.federation)
-        except IntertieError as problem:
-            return problem.message, problem.remedy
+        except IntertieError as exc:
+            return exc.message, exc.remedy
 
 
 def clock_skew_error(ahead_ms: int, what: str) -> IntertieError:
@@ -109,8 +109,8 @@ def read_leaf(leaf_pem: bytes, federation: str) -> Identity:
     try:
         leaf = x509.load_pem_x509_certificate(leaf_pem)
         extensions = leaf.extensions
-    except (ValueError, x509.DuplicateExtension) as problem:
-        raise _invalid("The certificate cannot be parsed.") from problem
+    except (ValueError, x509.DuplicateExtension) as exc:
+        raise _invalid("The certificate cannot be parsed.") from exc
     _check_is_leaf(extensions)
     uris = _uris(extensions)
     if len(uris) != 1:
@@ -136,10 +136,8 @@ def _check_is_leaf(extensions: x509.Extensions) -> None:
         constraints = extensions.get_extension_for_class(x509.BasicConstraints).value
         usage = extensions.get_extension_for_class(x509.KeyUsage).value
         purposes = extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    except x509.ExtensionNotFound as problem:
-        raise _invalid(
-            f"The certificate lacks the extension {problem.oid.dotted_string}."
-        ) from problem
+    except x509.ExtensionNotFound as exc:
+        raise _invalid(f"The certificate lacks the extension {exc.oid.dotted_string}.") from exc
     if constraints.ca or usage.key_cert_sign or usage.crl_sign:
         raise _invalid("The certificate is a CA; an identity must be a leaf certificate.")
     if not usage.digital_signature:

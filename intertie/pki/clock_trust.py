@@ -8,13 +8,12 @@ trusted as long as it advances with the boot clock. After a jump, it must be con
 from collections.abc import Mapping
 
 from intertie.pki.profile import MAX_SKEW_MS
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 
 RECENT_MS = 600_000
 """How long a peer's clock skew is reported in the status."""
 MAX_PEERS = 100
 """Maximum number of skewed peers to remember."""
-_MS = 1_000_000
 
 
 class ClockTrust:
@@ -44,9 +43,9 @@ class ClockTrust:
 
     def skewed_peers(self, now: Now) -> Mapping[str, int]:
         """Return the peers with recent clock skew, and how many milliseconds each is ahead."""
-        since_ns = now.boot_ns - RECENT_MS * _MS
+        since_ns = now.boot_ns - RECENT_MS * NS_PER_MS
         return {peer: ahead for peer, (ahead, at) in self._skewed.items() if at >= since_ns}
 
 
 def _offset_ms(now: Now) -> int:
-    return now.utc_ms - now.boot_ns // _MS
+    return now.utc_ms - now.boot_ns // NS_PER_MS

@@ -47,8 +47,8 @@ def read_private(path: Path) -> bytes:
     """
     data, mode = _read(path)
     if mode & 0o077:
-        problem = f"has mode {stat.S_IMODE(mode):04o}, so others can read it"
-        raise file_error(path, problem, f"Run chmod 600 {path}.")
+        description = f"has mode {stat.S_IMODE(mode):04o}, so others can read it"
+        raise file_error(path, description, f"Run chmod 600 {path}.")
     return data
 
 
@@ -81,9 +81,9 @@ def read_public(path: Path) -> bytes:
     return _read(path)[0]
 
 
-def file_error(path: Path, problem: str, remedy: str) -> IntertieError:
+def file_error(path: Path, description: str, remedy: str) -> IntertieError:
     """Return the CONFIG_INVALID error for a file."""
-    return error(Reason.CONFIG_INVALID, f"{path} {problem}.", remedy=remedy)
+    return error(Reason.CONFIG_INVALID, f"{path} {description}.", remedy=remedy)
 
 
 def _read(path: Path) -> tuple[bytes, int]:
@@ -91,14 +91,14 @@ def _read(path: Path) -> tuple[bytes, int]:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
             data = file.read(MAX_FILE_BYTES + 1)
-    except FileNotFoundError as problem:
+    except FileNotFoundError as exc:
         raise file_error(
             path, "does not exist", "Issue the identity (intertie ca issue) or join."
-        ) from problem
-    except OSError as problem:
+        ) from exc
+    except OSError as exc:
         raise file_error(
-            path, f"cannot be read: {problem.strerror}", "Check its owner and mode."
-        ) from problem
+            path, f"cannot be read: {exc.strerror}", "Check its owner and mode."
+        ) from exc
     if len(data) > MAX_FILE_BYTES:
         raise file_error(
             path, f"has over {MAX_FILE_BYTES} bytes", "Check that it is the correct file."
@@ -110,9 +110,9 @@ def _publish_new(temporary: Path, path: Path) -> None:
     # link() fails if the target exists, while rename() would replace a key that is in use.
     try:
         os.link(temporary, path)
-    except FileExistsError as problem:
+    except FileExistsError as exc:
         raise error(
             Reason.ALREADY_EXISTS,
             f"{path} already exists.",
             remedy="To replace it, move it away first.",
-        ) from problem
+        ) from exc

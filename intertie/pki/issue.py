@@ -46,8 +46,8 @@ def public_key_of_csr(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
         csr = x509.load_pem_x509_csr(csr_pem)
         key = csr.public_key()
         signed = csr.is_signature_valid
-    except (ValueError, TypeError, InvalidSignature) as problem:
-        raise invalid("csr_pem", "is not a PEM-encoded PKCS#10 request.") from problem
+    except (ValueError, TypeError, InvalidSignature) as exc:
+        raise invalid("csr_pem", "is not a PEM-encoded PKCS#10 request.") from exc
     if not signed:
         raise invalid("csr_pem", "is not signed by its own key.")
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):

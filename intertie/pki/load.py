@@ -112,8 +112,8 @@ def load_tls_key(path: Path, pem: bytes) -> ec.EllipticCurvePrivateKey:
     """Parse a P-256 key read from `path`."""
     try:
         key = serialization.load_pem_private_key(pem, password=None)
-    except (ValueError, TypeError) as problem:
-        raise file_error(path, "contains no PEM private key", _ISSUE) from problem
+    except (ValueError, TypeError) as exc:
+        raise file_error(path, "contains no PEM private key", _ISSUE) from exc
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise file_error(path, "contains a key that is not ECDSA P-256", _ISSUE)
     return key
@@ -141,5 +141,5 @@ def key_to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(pem)
-    except ValueError as problem:
-        raise file_error(path, "contains no PEM certificate", _ISSUE) from problem
+    except ValueError as exc:
+        raise file_error(path, "contains no PEM certificate", _ISSUE) from exc

@@ -103,7 +103,7 @@ class CommitLoop(Generic[EventT, ExternalT]):
     async def start(self) -> None:
         """Acquire the shards, load the core and start the loop. Raises if the first load fails."""
         await self._load()
-        self._task = asyncio.create_task(self._run(), name="pump")
+        self._task = asyncio.create_task(self._run(), name="commit loop")
 
     async def stop(self) -> None:
         """Finish the current batch and fail all waiting calls. Idempotent; never raises.
@@ -203,11 +203,11 @@ class CommitLoop(Generic[EventT, ExternalT]):
                 await self._step()
             await self._discard_pipelined()
         except FencedError as exc:
-            log.warning("another process acquired the shards", fault=str(exc))
+            log.warning("another process acquired the shards", error=str(exc))
             self._fail_calls(self._waiting, _not_leader_error)
             raise
         except Exception as exc:
-            log.critical("unexpected error in the commit loop", fault=repr(exc))
+            log.critical("unexpected error in the commit loop", error=repr(exc))
             queued = {fail.correlation_id for fail in self.runtime.reject_queued()}
             self._fail_calls(self._waiting.keys() - queued, _internal_error)
             raise
@@ -241,7 +241,7 @@ class CommitLoop(Generic[EventT, ExternalT]):
             if commits:
                 await self.store.commit(commits)
         except (FencedError, StoreUnavailableError) as exc:
-            log.warning("commit not confirmed; reloading", fault=str(exc))
+            log.warning("commit not confirmed; reloading", error=str(exc))
             await self._discard_pipelined()
             self._deliver(self.runtime.on_commit_failed())
             self._raise_if_deposed(exc)
@@ -312,7 +312,7 @@ class CommitLoop(Generic[EventT, ExternalT]):
         try:
             await self._load()
         except (FencedError, StoreUnavailableError) as exc:
-            log.warning("store unavailable", fault=str(exc))
+            log.warning("store unavailable", error=str(exc))
             self._raise_if_deposed(exc)
         else:
             log.info("reloaded")

@@ -299,7 +299,7 @@ def _replay(request: Request, claim: Claim) -> Reply | Fail:
             Reason.REQUEST_ID_REUSED,
             f"request_id {request.name} was already used with a different payload.",
             remedy="Use a new UUID for a new request.",
-            metadata={"request_id": request.name, "made": claim.result},
+            metadata={"request_id": request.name, "result": claim.result},
         ),
     )
 

@@ -22,7 +22,7 @@ from pathlib import Path
 
 import msgspec
 
-from intertie.errors import Reason, error
+from intertie.errors import Reason, check_format_version, error
 from intertie.ports import (
     Change,
     Claim,
@@ -33,11 +33,13 @@ from intertie.ports import (
     ShardHead,
     StoreUnavailableError,
 )
+from intertie.store.commit import claims_of, last_changes
 from intertie.store.durable import sync_directory
 from intertie.store.lock import StateDirLock
 from intertie.store.memory import MemoryStore, _Shard
 
-SCHEMA_VERSION = 1
+SCHEMA_VERSION = 2
+"""Covers the JSON in row bodies too. Version 1 (Intertie 0.1) is not migrated."""
 COMPACT_FROM_BYTES = 4 << 20
 COMPACT_FACTOR = 4
 """Compact when the journal is this many times the size of the last snapshot."""
@@ -105,8 +107,7 @@ class JournalStore(MemoryStore):
         """See `Store.commit`. Writes to disk first, then to memory."""
         contents = self._open()
         await self._repair()
-        self._check_fences(contents, commits)
-        self._check_claims(contents, commits)
+        self._validate(contents, commits)
         await self._on_thread(partial(self._append, [_entry(commit) for commit in commits]))
         await super().commit(commits)
         if self._length > max(COMPACT_FROM_BYTES, COMPACT_FACTOR * self._live_bytes):
@@ -213,15 +214,9 @@ class JournalStore(MemoryStore):
             version = -1 if body is None else msgspec.json.decode(body, type=dict[str, int])["v"]
         except (msgspec.DecodeError, KeyError):
             version = -1
-        if version > SCHEMA_VERSION:
-            raise error(
-                Reason.STATE_DIR_NEWER,
-                f"{self._path} has version {version}, this software reads {SCHEMA_VERSION}.",
-                remedy="Run the version that wrote it, or a later one.",
-                metadata={"found": str(version), "known": str(SCHEMA_VERSION)},
-            )
-        if version != SCHEMA_VERSION:
+        if version < 1:
             raise self._corruption_error("its header is invalid")
+        check_format_version(str(self._path), version, oldest=SCHEMA_VERSION, newest=SCHEMA_VERSION)
 
     def _corruption_error(self, what: str) -> Exception:
         return error(
@@ -244,19 +239,13 @@ class JournalStore(MemoryStore):
 
 def _entry(commit: ShardCommit) -> _Entry:
     """Convert a commit. Only a row's last change matters, so puts and deletes can be separated."""
-    last: dict[tuple[str, str], Put | Delete] = {}
-    claims: list[Claim] = []
-    for change in commit.changes:
-        if isinstance(change, Claim):
-            claims.append(change)
-        else:
-            last[change.kind, change.key] = change
+    last = last_changes([commit])
     return _Entry(
         commit.shard,
         commit.epoch,
         [change for change in last.values() if isinstance(change, Put)],
         [change for change in last.values() if isinstance(change, Delete)],
-        claims,
+        claims_of([commit]),
         commit.events,
     )
 

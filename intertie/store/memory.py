@@ -4,12 +4,11 @@ It behaves like the SQL stores, except that it is not durable; one contract suit
 method suspends, so code without an event loop can run one with `send(None)`.
 """
 
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from intertie.ports import (
     Claim,
-    ConflictError,
     Delete,
     Event,
     FencedError,
@@ -20,6 +19,7 @@ from intertie.ports import (
     StoredEvent,
     StoreUnavailableError,
 )
+from intertie.store.commit import check_claims, check_fences, claims_of
 
 
 @dataclass(slots=True)
@@ -81,8 +81,7 @@ class MemoryStore:
     async def commit(self, commits: Sequence[ShardCommit]) -> None:
         """See `Store.commit`."""
         contents = self._open()
-        self._check_fences(contents, commits)
-        self._check_claims(contents, commits)
+        self._validate(contents, commits)
         for commit in commits:
             for change in commit.changes:
                 match change:
@@ -176,28 +175,12 @@ class MemoryStore:
         return self._contents
 
     @staticmethod
-    def _check_fences(contents: _Contents, commits: Sequence[ShardCommit]) -> None:
-        last: dict[int, int] = {}
-        for commit in commits:
-            state = contents.shards.get(commit.shard, _Shard())
-            seq = last.get(commit.shard, state.last_seq)
-            if state.epoch != commit.epoch or state.epoch == 0:
-                raise FencedError(
-                    f"shard {commit.shard} is at epoch {state.epoch}, not {commit.epoch}"
-                )
-            if commit.events and commit.first_seq != seq + 1:
-                raise FencedError(f"shard {commit.shard} is at {seq}, not {commit.first_seq - 1}")
-            last[commit.shard] = seq + len(commit.events)
-
-    @staticmethod
-    def _check_claims(contents: _Contents, commits: Sequence[ShardCommit]) -> None:
-        seen: dict[tuple[str, str], Claim] = {}
-        for claim in _claims_of(commits):
-            name = (claim.space, claim.name)
-            existing = contents.claims.get(claim.space, {}).get(claim.name) or seen.get(name)
-            if existing is not None:
-                raise ConflictError(existing)
-            seen[name] = claim
+    def _validate(contents: _Contents, commits: Sequence[ShardCommit]) -> None:
+        shards = ((commit.shard, contents.shards.get(commit.shard)) for commit in commits)
+        check_fences(commits, {n: (s.epoch, s.last_seq) for n, s in shards if s and s.epoch})
+        claims = claims_of(commits)
+        stored = (contents.claims.get(claim.space, {}).get(claim.name) for claim in claims)
+        check_claims(claims, {(claim.space, claim.name): claim for claim in stored if claim})
 
     @staticmethod
     def _put(contents: _Contents, shard: int, put: Put) -> None:
@@ -212,10 +195,3 @@ class MemoryStore:
         row = contents.rows.get((shard, kind), {}).pop(key, None)
         if row is not None and row.ord:
             del contents.lists[kind, row.scope][shard, key]
-
-
-def _claims_of(commits: Sequence[ShardCommit]) -> Iterator[Claim]:
-    for commit in commits:
-        for change in commit.changes:
-            if isinstance(change, Claim):
-                yield change

@@ -56,8 +56,8 @@ class Sweeper:
             try:
                 deleted = await self._sweep()
             except (FencedError, StoreUnavailableError, IntertieError) as exc:
-                _log.warning("sweep failed; will retry", what=self._name, fault=str(exc))
+                _log.warning("sweep failed; will retry", sweep=self._name, error=str(exc))
             else:
                 if deleted:
-                    _log.info("swept", what=self._name, count=deleted)
+                    _log.info("swept", sweep=self._name, count=deleted)
             await asyncio.sleep(self._every_s)

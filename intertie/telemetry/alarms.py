@@ -1,22 +1,40 @@
-"""The runbook for each alarm: a heading in docs/operations.md."""
+"""The runbook of each alarm (a heading in docs/operations.md), and the circuit breaker's alarm."""
 
 from collections.abc import Mapping
 
+from intertie.model.circuit_breaker import CircuitBreakerChanged
+from intertie.telemetry.logs import logger
+from intertie.telemetry.metrics import ALARMS, RESCHEDULING_PAUSED
+from intertie.telemetry.registry import Metrics
+
 RUNBOOKS: Mapping[str, str] = {
-    "rescheduling_paused": "Reassignments are frozen",
+    "rescheduling_paused": "Rescheduling is paused",
     "log_changed": "A mirrored log was changed",
     "log_fork": "Log fork",
     "node_quarantined": "A node is quarantined",
     "node_session_taken": "Session taken",
     "node_suspected": "A node is quarantined",
-    "owner_replaced": "An owner of the federation that was followed by another",
-    "region_lies": "A region that lies",
+    "owner_replaced": "A region rejects a stale leader",
+    "region_lies": "A region reports forged state",
     "region_session_taken": "Session taken",
     "replica_session_taken": "Session taken",
     "store_behind": "A restored store",
-    "usage_conflict": "Usage kept apart",
-    "usage_poison": "Usage kept apart",
+    "usage_conflict": "Usage records are quarantined",
+    "usage_poison": "Usage records are quarantined",
 }
 """Runbook headings, by the `kind` label of `intertie_alarms_total`."""
 DEFAULT_RUNBOOK = "Alarms and what to do"
 """The runbook for alarms that have no specific one."""
+
+
+_log = logger(__name__)
+
+
+def report_circuit_breaker(metrics: Metrics, change: CircuitBreakerChanged) -> None:
+    """Log the change and set the gauge. A pause also raises an alarm."""
+    metrics.gauge(RESCHEDULING_PAUSED).set(change.is_open)
+    if change.is_open:
+        metrics.counter(ALARMS, "rescheduling_paused").inc()
+        _log.error("ALARM: the circuit breaker paused rescheduling", reason=change.reason)
+    else:
+        _log.info("rescheduling resumed", reason=change.reason)

@@ -41,12 +41,12 @@ class TelemetryServer:
         """
         try:
             self._server = await asyncio.start_server(self._serve, host, port, limit=MAX_HEAD_BYTES)
-        except OSError as problem:
+        except OSError as exc:
             raise error(
                 Reason.PORT_IN_USE,
-                f"Cannot listen on {host}:{port} for metrics: {problem.strerror}.",
+                f"Cannot listen on {host}:{port} for metrics: {exc.strerror}.",
                 remedy="Set another metrics port, or 0 to let the system choose.",
-            ) from problem
+            ) from exc
         return int(self._server.sockets[0].getsockname()[1])
 
     async def stop(self) -> None:

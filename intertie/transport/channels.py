@@ -90,15 +90,15 @@ class Channels:
 
     def convert_error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
         """Convert a failed call's error. Report an expired local certificate if that is the cause."""
-        problem = error_from_rpc(failure, [target for target, _ in self._open])
-        if problem.reason not in (
+        exc = error_from_rpc(failure, [target for target, _ in self._open])
+        if exc.reason not in (
             Reason.UNREACHABLE,
             Reason.CERTIFICATE_EXPIRED,
             Reason.STREAM_EXPIRED,
         ):
-            return problem
+            return exc
         self._refresh_if_expired()
-        return expiry_error(self._identity, self._clock.now()) or problem
+        return expiry_error(self._identity, self._clock.now()) or exc
 
     def refresh(self) -> bool:
         """Replace all channels if the certificate was rotated, and return whether it was.
@@ -165,5 +165,5 @@ class Channels:
                     del self._replaced[channel]
             try:
                 self.refresh()
-            except IntertieError as problem:
-                _log.warning("failed to reload the identity", problem=str(problem))
+            except IntertieError as exc:
+                _log.warning("failed to reload the identity", error=str(exc))

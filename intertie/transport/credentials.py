@@ -37,9 +37,9 @@ def server_credentials(
         nonlocal offered
         try:
             identity.refresh()
-        except IntertieError as problem:
+        except IntertieError as exc:
             metrics.counter(CERTIFICATE_ROTATIONS, "failed").inc()
-            _log.warning("failed to reload the certificate", problem=str(problem))
+            _log.warning("failed to reload the certificate", error=str(exc))
         if identity.current is offered:
             return None
         offered = identity.current

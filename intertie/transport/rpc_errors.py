@@ -74,12 +74,12 @@ def _remedy(reason: Reason, text: str) -> str:
     return "Check the address and that the server is running."
 
 
-def shorten_connection_error(problem: IntertieError, target: str) -> IntertieError:
+def shorten_connection_error(exc: IntertieError, target: str) -> IntertieError:
     """Shorten the message of a connection error. TLS and proxy errors are left unchanged."""
-    text = problem.message.lower()
-    is_tls_error = any(marker in problem.message for marker in _TLS_MARKERS)
-    if problem.reason is not Reason.UNREACHABLE or is_tls_error or proxy_for(target):
-        return problem
+    text = exc.message.lower()
+    is_tls_error = any(marker in exc.message for marker in _TLS_MARKERS)
+    if exc.reason is not Reason.UNREACHABLE or is_tls_error or proxy_for(target):
+        return exc
     for fragment, cause in _CAUSES.items():
         if fragment in text:
             return error(
@@ -87,7 +87,7 @@ def shorten_connection_error(problem: IntertieError, target: str) -> IntertieErr
                 f"Cannot reach {target}: {cause}.",
                 remedy="Check the address (intertie context list) and that the server is running.",
             )
-    return problem
+    return exc
 
 
 class _StatusPreservingCall:

@@ -145,8 +145,8 @@ class Server:
         credentials = server_credentials(self._identity, self._metrics, anonymous=anonymous)
         try:
             return self._server.add_secure_port(address, credentials)
-        except RuntimeError as problem:
-            raise _bind_error(address) from problem
+        except RuntimeError as exc:
+            raise _bind_error(address) from exc
 
     async def start(self) -> None:
         """Add the health and reflection services, and start serving."""
@@ -211,8 +211,8 @@ def _bind_error(address: str) -> IntertieError:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(where)
             probe.listen(1)
-    except (OSError, ValueError, OverflowError) as problem:
-        if isinstance(problem, OSError) and problem.errno == errno.EADDRINUSE:
+    except (OSError, ValueError, OverflowError) as exc:
+        if isinstance(exc, OSError) and exc.errno == errno.EADDRINUSE:
             return error(
                 Reason.PORT_IN_USE,
                 f"{address} is in use by another process.",
@@ -220,7 +220,7 @@ def _bind_error(address: str) -> IntertieError:
             )
         return error(
             Reason.CONFIG_INVALID,
-            f"Cannot listen on {address}: {problem}.",
+            f"Cannot listen on {address}: {exc}.",
             remedy="Set an address of this machine as host:port.",
         )
     return error(Reason.PORT_IN_USE, f"{address} was in use a moment ago.", remedy="Start again.")

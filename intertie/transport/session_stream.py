@@ -11,7 +11,7 @@ from typing import Protocol, TypeVar
 from google.protobuf.message import Message
 
 from intertie.errors import Reason, error, invalid
-from intertie.transport.layers.idle_timeout import with_idle_timeout
+from intertie.transport.layers.timeouts import with_idle_timeout
 from intertie.transport.outbox import Outbox
 
 MAX_BACKLOG = 20_000

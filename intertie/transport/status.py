@@ -42,36 +42,32 @@ FALLBACK: dict[str, Reason] = {
 """The reason for each gRPC code, if the peer sent no known reason. Other codes map to INTERNAL."""
 
 
-def status_of(problem: IntertieError) -> status_pb2.Status:
+def status_of(exc: IntertieError) -> status_pb2.Status:
     """Convert an error to a status. Long texts and long lists of violations are truncated."""
-    fields = [
-        FieldViolation(f.field[:_MAX_TEXT], f.description[:_MAX_TEXT]) for f in problem.fields
-    ]
-    status = _status(problem, fields)
+    fields = [FieldViolation(f.field[:_MAX_TEXT], f.description[:_MAX_TEXT]) for f in exc.fields]
+    status = _status(exc, fields)
     while status.ByteSize() > MAX_STATUS_BYTES and fields:
         fields = fields[: len(fields) // 2]
-        status = _status(problem, fields)
+        status = _status(exc, fields)
     return status
 
 
-def _status(problem: IntertieError, fields: Sequence[FieldViolation]) -> status_pb2.Status:
-    metadata = dict(problem.metadata)
-    if problem.remedy:
-        metadata[REMEDY] = problem.remedy
+def _status(exc: IntertieError, fields: Sequence[FieldViolation]) -> status_pb2.Status:
+    metadata = dict(exc.metadata)
+    if exc.remedy:
+        metadata[REMEDY] = exc.remedy
     details: list[Message] = [
-        error_details_pb2.ErrorInfo(reason=problem.reason.value, domain=DOMAIN, metadata=metadata)
+        error_details_pb2.ErrorInfo(reason=exc.reason.value, domain=DOMAIN, metadata=metadata)
     ]
     if fields:
         details.append(_bad_request(fields))
-    if problem.entry.code == "FAILED_PRECONDITION":
-        details.append(_precondition(problem))
-    if problem.reason is Reason.QUOTA_EXCEEDED:
-        details.append(_quota(problem))
-    if problem.retry_after_ms is not None:
-        details.append(_retry(problem.retry_after_ms))
-    status = status_pb2.Status(
-        code=_NUMBERS[problem.entry.code], message=str(problem)[:_MAX_MESSAGE]
-    )
+    if exc.entry.code == "FAILED_PRECONDITION":
+        details.append(_precondition(exc))
+    if exc.reason is Reason.QUOTA_EXCEEDED:
+        details.append(_quota(exc))
+    if exc.retry_after_ms is not None:
+        details.append(_retry(exc.retry_after_ms))
+    status = status_pb2.Status(code=_NUMBERS[exc.entry.code], message=str(exc)[:_MAX_MESSAGE])
     for detail in details:
         status.details.add().Pack(detail)
     return status
@@ -130,20 +126,20 @@ def _bad_request(fields: Sequence[FieldViolation]) -> error_details_pb2.BadReque
     return bad
 
 
-def _precondition(problem: IntertieError) -> error_details_pb2.PreconditionFailure:
+def _precondition(exc: IntertieError) -> error_details_pb2.PreconditionFailure:
     failure = error_details_pb2.PreconditionFailure()
     failure.violations.add(
-        type=problem.reason.value,
-        subject=problem.metadata.get("resource", ""),
-        description=problem.message[:_MAX_TEXT],
+        type=exc.reason.value,
+        subject=exc.metadata.get("resource", ""),
+        description=exc.message[:_MAX_TEXT],
     )
     return failure
 
 
-def _quota(problem: IntertieError) -> error_details_pb2.QuotaFailure:
+def _quota(exc: IntertieError) -> error_details_pb2.QuotaFailure:
     failure = error_details_pb2.QuotaFailure()
     failure.violations.add(
-        subject=problem.metadata.get("resource", ""), description=problem.message[:_MAX_TEXT]
+        subject=exc.metadata.get("resource", ""), description=exc.message[:_MAX_TEXT]
     )
     return failure
 

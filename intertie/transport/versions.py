@@ -37,6 +37,6 @@ def negotiate(peer: str, lowest: int, highest: int) -> int:
                 f"{PROTOCOL_MIN} to {PROTOCOL_MAX}."
             ),
             remedy="Update the older side.",
-            metadata={"ours": f"{PROTOCOL_MIN}-{PROTOCOL_MAX}", "theirs": f"{lowest}-{highest}"},
+            metadata={"local": f"{PROTOCOL_MIN}-{PROTOCOL_MAX}", "peer": f"{lowest}-{highest}"},
         )
     return version

@@ -46,8 +46,8 @@ def read_spec(data: bytes) -> TaskSpec:
     """
     try:
         spec = _DECODER.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, CallerError) as fault:
-        raise invalid("spec", f"is not a canonical spec: {str(fault)[:_MAX_ERROR_CHARS]}") from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, CallerError) as exc:
+        raise invalid("spec", f"is not a canonical spec: {str(exc)[:_MAX_ERROR_CHARS]}") from None
     if _ENCODER.encode(spec) != data:
         raise _not_canonical()
     return spec

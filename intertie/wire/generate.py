@@ -175,8 +175,8 @@ def _read_each(read: Read, container: Sequence[Any]) -> tuple[Any, ...]:
     done: list[Any] = []
     try:
         done.extend(map(read, container))
-    except FieldError as fault:
-        raise fault.under(f"[{len(done)}]") from None
+    except FieldError as exc:
+        raise exc.under(f"[{len(done)}]") from None
     return tuple(done)
 
 
@@ -234,5 +234,5 @@ def _fill_each(write: Write, values: Iterable[Any], container: _Container) -> No
     try:
         for value in values:
             write(value, container.add())
-    except FieldError as fault:
-        raise fault.under(f"[{len(container) - 1}]") from None
+    except FieldError as exc:
+        raise exc.under(f"[{len(container) - 1}]") from None

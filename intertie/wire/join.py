@@ -105,8 +105,8 @@ def issued_from_pb(message: pb.Credentials) -> Issued:
     """Convert credentials into the form that `write_identity` takes."""
     try:
         not_after_ms = ms_of_timestamp(message.expire_time)
-    except FieldError as fault:
-        raise invalid("credentials.expire_time", fault.text) from None
+    except FieldError as exc:
+        raise invalid("credentials.expire_time", exc.text) from None
     return Issued(
         cert_pem=message.cert_pem,
         chain_pem=message.chain_pem,

@@ -40,15 +40,15 @@ class Mapper(Generic[M, P]):
         """Write a value into an existing empty message, such as a nested one."""
         try:
             self._write(value, message)
-        except FieldError as fault:
-            raise _invalid(fault) from None
+        except FieldError as exc:
+            raise _invalid(exc) from None
 
     def from_pb(self, message: P, field: str = "") -> M:
         """Convert a message to a value. Raises INVALID_FIELD, with `field` as the path prefix."""
         try:
             value: M = self._read(message)
-        except FieldError as fault:
-            raise _invalid(fault.under(field) if field else fault) from None
+        except FieldError as exc:
+            raise _invalid(exc.under(field) if field else exc) from None
         return value
 
 
@@ -77,5 +77,5 @@ def _inner(match: Match) -> tuple[Read, Write]:
     return _converters(match.inner, match.descriptor.message_type)
 
 
-def _invalid(fault: FieldError) -> IntertieError:
-    return invalid(fault.path or "message", fault.text)
+def _invalid(exc: FieldError) -> IntertieError:
+    return invalid(exc.path or "message", exc.text)

@@ -7,12 +7,12 @@ Timestamps are truncated to milliseconds.
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from intertie.ports import NS_PER_MS, NS_PER_S
+
 MAX_SECONDS = 315_576_000_000
 """The maximum of google.protobuf.Duration: 10,000 years."""
 
 _MIN_INSTANT_S, _MAX_INSTANT_S = -62_135_596_800, 253_402_300_799
-_NANOS_PER_MS = 1_000_000
-_NANOS_PER_S = 1_000_000_000
 
 
 class FieldError(Exception):
@@ -34,11 +34,11 @@ def ms_of_duration(duration: Duration) -> int:
     seconds, nanos = duration.seconds, duration.nanos
     if seconds < 0 or nanos < 0:
         raise FieldError("a duration must not be negative")
-    if seconds > MAX_SECONDS or nanos >= _NANOS_PER_S:
+    if seconds > MAX_SECONDS or nanos >= NS_PER_S:
         raise FieldError(f"{seconds} s and {nanos} ns is out of range for a duration")
-    if nanos % _NANOS_PER_MS:
+    if nanos % NS_PER_MS:
         raise FieldError(f"{nanos} ns: durations must be whole milliseconds")
-    return seconds * 1000 + nanos // _NANOS_PER_MS
+    return seconds * 1000 + nanos // NS_PER_MS
 
 
 def fill_duration(ms: int, duration: Duration) -> None:
@@ -47,15 +47,15 @@ def fill_duration(ms: int, duration: Duration) -> None:
     if not 0 <= seconds <= MAX_SECONDS:
         raise FieldError(f"{ms} ms is out of range for a duration")
     duration.seconds = seconds
-    duration.nanos = rest * _NANOS_PER_MS
+    duration.nanos = rest * NS_PER_MS
 
 
 def ms_of_timestamp(timestamp: Timestamp) -> int:
     """Convert a timestamp to whole milliseconds since the Unix epoch."""
     seconds, nanos = timestamp.seconds, timestamp.nanos
-    if not (_MIN_INSTANT_S <= seconds <= _MAX_INSTANT_S and 0 <= nanos < _NANOS_PER_S):
+    if not (_MIN_INSTANT_S <= seconds <= _MAX_INSTANT_S and 0 <= nanos < NS_PER_S):
         raise FieldError(f"{seconds} s and {nanos} ns is out of range for a timestamp")
-    return seconds * 1000 + nanos // _NANOS_PER_MS
+    return seconds * 1000 + nanos // NS_PER_MS
 
 
 def fill_timestamp(ms: int, timestamp: Timestamp) -> None:
@@ -64,4 +64,4 @@ def fill_timestamp(ms: int, timestamp: Timestamp) -> None:
     if not _MIN_INSTANT_S <= seconds <= _MAX_INSTANT_S:
         raise FieldError(f"{ms} ms is out of range for a timestamp")
     timestamp.seconds = seconds
-    timestamp.nanos = rest * _NANOS_PER_MS
+    timestamp.nanos = rest * NS_PER_MS

@@ -26,7 +26,7 @@ from intertie.enrollment.join_string import (
     new_join_string,
     parse_join_string,
 )
-from intertie.enrollment.peers import peer_address
+from intertie.enrollment.listener import peer_address
 from intertie.enrollment.public_keys import key_digest
 from intertie.enrollment.registry import Bearer
 from intertie.enrollment.requests import JoinRequest

@@ -2,13 +2,13 @@
 
 import pytest
 
-from intertie.etcd.model.keyspace import Keyspace
 from intertie.etcd.port import Resync, WatchEvent, Write
 from intertie.twin.engine.clock import HostClock
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS
 from intertie.twin.replicas.etcd import ETCD, Etcd, EtcdClient
 from intertie.twin.replicas.future import run_coroutine
+from intertie.twin.replicas.keyspace import Keyspace
 from intertie.twin.replicas.registration import Registration
 from tests.support.realtime_twin import RealTimeSimulation
 

@@ -1,4 +1,4 @@
-"""Logs with a past, written as services write them, and read back as an export."""
+"""Build change logs and an audit log that span several days, and export them."""
 
 from dataclasses import dataclass, replace
 
@@ -17,13 +17,13 @@ DAY_MS = 86_400_000
 
 @dataclass(frozen=True)
 class Export:
-    """Entries of all logs, the audit log first, and where the logs end."""
+    """The entries of all logs, with the audit log first, and the head of each log."""
 
     events: tuple[StoredEvent, ...]
     ends: tuple[Head, ...]
 
-    def verified(self, told: tuple[Head, ...] = ()) -> Report:
-        verifier = Verifier(self.ends, told)
+    def verify(self, peer_heads: tuple[Head, ...] = ()) -> Report:
+        verifier = Verifier(self.ends, peer_heads)
         for event in self.events:
             verifier.add(event)
         return verifier.finish()
@@ -32,33 +32,33 @@ class Export:
         return replace(self, events=tuple(events))
 
 
-class Past:
-    """A service's store over some days."""
+class LogHistory:
+    """A service's store and audit log, with a fake clock."""
 
     def __init__(self) -> None:
         self.clock = FakeClock(utc_ms=100 * DAY_MS)
         self.inner = MemoryStore()
         self.store = ChainedStore(self.inner)
         self.log = AuditLog(self.store)
-        self.citing = HeadRecorder(self.log, self.clock, lambda: CHANGES)
+        self.head_recorder = HeadRecorder(self.log, self.clock, lambda: CHANGES)
 
-    async def day(self, changes: int = 3, *, store: ChainedStore | None = None) -> None:
-        """Some changes in each log, two acts, and heads at the end."""
+    async def simulate_day(self, changes: int = 3, *, store: ChainedStore | None = None) -> None:
+        """Simulate a day: write changes, an action and its outcome, then record the heads."""
         for shard in CHANGES:
             head = await self.store.acquire(shard)
             events = [Event(f"t{n}", "p", f'{{"n":{n}}}'.encode()) for n in range(changes)]
             commit = ShardCommit(shard, head.epoch, head.last_seq + 1, (), events)
             await (store or self.store).commit([commit])
         now_ms = self.clock.now().utc_ms
-        act = AuditEntry(
+        action = AuditEntry(
             kind=Kind.ACTION, at_ms=now_ms, actor="ann", action="Cordon", subject="regions/eu"
         )
-        number = await self.log.append(act)
+        number = await self.log.append(action)
         await self.log.append(AuditEntry(kind=Kind.OUTCOME, at_ms=now_ms, of=number, outcome="OK"))
-        await self.citing.sweep()
+        await self.head_recorder.sweep()
         self.clock.advance(DAY_MS / 1000)
 
-    async def forget(self, *, keep_days: int, keep_audit_days: int) -> int:
+    async def purge(self, *, keep_days: int, keep_audit_days: int) -> int:
         return await LogRetention(
             self.log,
             self.clock,

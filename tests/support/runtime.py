@@ -1,4 +1,4 @@
-"""A drive over a bank, and a hand on its crank."""
+"""Step a runtime manually, with the example bank as its core."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -11,10 +11,10 @@ from tests.support.clock import FakeClock
 
 
 @dataclass
-class Crank:
-    """Turns one drive by hand; keeps claims as a store would."""
+class RuntimeStepper:
+    """Calls a runtime's steps in order, and stores its claims as a store would."""
 
-    drive: Runtime
+    runtime: Runtime
     clock: FakeClock = field(default_factory=FakeClock)
     claims: dict[tuple[str, str], Claim] = field(default_factory=dict)
     commits: Sequence[ShardCommit] = ()
@@ -25,13 +25,13 @@ class Crank:
 
     @property
     def bank(self) -> Bank:
-        core = self.drive.core
+        core = self.runtime.core
         assert isinstance(core, Bank)
         return core
 
     def load(self, last_seq: int = 0, epoch: int = 1) -> None:
         heads = [ShardHead(shard, epoch, last_seq) for shard in range(SHARDS)]
-        self.drive.load(heads, [], self.now)
+        self.runtime.load(heads, [], self.now)
 
     def move(
         self,
@@ -43,22 +43,22 @@ class Crank:
     ) -> None:
         event = Move(correlation_id, source, target, amount, name)
         request = Request(SPACE, name, digest_of(event), correlation_id) if name else None
-        self.drive.push(event, request)
+        self.runtime.push(event, request)
 
-    def begin(self) -> Sequence[ShardCommit]:
-        """Up to the commit, without making it."""
-        names = self.drive.begin_batch()
+    def decide(self) -> Sequence[ShardCommit]:
+        """Decide a batch and return its commits, without confirming them."""
+        names = self.runtime.begin_batch()
         assert names is not None
         found = {name: self.claims[name] for name in names if name in self.claims}
-        self.commits = self.drive.decide(found, self.now)
+        self.commits = self.runtime.decide(found, self.now)
         return self.commits
 
-    def finish(self) -> Released:
+    def confirm(self) -> Released:
         for change in (change for commit in self.commits for change in commit.changes):
             if isinstance(change, Claim):
                 self.claims[change.space, change.name] = change
-        return self.drive.on_committed()
+        return self.runtime.on_committed()
 
-    def turn(self) -> Released:
-        self.begin()
-        return self.finish()
+    def run_batch(self) -> Released:
+        self.decide()
+        return self.confirm()

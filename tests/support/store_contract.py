@@ -1,4 +1,4 @@
-"""The stores that the contract runs over, and how each is closed and found again."""
+"""The store backends that the contract tests run on."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +13,7 @@ from tests.support.realtime_twin_store import RealTimeDatabase
 
 
 class Backend(Protocol):
-    """One kind of store with its contents."""
+    """Opens a store. Every call sees the same data."""
 
     def open(self) -> Store: ...
 
@@ -34,8 +34,8 @@ class _Sqlite:
         return open_store(self._url)
 
 
-class _Postgres:
-    """A database of its own on the shared server."""
+class PostgresBackend:
+    """A database on the shared test server."""
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -53,7 +53,7 @@ class _Journal:
 
 
 class _Faulty(_Memory):
-    """The fake without faults must be the real thing."""
+    """Without injected faults, `FaultyStore` must satisfy the contract too."""
 
     def open(self) -> Store:
         return FaultyStore(super().open())
@@ -69,7 +69,7 @@ class _Simulated:
         return self._database.open()
 
 
-_BACKENDS: dict[str, Callable[[Path], Backend]] = {
+BACKENDS: dict[str, Callable[[Path], Backend]] = {
     "faulty": _Faulty,
     "journal": _Journal,
     "memory": _Memory,

@@ -1,4 +1,4 @@
-"""A real server and real clients over loopback, with an echo service of every shape of call."""
+"""A real gRPC server and clients on loopback, with an echo service for every call type."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -40,7 +40,7 @@ ECHO_METHODS = {
 
 @dataclass
 class Echo:
-    """Handlers; `say` can be replaced to do anything."""
+    """The echo service's handlers. Tests can replace `say`."""
 
     say: Callable[[bytes, Context], Awaitable[bytes]]
     cancelled: list[str] = field(default_factory=list)
@@ -63,7 +63,7 @@ class Echo:
         for number in range(int(request)):
             yield str(number).encode()
         if int(request) == 0:
-            await self._for_ever()
+            await self._wait_forever()
 
     async def gather(self, requests: AsyncIterator[bytes], context: Context) -> bytes:
         return b"".join([request async for request in requests])
@@ -80,7 +80,7 @@ class Echo:
         async for request in requests:
             await context.write(request)
 
-    async def _for_ever(self) -> None:
+    async def _wait_forever(self) -> None:
         try:
             await asyncio.Event().wait()
         except asyncio.CancelledError:
@@ -88,17 +88,17 @@ class Echo:
             raise
 
 
-async def say_who(request: bytes, _context: Context) -> bytes:
+async def greet_caller(request: bytes, _context: Context) -> bytes:
     return request + b" " + str(caller()).encode()
 
 
 @dataclass
-class Bench:
+class TransportHarness:
     """Starts servers and clients, and stops them all at the end."""
 
     pki: FederationPki
     metrics: Metrics = field(default_factory=Metrics)
-    echo: Echo = field(default_factory=lambda: Echo(say_who))
+    echo: Echo = field(default_factory=lambda: Echo(greet_caller))
     servers: list[Server] = field(default_factory=list)
     channels: list[grpc.aio.Channel] = field(default_factory=list)
 
@@ -155,7 +155,7 @@ class Bench:
 
 
 def load_raw(path: Path) -> Any:
-    """Credentials of a directory without the checks that would refuse a forgery."""
+    """Load a directory's credentials, even if they are forged and would fail validation."""
     try:
         return load(path, "intertie.example")
     except IntertieError:
@@ -181,7 +181,7 @@ async def say(
     method: str = "Say",
     **arguments: Any,
 ) -> bytes:
-    """One unary call, its failure as an error of the catalogue."""
+    """Make a unary call, and convert a failure into an IntertieError."""
     try:
         answer: bytes = await channel.unary_unary(f"/{SERVICE}/{method}")(text, **arguments)
     except grpc.aio.AioRpcError as failure:

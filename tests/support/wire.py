@@ -1,4 +1,4 @@
-"""Values of every class that travels, made by hypothesis from the same hints as the mappers."""
+"""Hypothesis strategies for value classes, built from the same type hints as the mappers."""
 
 import types
 from collections.abc import Mapping
@@ -68,7 +68,7 @@ def _of(hint: Any, *, instant: bool = False) -> st.SearchStrategy[Any]:
 
 
 def values_of(model: Any) -> st.SearchStrategy[Any]:
-    """Values of a class with every field drawn."""
+    """Return a strategy that generates every field of a class."""
     if model is Epoch:
         return st.builds(Epoch, INT32, INT32)
     hints = get_type_hints(model, include_extras=True)

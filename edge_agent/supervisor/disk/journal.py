@@ -1,6 +1,6 @@
 """The supervisor's state on disk: an append-only log that is compacted when it grows.
 
-    DIR/schema.json     {"schema": 2, "supervisor": "<random id>"}
+    DIR/schema.json     {"schema": 3, "supervisor": "<random id>"}
     DIR/journal.log     one record per line: its CRC-32 in hex, a space, a JSON array
                         ["run", {...}]  ["gone", mark, task, g, n, s]  ["fence", task, g, n, s]
 
@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from edge_agent.supervisor.domain.record import Run
 from edge_agent.supervisor.spec import Token, task_of
 
-SCHEMA: Final = 2
+SCHEMA: Final = 3
 LOG_NAME: Final = "journal.log"
 GROWTH_BYTES: Final = 4 << 20
 """Bytes appended before the log is compacted; enough for about 3,000 runs."""
@@ -64,7 +64,7 @@ class Journal:
         path = os.path.join(self._directory, "schema.json")
         try:
             body = _read_json(path)
-            version, supervisor_id = body["schema"], body["supervisor"]
+            version, supervisor_id = body["schema"], body.get("supervisor")
         except FileNotFoundError:
             body = {"schema": SCHEMA, "supervisor": new_id}
             _replace(path, [json.dumps(body, separators=(",", ":")).encode("ascii")])
@@ -76,7 +76,7 @@ class Journal:
         if version != SCHEMA or not isinstance(supervisor_id, str):
             raise SchemaError(
                 f"{self._directory} has schema {version}, this supervisor reads {SCHEMA}: "
-                "use the version that wrote it"
+                "use the version that wrote it, or an empty state directory"
             )
         return supervisor_id
 

@@ -11,7 +11,7 @@ from intertie.api.federation.v1 import join_pb2
 from intertie.enrollment.issuance import Issuance
 from intertie.enrollment.issuing import token_ttl_ms
 from intertie.enrollment.join_string import Purpose, hash_secret, new_join_string
-from intertie.enrollment.peers import peer_address
+from intertie.enrollment.listener import peer_address
 from intertie.enrollment.tokens import MAX_TTL_MS, Token
 from intertie.errors import invalid
 from intertie.pki.spiffe import parse, region_trust_domain

@@ -51,7 +51,7 @@ def run(service: Service, name: str, log_level: str) -> int:
     try:
         return uvloop.run(_serve(service))
     except IntertieError as exc:
-        logs.logger(__name__).error("service failed", problem=str(exc))
+        logs.logger(__name__).error("service failed", error=str(exc))
         return exc.entry.exit
 
 

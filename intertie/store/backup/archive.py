@@ -9,9 +9,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path, PurePosixPath
 from typing import IO, Any
 
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import IntertieError, Reason, error, older_state_error
 
-FORMAT = "intertie.backup/v1"
+FORMAT = "intertie.backup/v2"
+_OLD_FORMAT = "intertie.backup/v1"
 MANIFEST = "manifest.json"
 STORE = "store.sqlite"
 RESTORED = "restored"
@@ -59,9 +60,14 @@ class Manifest:
 
     @classmethod
     def decode(cls, data: bytes) -> "Manifest":
-        """Parse a manifest. Raises KeyError, TypeError or ValueError if it is invalid."""
+        """Parse a manifest. Raises KeyError, TypeError or ValueError if it is invalid.
+
+        A manifest from Intertie 0.1 raises STATE_DIR_OLDER.
+        """
         body: dict[str, Any] = json.loads(data)
         format_name = body.pop("format")
+        if format_name == _OLD_FORMAT:
+            raise older_state_error("This backup")
         if format_name != FORMAT:
             raise ValueError(f"its format is {format_name!r}, not {FORMAT}")
         shards = tuple(Shard(**shard) for shard in body.pop("shards"))

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from intertie.ports import Put, ShardCommit
-from intertie.store.sql.commit import claims_of, last_changes
+from intertie.store.commit import claims_of, last_changes
 
 COMMIT = "INSERT INTO batch VALUES (?, ?, ?, ?, ?, ?)"
 """Runs as its own transaction, with the arguments from `commit_arguments`. If a shard is fenced or

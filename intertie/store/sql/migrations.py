@@ -1,29 +1,32 @@
-"""Schema versions: a numbered list of steps, each in its own transaction with its number.
+"""Schema migrations: a list of steps, each committed together with its version number.
 
-Step n takes version n-1 to n; version 0 is an empty database. A released step is never edited.
-A database of a newer version is refused, never guessed at.
+The first step creates `FIRST_VERSION` in an empty database, and each later step adds one. The
+version also covers the JSON in row bodies. Never edit a step after it was released.
 """
 
 from collections.abc import Callable, Sequence
 
 from sqlalchemy import Connection, insert, inspect, select, update
 
-from intertie.errors import Reason, error
+from intertie.errors import check_format_version
 from intertie.store.sql import schema_1
 
 Migration = Callable[[Connection], None]
 
+FIRST_VERSION = 2
+"""Version 1 (Intertie 0.1) used other field names in row bodies, and is not migrated."""
+
 _VERSION = "schema_version"
 
 
-def _create_version_1(connection: Connection) -> None:
+def _create_tables(connection: Connection) -> None:
     if connection.dialect.name == "postgresql":
         schema_1.rows_listed.dialect_options["postgresql"]["where"] = schema_1.LISTED
     schema_1.metadata.create_all(connection)
     connection.execute(insert(schema_1.meta).values(name=_VERSION, value="0"))
 
 
-MIGRATIONS: tuple[Migration, ...] = (_create_version_1,)
+MIGRATIONS: tuple[Migration, ...] = (_create_tables,)
 
 
 def schema_version(connection: Connection) -> int:
@@ -37,18 +40,19 @@ def schema_version(connection: Connection) -> int:
 
 
 def migrate(connection: Connection, migrations: Sequence[Migration], location: str) -> None:
-    """Run the steps that are missing. `location` names the database in errors."""
+    """Run the missing steps. `location` names the database in errors.
+
+    Raises:
+        IntertieError: STATE_DIR_OLDER or STATE_DIR_NEWER. The database is not changed.
+    """
     found = schema_version(connection)
     connection.rollback()
-    newest = len(migrations)
-    if found > newest:
-        raise error(
-            Reason.STATE_DIR_NEWER,
-            f"{location} has schema version {found}; this software knows versions up to {newest}.",
-            remedy="Run the version of Intertie that wrote it, or a newer one.",
-            metadata={"found": str(found), "newest_known": str(newest), "path": location},
-        )
-    for version, step in enumerate(migrations[found:], start=found + 1):
+    if found:
+        newest = FIRST_VERSION + len(migrations) - 1
+        check_format_version(location, found, oldest=FIRST_VERSION, newest=newest)
+    for version, step in enumerate(migrations, start=FIRST_VERSION):
+        if version <= found:
+            continue
         with connection.begin():
             step(connection)
             connection.execute(

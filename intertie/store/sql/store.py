@@ -2,20 +2,20 @@
 
 import asyncio
 import sqlite3
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from intertie.ports import Claim, Row, ShardCommit, ShardHead, StoredEvent
+from intertie.ports import Claim, ShardCommit, ShardHead
+from intertie.store.commit import check_claims, check_fences, claims_of, fenced_error
 from intertie.store.lock import StateDirLock
 from intertie.store.sql import bulk
-from intertie.store.sql.commit import check_claims, check_fences, claims_of, fenced_error
+from intertie.store.sql.base import SqlStore
 from intertie.store.sql.sqlite import SqliteDatabase
+from intertie.store.sql.statements import Statements
 from intertie.store.sql.threads import Readers, Writer, transaction
 
-SCAN_PAGE_ROWS = 1000
 
-
-class SqliteStore:
+class SqliteStore(SqlStore[Statements]):
     """Implements `intertie.ports.Store` on a database file that only this process uses.
 
     A cancelled `commit` may still be applied, because the writer thread is not interrupted.
@@ -67,74 +67,14 @@ class SqliteStore:
         found = connection.execute(self._statements.read_head, (shard,)).fetchone()
         return found
 
-    async def get(self, shard: int, kind: str, key: str) -> bytes | None:
-        """See `Store.get`."""
-        found = await self._readers.fetch(self._statements.get, (shard, kind, key))
-        return found[0][0] if found else None
-
-    async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
-        """See `Store.scan`: by pages, so no reader holds a snapshot while the caller works."""
-        sql, after = self._statements.scan(from_start=True), ""
-        while True:
-            page = await self._readers.fetch(sql, (shard, kind, after, SCAN_PAGE_ROWS))
-            for found in page:
-                yield Row(*found)
-            if len(page) < SCAN_PAGE_ROWS:
-                return
-            sql, after = self._statements.scan(from_start=False), page[-1][2]
-
-    async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
-        """See `Store.count_rows`."""
-        found = await self._readers.fetch(self._statements.count_rows, (*kinds, scope))
-        return int(found[0][0])
-
-    async def list_rows(
-        self,
-        kind: str,
-        scope: str,
-        *,
-        after: str = "",
-        before: str = "",
-        limit: int,
-        descending: bool = False,
-    ) -> Sequence[Row]:
-        """See `Store.list_rows`."""
-        sql = self._statements.list_rows(bounded=bool(before), descending=descending)
-        bounds = (after, before) if before else (after,)
-        found = await self._readers.fetch(sql, (kind, scope, *bounds, limit))
-        return [Row(*row) for row in found]
-
-    async def events(
-        self, shard: int, after: int, *, limit: int, key: str | None = None
-    ) -> Sequence[StoredEvent]:
-        """See `Store.events`."""
-        if key is None:
-            found = await self._readers.fetch(self._statements.events, (shard, after, limit))
-        else:
-            arguments = (shard, key, after, limit)
-            found = await self._readers.fetch(self._statements.events_of_key, arguments)
-        return [StoredEvent(*event) for event in found]
-
-    async def last_seq(self, shard: int) -> int:
-        """See `Store.last_seq`."""
-        found = await self._readers.fetch(self._statements.read_head, (shard,))
-        return found[0][1] if found else 0
+    async def _fetch(self, sql: str, *arguments: int | str) -> list[Any]:
+        return await self._readers.fetch(sql, arguments)
 
     async def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
         """See `Store.claims`."""
         return _by_name(await self._readers.fetch(bulk.READ_CLAIMS, (bulk.encode_rows(names),)))
 
-    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """See `Store.purge_claims`: the oldest first."""
-        return await self._delete(self._statements.purge_claims, space, before_utc_ms, limit)
-
-    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
-        """See `Store.purge_events`."""
-        return await self._delete(self._statements.purge_events, shard, through, limit)
-
     async def _delete(self, sql: str, *arguments: int | str) -> int:
-        """Run a statement that deletes; how many rows there were."""
-
         def delete(connection: sqlite3.Connection) -> int:
             with transaction(connection) as cursor:
                 cursor.execute(sql, arguments)

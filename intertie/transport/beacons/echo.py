@@ -10,14 +10,12 @@ from typing import cast
 
 from intertie.errors import Reason, error
 from intertie.latency import echo
-from intertie.ports import Clock
+from intertie.ports import NS_PER_S, Clock
 
 MAX_HOSTS = 1_024
 """Maximum hosts with their own rate limit. The least recently seen host is evicted first."""
 SHARE = 4
 """One host may use at most 1/SHARE of the total rate."""
-
-_S = 1_000_000_000
 
 
 class TokenBucket:
@@ -30,7 +28,7 @@ class TokenBucket:
 
     def take(self, now_ns: int) -> bool:
         """Take a token, and return whether one was available."""
-        refill = (now_ns - self._at_ns) / _S * self._per_s
+        refill = (now_ns - self._at_ns) / NS_PER_S * self._per_s
         self._tokens = min(float(self._per_s), self._tokens + refill)
         self._at_ns = now_ns
         if self._tokens < 1:
@@ -102,10 +100,10 @@ class Beacon:
             self._transport, _ = await loop.create_datagram_endpoint(
                 lambda: self._echo, local_addr=(host.strip("[]"), int(port))
             )
-        except OSError as problem:
+        except OSError as exc:
             raise error(
                 Reason.CONFIG_INVALID,
-                f"beacon.listen: {self._listen} cannot be used: {problem.strerror or problem}.",
+                f"beacon.listen: {self._listen} cannot be used: {exc.strerror or exc}.",
                 remedy="Set a free UDP port of this machine as host:port.",
             ) from None
         self.port = self._transport.get_extra_info("sockname")[1]

@@ -66,18 +66,18 @@ def clock(id_: str, clock_trust: ClockTrust) -> Source:
     """Return a source that checks for clock skew. It cannot determine which clock is wrong."""
 
     async def check(now: Now) -> Iterable[Condition]:
-        found = [
+        observed = [
             f"{peer} is {format_age(abs(ahead_ms))} {'ahead' if ahead_ms > 0 else 'behind'}"
             for peer, ahead_ms in clock_trust.skewed_peers(now).items()
         ]
-        more = f" and {len(found) - _MAX_LISTED} more" if len(found) > _MAX_LISTED else ""
+        more = f" and {len(observed) - _MAX_LISTED} more" if len(observed) > _MAX_LISTED else ""
         return [
             Condition(
                 subject=id_,
                 name="clock",
                 need="in sync with peers",
-                have=", ".join(found[:_MAX_LISTED]) + more if found else "in sync",
-                passed=not found,
+                have=", ".join(observed[:_MAX_LISTED]) + more if observed else "in sync",
+                passed=not observed,
                 runbook="Clock skew",
             )
         ]
@@ -163,16 +163,16 @@ def circuit_breaker(id_: str, get_status: Callable[[], CircuitBreakerStatus]) ->
     """Return a source that checks whether the circuit breaker has paused rescheduling."""
 
     async def check(_: Now) -> Iterable[Condition]:
-        found = get_status()
+        observed = get_status()
         return [
             Condition(
                 subject=id_,
                 name="circuit breaker",
                 need="rescheduling is not paused",
-                have=f"frozen: {found.reason}; {found.held} held"
-                if found.is_open
+                have=f"frozen: {observed.reason}; {observed.held} held"
+                if observed.is_open
                 else "not paused",
-                passed=not found.is_open,
+                passed=not observed.is_open,
                 runbook=RUNBOOKS["rescheduling_paused"],
             )
         ]

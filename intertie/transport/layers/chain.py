@@ -17,9 +17,9 @@ from intertie.audit.trail import AuditTrail
 from intertie.ports import Clock
 from intertie.transport.call import Call, Context
 from intertie.transport.layers import Layer
-from intertie.transport.layers.deadline import default_deadline
 from intertie.transport.layers.errors import ErrorMapper
 from intertie.transport.layers.streams import OpenStreams
+from intertie.transport.layers.timeouts import default_deadline
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
 Behaviour = Callable[[object, Context], Any]
@@ -121,8 +121,8 @@ class Chain:
             call.task.uncancel()
             code = call.abort_error.entry.code
             await self._errors.abort(call, call.abort_error)
-        except Exception as problem:  # noqa: BLE001 - the last place that can tell the peer
-            reported = self._errors.to_error(call, problem, in_handler=entered == len(self._layers))
+        except Exception as exc:  # noqa: BLE001 - the last place that can tell the peer
+            reported = self._errors.to_error(call, exc, in_handler=entered == len(self._layers))
             code = reported.entry.code
             await self._errors.abort(call, reported)
         else:

@@ -28,52 +28,52 @@ class ErrorMapper:
         self._metrics = metrics
         self._trail = trail
 
-    def to_error(self, call: Call, problem: Exception, *, in_handler: bool) -> IntertieError:
+    def to_error(self, call: Call, exc: Exception, *, in_handler: bool) -> IntertieError:
         """Return the error to send for an exception from a layer or the handler."""
-        if isinstance(problem, IntertieError):
+        if isinstance(exc, IntertieError):
             if not in_handler:
-                self._log_rejection(call, problem)
+                self._log_rejection(call, exc)
             if self._trail is not None:
-                self._trail.record_refusal(call, problem, in_handler=in_handler)
-            return problem
-        if isinstance(problem, StoreUnavailableError):
+                self._trail.record_refusal(call, exc, in_handler=in_handler)
+            return exc
+        if isinstance(exc, StoreUnavailableError):
             return error(
                 Reason.STORE_UNAVAILABLE,
                 "The store did not confirm the change; it may have been applied.",
                 remedy="Retry with the same request_id.",
             )
-        if isinstance(problem, FencedError):
+        if isinstance(exc, FencedError):
             return error(
                 Reason.NOT_LEADER,
                 "Another replica is now the leader.",
                 remedy="Retry with the same request_id.",
             )
-        return self._internal_error(call, problem)
+        return self._internal_error(call, exc)
 
-    async def abort(self, call: Call, problem: IntertieError) -> NoReturn:
+    async def abort(self, call: Call, exc: IntertieError) -> NoReturn:
         """End the call with the error. Raises grpc.aio.AbortError."""
-        status = status_of(problem)
+        status = status_of(exc)
         await call.context.abort(
-            grpc.StatusCode[problem.entry.code],
+            grpc.StatusCode[exc.entry.code],
             status.message,
             ((DETAILS_KEY, status.SerializeToString()),),
         )
 
-    def _log_rejection(self, call: Call, problem: IntertieError) -> None:
-        self._metrics.counter(RPC_REFUSED, problem.reason.value).inc()
+    def _log_rejection(self, call: Call, exc: IntertieError) -> None:
+        self._metrics.counter(RPC_REFUSED, exc.reason.value).inc()
         _log.info(
             "call refused",
-            reason=problem.reason.value,
-            problem=problem.message,
+            reason=exc.reason.value,
+            error=exc.message,
             method=call.method,
             peer=str(call.peer),
         )
 
-    def _internal_error(self, call: Call, problem: Exception) -> IntertieError:
+    def _internal_error(self, call: Call, exc: Exception) -> IntertieError:
         error_id = self._ids.token_hex(8)
         _log.error(
             "unexpected exception",
-            exc_info=problem,
+            exc_info=exc,
             method=call.method,
             error_id=error_id,
         )

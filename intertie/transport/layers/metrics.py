@@ -1,11 +1,9 @@
 """Count and time calls by method. Only registered methods appear, which bounds the labels."""
 
-from intertie.ports import Clock
+from intertie.ports import NS_PER_S, Clock
 from intertie.telemetry.metrics import RPC_HANDLED, RPC_IN_FLIGHT, RPC_SECONDS
 from intertie.telemetry.registry import Metrics
 from intertie.transport.call import Call
-
-NS = 1_000_000_000
 
 
 class MetricsLayer:
@@ -28,4 +26,4 @@ class MetricsLayer:
         self._metrics.counter(RPC_HANDLED, call.method, code).inc()
         if not call.streaming:
             duration_ns = self._clock.now().boot_ns - call.arrived.boot_ns
-            self._metrics.histogram(RPC_SECONDS, call.method).observe(duration_ns / NS)
+            self._metrics.histogram(RPC_SECONDS, call.method).observe(duration_ns / NS_PER_S)

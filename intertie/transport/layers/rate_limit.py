@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 from intertie.errors import Reason, error
 from intertie.pki.spiffe import Role
+from intertie.ports import NS_PER_S
 from intertie.transport.call import Call
 
-NS = 1_000_000_000
 MAX_BUCKETS = 10_000
 
 
@@ -74,7 +74,7 @@ class RateLimitLayer:
             bucket = self._buckets[key] = _Bucket(float(self._limits.burst), now_ns)
             return bucket
         self._buckets.move_to_end(key)
-        gained = (now_ns - bucket.filled_ns) / NS * self._limits.calls_per_s
+        gained = (now_ns - bucket.filled_ns) / NS_PER_S * self._limits.calls_per_s
         bucket.tokens = min(float(self._limits.burst), bucket.tokens + gained)
         bucket.filled_ns = now_ns
         return bucket

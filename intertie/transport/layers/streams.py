@@ -57,15 +57,15 @@ class OpenStreams:
             try:
                 self._check.check_stream(call.peer, now)
                 self._check.check_stream(call.identity, now)
-            except IntertieError as problem:
-                self._abort(call, problem)
+            except IntertieError as exc:
+                self._abort(call, exc)
 
-    def _abort(self, call: Call, problem: IntertieError) -> None:
+    def _abort(self, call: Call, exc: IntertieError) -> None:
         assert call.task is not None, "add() sets the task"
         self._calls.discard(call)
-        call.abort_error = problem
+        call.abort_error = exc
         call.task.cancel()
-        self._metrics.counter(RPC_STREAMS_ABORTED, problem.reason.value).inc()
+        self._metrics.counter(RPC_STREAMS_ABORTED, exc.reason.value).inc()
 
     def _arm(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(SWEEP_S, self._tick)

@@ -15,7 +15,6 @@ from intertie.etcd.errors import (
     LeaseGoneError,
     OutcomeUnknownError,
 )
-from intertie.etcd.model.keyspace import Keyspace
 from intertie.etcd.port import (
     Entry,
     Lease,
@@ -32,6 +31,7 @@ from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS, Loop
 from intertie.twin.engine.network import Network
 from intertie.twin.replicas.future import Future
+from intertie.twin.replicas.keyspace import Keyspace
 
 ETCD = "etcd"
 """Host name of etcd in the simulated network."""

@@ -15,7 +15,7 @@ from functools import partial
 from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
-from intertie.enrollment.peers import peer_address
+from intertie.enrollment.listener import peer_address
 from intertie.errors import invalid
 from intertie.model.agent_session import AgentByteChunk, AgentHello
 from intertie.telemetry.logs import logger

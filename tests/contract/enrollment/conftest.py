@@ -1,4 +1,4 @@
-"""One suite over every ledger: etcd's rules in memory, and a service's store, in memory and SQL."""
+"""Runs the registry tests on each ledger: in-memory etcd, the memory store and SQLite."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -8,10 +8,10 @@ import pytest
 
 from intertie.enrollment.ledger import Ledger, StoreLedger
 from intertie.enrollment.registry import Registry
-from intertie.etcd.model.memory import MemoryEtcd
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
 from tests.support.clock import FakeClock
+from tests.support.memory_etcd import MemoryEtcd
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Tokens, requests and identities change by compare-and-swap, over every ledger."""
+"""Tokens, join requests and identities in the registry, on every ledger."""
 
 import asyncio
 from typing import Any
@@ -12,13 +12,13 @@ from intertie.enrollment.registry import Bearer, Registry
 from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.enrollment.tokens import REPLAY_MS, RETENTION_MS, Token
 from intertie.errors import IntertieError, Reason
-from intertie.etcd.model.memory import MemoryEtcd
 from intertie.etcd.port import Absent, Remove, Unchanged, Write
 from intertie.pki.identity import Identity
 from intertie.pki.profile import HOUR_MS
 from intertie.pki.spiffe import parse
 from intertie.store.memory import MemoryStore
 from tests.support.clock import FakeClock, SeededIds
+from tests.support.memory_etcd import MemoryEtcd
 
 EU = "spiffe://eu.intertie.example/scheduler"
 
@@ -28,26 +28,26 @@ async def token_for(
 ) -> JoinString:
     purpose = changes.get("purpose", Purpose.REGION)
     region = "eu" if purpose is Purpose.NODE else ""
-    made = new_join_string(purpose, "ab" * 32, SeededIds(seed, clock), region=region)
+    join_string = new_join_string(purpose, "ab" * 32, SeededIds(seed, clock), region=region)
     now_ms = clock.now().utc_ms
     fields: dict[str, Any] = {
-        "id": made.token_id,
+        "id": join_string.token_id,
         "purpose": purpose,
-        "secret_sha256": hash_secret(made.secret),
+        "secret_sha256": hash_secret(join_string.secret),
         "subject": EU,
         "created_ms": now_ms,
         "expires_ms": now_ms + HOUR_MS,
     }
     await registry.create_token(Token(**(fields | changes)))
-    return made
+    return join_string
 
 
 def bearer(key: str = "k1", subject: str = EU) -> Bearer:
     return Bearer(subject=subject, key_sha256=key, address="127.0.0.1")
 
 
-def waiting(key: str, subject: str = EU) -> Any:
-    def make(token: Token) -> tuple[Issuance, JoinRequest | None]:
+def pending_request(key: str, subject: str = EU) -> Any:
+    def build(token: Token) -> tuple[Issuance, JoinRequest | None]:
         request = JoinRequest(
             id=token.id,
             region="eu",
@@ -59,17 +59,17 @@ def waiting(key: str, subject: str = EU) -> Any:
         )
         return Issuance(subject=subject, key_sha256=key), request
 
-    return make
+    return build
 
 
 def certified(serial: str, key: str = "k1") -> Any:
-    def make(*_: object) -> Issuance:
+    def build(*_: object) -> Issuance:
         return Issuance(subject=EU, key_sha256=key, serial=serial, expires_ms=2**50)
 
-    return make
+    return build
 
 
-async def refusal(call: Any) -> Reason:
+async def reason_of(call: Any) -> Reason:
     with pytest.raises(IntertieError) as caught:
         await call
     return caught.value.reason
@@ -81,38 +81,40 @@ async def approve(registry: Registry, id_: str, serial: str = "a") -> JoinReques
     )
 
 
-async def test_a_redemption_binds_token_and_name_to_one_key(
+async def test_redemption_binds_token_and_name_to_one_key(
     registry: Registry, clock: FakeClock
 ) -> None:
-    shown = await token_for(registry, clock)
-    first = await registry.redeem(shown, bearer(), waiting("k1"))
+    presented = await token_for(registry, clock)
+    first = await registry.redeem(presented, bearer(), pending_request("k1"))
     assert (first.token.uses, first.issuance.key_sha256) == (1, "k1")
-    assert await refusal(registry.redeem(shown, bearer("k2"), waiting("k2"))) is (
+    assert await reason_of(registry.redeem(presented, bearer("k2"), pending_request("k2"))) is (
         Reason.JOIN_TOKEN_INVALID
     )
     other = await token_for(registry, clock, seed=2)
-    taken = registry.redeem(other, bearer("k2"), waiting("k2"))
-    assert await refusal(taken) is Reason.ALREADY_EXISTS
+    taken = registry.redeem(other, bearer("k2"), pending_request("k2"))
+    assert await reason_of(taken) is Reason.ALREADY_EXISTS
     [token, *_] = [t for t in await registry.tokens() if t.id == other.token_id]
-    assert token.uses == 0, "what was refused uses nothing up"
+    assert token.uses == 0, "a rejected redemption must not count as a use"
 
 
-async def test_a_lost_answer_is_answered_again(registry: Registry, clock: FakeClock) -> None:
-    shown = await token_for(registry, clock)
-    first = await registry.redeem(shown, bearer(), waiting("k1"))
+async def test_redemption_can_be_replayed_within_the_replay_window(
+    registry: Registry, clock: FakeClock
+) -> None:
+    presented = await token_for(registry, clock)
+    first = await registry.redeem(presented, bearer(), pending_request("k1"))
     clock.advance_ns(REPLAY_MS * 10**6)
-    again = await registry.redeem(shown, bearer(), waiting("k1"))
+    again = await registry.redeem(presented, bearer(), pending_request("k1"))
     assert again.request == first.request
     clock.advance_ns(10**9)
-    assert await refusal(registry.redeem(shown, bearer(), waiting("k1"))) is (
+    assert await reason_of(registry.redeem(presented, bearer(), pending_request("k1"))) is (
         Reason.JOIN_TOKEN_INVALID
     )
 
 
-async def test_of_many_at_once_one_key_wins(registry: Registry, clock: FakeClock) -> None:
-    shown = await token_for(registry, clock)
+async def test_concurrent_redemptions_have_one_winner(registry: Registry, clock: FakeClock) -> None:
+    presented = await token_for(registry, clock)
     results = await asyncio.gather(
-        *(registry.redeem(shown, bearer(f"k{n}"), waiting(f"k{n}")) for n in range(6)),
+        *(registry.redeem(presented, bearer(f"k{n}"), pending_request(f"k{n}")) for n in range(6)),
         return_exceptions=True,
     )
     won = [result for result in results if not isinstance(result, BaseException)]
@@ -122,71 +124,71 @@ async def test_of_many_at_once_one_key_wins(registry: Registry, clock: FakeClock
     assert issuance.key_sha256 == won[0].issuance.key_sha256
 
 
-async def test_a_rejected_name_is_free_again(registry: Registry, clock: FakeClock) -> None:
-    shown = await token_for(registry, clock)
-    await registry.redeem(shown, bearer(), waiting("k1"))
-    await registry.decide(shown.token_id, JoinState.REJECTED, decider="root", reason="who?")
-    assert await refusal(approve(registry, shown.token_id)) is Reason.WRONG_STATE
+async def test_rejection_frees_the_name(registry: Registry, clock: FakeClock) -> None:
+    presented = await token_for(registry, clock)
+    await registry.redeem(presented, bearer(), pending_request("k1"))
+    await registry.decide(presented.token_id, JoinState.REJECTED, decider="root", reason="who?")
+    assert await reason_of(approve(registry, presented.token_id)) is Reason.WRONG_STATE
     other = await token_for(registry, clock, seed=2)
-    assert (await registry.redeem(other, bearer("k2"), waiting("k2"))).request is not None
+    assert (await registry.redeem(other, bearer("k2"), pending_request("k2"))).request is not None
 
 
-async def test_a_member_that_asks_again_keeps_its_certificate_until_decided(
+async def test_rejoining_region_keeps_its_certificate_until_approved(
     registry: Registry, clock: FakeClock
 ) -> None:
-    shown = await token_for(registry, clock)
-    await registry.redeem(shown, bearer(), waiting("k1"))
-    await approve(registry, shown.token_id)
+    presented = await token_for(registry, clock)
+    await registry.redeem(presented, bearer(), pending_request("k1"))
+    await approve(registry, presented.token_id)
     other = await token_for(registry, clock, seed=2)
-    await registry.redeem(other, bearer(), waiting("k1"))
+    await registry.redeem(other, bearer(), pending_request("k1"))
     await registry.decide(other.token_id, JoinState.REJECTED, decider="root", reason="no")
-    standing = await registry.issuance(EU)
-    assert standing is not None
-    assert standing.serial == "a"
+    existing = await registry.issuance(EU)
+    assert existing is not None
+    assert existing.serial == "a"
 
 
-async def test_an_approval_that_is_repeated_certifies_once(
+async def test_repeated_approval_issues_one_certificate(
     registry: Registry, clock: FakeClock
 ) -> None:
-    shown = await token_for(registry, clock)
-    await registry.redeem(shown, bearer(), waiting("k1"))
-    await approve(registry, shown.token_id, "a")
-    await approve(registry, shown.token_id, "b")
-    standing = await registry.issuance(EU)
-    assert standing is not None
-    assert standing.serial == "a"
+    presented = await token_for(registry, clock)
+    await registry.redeem(presented, bearer(), pending_request("k1"))
+    await approve(registry, presented.token_id, "a")
+    await approve(registry, presented.token_id, "b")
+    existing = await registry.issuance(EU)
+    assert existing is not None
+    assert existing.serial == "a"
 
 
 async def test_only_the_newest_serial_renews(registry: Registry, clock: FakeClock) -> None:
-    shown = await token_for(registry, clock)
-    await registry.redeem(shown, bearer(), waiting("k1"))
-    await approve(registry, shown.token_id, "a")
+    presented = await token_for(registry, clock)
+    await registry.redeem(presented, bearer(), pending_request("k1"))
+    await approve(registry, presented.token_id, "a")
     old = Identity.of(parse(EU, "intertie.example"), serial="a", not_before_ms=0, not_after_ms=1)
     renewed = await registry.renew(old, "k2", certified("b", "k2"))
     assert renewed.previous_serial == "a"
     assert await registry.renew(old, "k2", certified("c", "k2")) == renewed
-    assert await refusal(registry.renew(old, "k3", certified("d", "k3"))) is (
+    assert await reason_of(registry.renew(old, "k3", certified("d", "k3"))) is (
         Reason.PERMISSION_DENIED
     )
 
 
-async def test_a_token_is_made_once_and_forgotten_late(
+async def test_token_id_is_unique_and_purged_after_retention(
     registry: Registry, clock: FakeClock
 ) -> None:
     await token_for(registry, clock)
     again = token_for(registry, clock, creator="somebody else")
-    assert await refusal(again) is Reason.ALREADY_EXISTS
+    assert await reason_of(again) is Reason.ALREADY_EXISTS
     clock.advance_ns((HOUR_MS + RETENTION_MS + 1) * 10**6)
     await token_for(registry, clock, seed=2)
     assert len(await registry.tokens()) == 1
 
 
-async def test_what_does_not_exist_is_not_found(registry: Registry) -> None:
-    assert await refusal(approve(registry, "region-1")) is Reason.NOT_FOUND
-    assert await refusal(registry.change_token("node-1", lambda t: t)) is Reason.NOT_FOUND
+async def test_unknown_request_or_token_is_not_found(registry: Registry) -> None:
+    assert await reason_of(approve(registry, "region-1")) is Reason.NOT_FOUND
+    assert await reason_of(registry.change_token("node-1", lambda t: t)) is Reason.NOT_FOUND
 
 
-async def test_a_ledger_does_all_or_nothing(ledger: Ledger) -> None:
+async def test_ledger_transaction_is_atomic(ledger: Ledger) -> None:
     assert (await ledger.txn((Absent("a"),), (Write("a", b"1"), Write("b", b"1")))).succeeded
     refused = await ledger.txn((Absent("a"),), (Write("b", b"2"),))
     assert not refused.succeeded
@@ -199,7 +201,7 @@ async def test_a_ledger_does_all_or_nothing(ledger: Ledger) -> None:
     assert [e.key for e in (await ledger.list("")).entries] == ["a"]
 
 
-async def test_a_store_ledger_outlives_its_process() -> None:
+async def test_store_ledger_survives_a_restart() -> None:
     store = MemoryStore()
     await StoreLedger(store, 8).txn((), (Write("a", b"1"),))
     entry = await StoreLedger(store, 8).get("a")
@@ -207,12 +209,12 @@ async def test_a_store_ledger_outlives_its_process() -> None:
     assert entry.value == b"1"
 
 
-async def test_lost_answers_of_etcd_lock_nobody_out(clock: FakeClock) -> None:
+async def test_lost_etcd_responses_do_not_block_enrollment(clock: FakeClock) -> None:
     etcd = MemoryEtcd(clock)
     registry = Registry(etcd, clock)
-    shown = await token_for(registry, clock)
+    presented = await token_for(registry, clock)
     etcd.lose_responses = 1
-    redeemed = await registry.redeem(shown, bearer(), waiting("k1"))
+    redeemed = await registry.redeem(presented, bearer(), pending_request("k1"))
     assert redeemed.token.uses == 1
     etcd.lose_responses = 1
-    assert (await approve(registry, shown.token_id)).state is JoinState.APPROVED
+    assert (await approve(registry, presented.token_id)).state is JoinState.APPROVED

@@ -1,11 +1,11 @@
-"""The kinds of membership that the contract runs over. A new kind is one more line in `_KINDS`."""
+"""Runs the etcd contract tests on each implementation in `IMPLEMENTATIONS`."""
 
 from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
 from intertie.etcd.port import Membership
-from tests.support.etcd_contract import _KINDS
+from tests.support.etcd_contract import IMPLEMENTATIONS
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 
 
@@ -17,14 +17,14 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdServers]:
         yield servers
 
 
-@pytest.fixture(params=sorted(_KINDS))
+@pytest.fixture(params=sorted(IMPLEMENTATIONS))
 async def membership(request: pytest.FixtureRequest) -> AsyncIterator[Membership]:
-    membership = _KINDS[request.param](request)
+    membership = IMPLEMENTATIONS[request.param](request)
     yield membership
     await membership.close()
 
 
 @pytest.fixture
 def root(request: pytest.FixtureRequest) -> str:
-    """A prefix of this test's own; the real server is shared by all of them."""
+    """A key prefix for this test, because all tests share the real server."""
     return f"{request.node.name}/"

@@ -1,4 +1,4 @@
-"""Contract of `Membership`: reading, guarded writing, leases."""
+"""Contract of `Membership`: reads, conditional writes and leases."""
 
 import pytest
 
@@ -15,16 +15,12 @@ from intertie.etcd.port import (
 from tests.support.waiting import eventually
 
 
-async def test_a_key_that_was_never_written_reads_as_nothing(
-    membership: Membership, root: str
-) -> None:
+async def test_missing_key_reads_as_none(membership: Membership, root: str) -> None:
     assert await membership.get(root + "a") is None
     assert (await membership.list(root)).entries == ()
 
 
-async def test_a_write_reads_back_with_the_revisions_of_its_history(
-    membership: Membership, root: str
-) -> None:
+async def test_entry_has_create_and_mod_revisions(membership: Membership, root: str) -> None:
     first = await membership.txn((), (Write(root + "a", b"1"),))
     second = await membership.txn((), (Write(root + "a", b"2"),))
     entry = await membership.get(root + "a")
@@ -37,9 +33,7 @@ async def test_a_write_reads_back_with_the_revisions_of_its_history(
     )
 
 
-async def test_a_key_written_again_after_its_deletion_has_a_new_creation(
-    membership: Membership, root: str
-) -> None:
+async def test_recreated_key_has_a_new_create_revision(membership: Membership, root: str) -> None:
     await membership.txn((), (Write(root + "a", b"1"),))
     await membership.txn((), (Remove(root + "a"),))
     again = await membership.txn((Absent(root + "a"),), (Write(root + "a", b"2"),))
@@ -48,7 +42,7 @@ async def test_a_key_written_again_after_its_deletion_has_a_new_creation(
     assert entry.create_revision == again.revision
 
 
-async def test_deleting_a_key_that_does_not_exist_makes_no_revision(
+async def test_deleting_a_missing_key_creates_no_revision(
     membership: Membership, root: str
 ) -> None:
     before = (await membership.list(root)).revision
@@ -56,9 +50,7 @@ async def test_deleting_a_key_that_does_not_exist_makes_no_revision(
     assert (result.succeeded, result.revision) == (True, before)
 
 
-async def test_a_list_has_all_keys_of_the_prefix_and_no_others_in_key_order(
-    membership: Membership, root: str
-) -> None:
+async def test_list_returns_only_the_prefix_in_key_order(membership: Membership, root: str) -> None:
     inside = [f"{root}k/{n}" for n in (10, 1, 2, "é", "z")]
     outside = [root + "k", root + "k0", root + "j/9", root + "l"]
     for key in (*inside, *outside):
@@ -76,7 +68,7 @@ async def test_operations_of_one_transaction_share_its_revision(
     assert {entry.mod_revision for entry in entries} == {result.revision}
 
 
-async def test_a_refused_transaction_changes_nothing_and_shows_what_stands(
+async def test_failed_transaction_changes_nothing_and_returns_current_entries(
     membership: Membership, root: str
 ) -> None:
     await membership.txn((), (Write(root + "a", b"1"),))
@@ -89,25 +81,25 @@ async def test_a_refused_transaction_changes_nothing_and_shows_what_stands(
     assert [entry.value for entry in (await membership.list(root)).entries] == [b"1"]
 
 
-async def test_a_guard_on_the_last_write_fails_after_another_write(
+async def test_unchanged_precondition_fails_after_another_write(
     membership: Membership, root: str
 ) -> None:
     first = await membership.txn((), (Write(root + "a", b"1"),))
-    guard = Unchanged(root + "a", first.revision)
-    assert (await membership.txn((guard,), (Write(root + "a", b"2"),))).succeeded
-    refused = await membership.txn((guard,), (Write(root + "a", b"3"),))
+    precondition = Unchanged(root + "a", first.revision)
+    assert (await membership.txn((precondition,), (Write(root + "a", b"2"),))).succeeded
+    refused = await membership.txn((precondition,), (Write(root + "a", b"3"),))
     assert not refused.succeeded
     assert refused.current[root + "a"].value == b"2"
 
 
-async def test_a_guard_on_a_key_that_is_gone_shows_nothing_standing(
+async def test_unchanged_precondition_fails_for_a_missing_key(
     membership: Membership, root: str
 ) -> None:
     result = await membership.txn((Unchanged(root + "a", 1),), (Write(root + "a", b"2"),))
     assert (result.succeeded, result.current) == (False, {})
 
 
-async def test_a_guard_on_a_lease_tells_owners_apart(membership: Membership, root: str) -> None:
+async def test_lease_precondition_distinguishes_leases(membership: Membership, root: str) -> None:
     mine, other = await membership.grant(30), await membership.grant(30)
     await membership.txn((), (Write(root + "a", b"1", mine.lease),))
     write = (Write(root + "a", b"2", mine.lease),)
@@ -115,7 +107,7 @@ async def test_a_guard_on_a_lease_tells_owners_apart(membership: Membership, roo
     assert (await membership.txn((UnderLease(root + "a", mine.lease),), write)).succeeded
 
 
-async def test_keys_under_a_lease_go_when_it_is_revoked(membership: Membership, root: str) -> None:
+async def test_revoking_a_lease_deletes_its_keys(membership: Membership, root: str) -> None:
     lease = (await membership.grant(30)).lease
     await membership.txn((), (Write(root + "a", b"1", lease), Write(root + "b", b"2")))
     await membership.revoke(lease)
@@ -123,7 +115,7 @@ async def test_keys_under_a_lease_go_when_it_is_revoked(membership: Membership, 
     await membership.revoke(lease)
 
 
-async def test_a_key_that_was_written_under_another_lease_outlives_the_first(
+async def test_rewritten_key_is_detached_from_its_old_lease(
     membership: Membership, root: str
 ) -> None:
     old, new = (await membership.grant(30)).lease, (await membership.grant(30)).lease
@@ -133,9 +125,7 @@ async def test_a_key_that_was_written_under_another_lease_outlives_the_first(
     assert [entry.lease for entry in (await membership.list(root)).entries] == [new, 0]
 
 
-async def test_a_lease_that_is_not_renewed_ends_with_its_keys(
-    membership: Membership, root: str
-) -> None:
+async def test_expired_lease_deletes_its_keys(membership: Membership, root: str) -> None:
     lease = await membership.grant(1)
     assert lease.ttl_s >= 1
     await membership.txn((), (Write(root + "a", b"1", lease.lease),))
@@ -151,14 +141,12 @@ async def test_a_lease_that_is_not_renewed_ends_with_its_keys(
     assert renewal.value.reason is Reason.STORE_UNAVAILABLE
 
 
-async def test_a_renewal_answers_with_the_time_to_live(membership: Membership) -> None:
+async def test_renewal_returns_the_ttl(membership: Membership) -> None:
     lease = await membership.grant(30)
     assert await membership.renew(lease.lease, timeout_s=2) == lease
 
 
-async def test_compacting_twice_to_one_revision_is_no_fault(
-    membership: Membership, root: str
-) -> None:
+async def test_compaction_is_idempotent(membership: Membership, root: str) -> None:
     await membership.txn((), (Write(root + "a", b"1"),))
     revision = (await membership.txn((), (Write(root + "a", b"2"),))).revision
     await membership.compact(revision)
@@ -168,9 +156,7 @@ async def test_compacting_twice_to_one_revision_is_no_fault(
     assert entry.value == b"2"
 
 
-async def test_a_key_that_is_no_text_can_be_seen_and_removed(
-    membership: Membership, root: str
-) -> None:
+async def test_non_utf8_key_can_be_listed_and_removed(membership: Membership, root: str) -> None:
     strange = root + "\udcff\udc80"
     await membership.txn((), (Write(strange, b"1"),))
     assert [entry.key for entry in (await membership.list(root)).entries] == [strange]

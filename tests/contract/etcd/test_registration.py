@@ -1,4 +1,4 @@
-"""Contract of `Registration`: hold, lose, take again, never against a rival."""
+"""Contract of `Registration`: acquiring, losing and reacquiring a key."""
 
 from collections.abc import AsyncIterator
 from typing import Protocol
@@ -26,14 +26,14 @@ class Register(Protocol):
         *,
         body: bytes = b"",
         supersedes: tuple[str, ...] = (),
-        standings: list[RegistrationStatus] | None = None,
+        statuses: list[RegistrationStatus] | None = None,
     ) -> Registration: ...
 
 
 @pytest.fixture
 async def hold(membership: Membership) -> AsyncIterator[Register]:
     """Register, and close at the end of the test."""
-    made = []
+    registrations = []
 
     async def hold(
         key: str,
@@ -41,7 +41,7 @@ async def hold(membership: Membership) -> AsyncIterator[Register]:
         *,
         body: bytes = b"",
         supersedes: tuple[str, ...] = (),
-        standings: list[RegistrationStatus] | None = None,
+        statuses: list[RegistrationStatus] | None = None,
     ) -> Registration:
         registration = await register(
             membership,
@@ -51,21 +51,21 @@ async def hold(membership: Membership) -> AsyncIterator[Register]:
             ttl_s=TTL_S,
             body=body,
             supersedes=supersedes,
-            on_change=None if standings is None else standings.append,
+            on_change=None if statuses is None else statuses.append,
         )
-        made.append(registration)
+        registrations.append(registration)
         return registration
 
     yield hold
-    for registration in made:
+    for registration in registrations:
         await registration.close()
 
 
-async def test_a_registration_holds_its_key_for_longer_than_its_lease(
+async def test_registration_renews_its_lease(
     membership: Membership, root: str, hold: Register
 ) -> None:
-    standings: list[RegistrationStatus] = []
-    registration = await hold(root + "s", "one", body=b"a\nb", standings=standings)
+    statuses: list[RegistrationStatus] = []
+    registration = await hold(root + "s", "one", body=b"a\nb", statuses=statuses)
     entry = await membership.get(root + "s")
     assert entry is not None
     assert (incarnation_of(entry.value), body_of(entry.value)) == ("one", b"a\nb")
@@ -73,22 +73,22 @@ async def test_a_registration_holds_its_key_for_longer_than_its_lease(
 
     await consistently(lambda: registration.is_held(CLOCK.now()), 1.5 * TTL_S)
     assert await membership.get(root + "s") == entry
-    assert standings == [RegistrationStatus.HELD]
+    assert statuses == [RegistrationStatus.HELD]
 
 
-async def test_another_incarnation_is_refused_and_sees_who_is_there(
+async def test_second_incarnation_is_refused_with_the_holder(
     root: str, hold: Register, membership: Membership
 ) -> None:
     first = await hold(root + "s", "one", body=b"10.0.0.1")
-    with pytest.raises(SessionTakenError) as refusal:
+    with pytest.raises(SessionTakenError) as caught:
         await hold(root + "s", "two")
-    assert refusal.value.reason is Reason.SESSION_TAKEN
-    assert refusal.value.incarnation == "one"
-    assert refusal.value.holder == await membership.get(root + "s")
+    assert caught.value.reason is Reason.SESSION_TAKEN
+    assert caught.value.incarnation == "one"
+    assert caught.value.holder == await membership.get(root + "s")
     assert first.is_held(CLOCK.now())
 
 
-async def test_the_same_incarnation_takes_its_own_key_over(
+async def test_same_incarnation_takes_over_its_key(
     root: str, hold: Register, membership: Membership
 ) -> None:
     await hold(root + "s", "one", body=b"old")
@@ -98,37 +98,35 @@ async def test_the_same_incarnation_takes_its_own_key_over(
     assert (body_of(entry.value), entry.lease) == (b"new", again.lease)
 
 
-async def test_a_restarted_process_takes_over_from_its_dead_incarnation(
-    root: str, hold: Register
-) -> None:
+async def test_restarted_process_supersedes_its_dead_incarnation(root: str, hold: Register) -> None:
     await hold(root + "s", "one")
     restarted = await hold(root + "s", "two", supersedes=("zero", "one"))
     assert restarted.is_held(CLOCK.now())
 
 
-async def test_closing_frees_the_key_at_once(
+async def test_close_releases_the_key_immediately(
     root: str, hold: Register, membership: Membership
 ) -> None:
-    standings: list[RegistrationStatus] = []
-    registration = await hold(root + "s", "one", standings=standings)
+    statuses: list[RegistrationStatus] = []
+    registration = await hold(root + "s", "one", statuses=statuses)
     await registration.close()
     await registration.close()
     assert not registration.is_held(CLOCK.now())
     assert await membership.get(root + "s") is None
-    assert standings == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
+    assert statuses == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
     assert (await hold(root + "s", "two")).is_held(CLOCK.now())
 
 
-async def test_a_lost_lease_is_noticed_and_the_key_taken_again(
+async def test_key_is_reacquired_after_the_lease_is_lost(
     root: str, hold: Register, membership: Membership
 ) -> None:
-    standings: list[RegistrationStatus] = []
-    registration = await hold(root + "s", "one", standings=standings)
+    statuses: list[RegistrationStatus] = []
+    registration = await hold(root + "s", "one", statuses=statuses)
     lost = registration.lease
     await membership.revoke(lost)
     await eventually(lambda: registration.lease not in (0, lost), TTL_S)
     await registration.wait_held()
-    assert standings == [
+    assert statuses == [
         RegistrationStatus.HELD,
         RegistrationStatus.ACQUIRING,
         RegistrationStatus.HELD,
@@ -138,9 +136,7 @@ async def test_a_lost_lease_is_noticed_and_the_key_taken_again(
     assert entry.lease == registration.lease
 
 
-async def test_a_key_that_somebody_deleted_is_noticed_and_taken_again(
-    root: str, hold: Register, membership: Membership
-) -> None:
+async def test_deleted_key_is_reacquired(root: str, hold: Register, membership: Membership) -> None:
     registration = await hold(root + "s", "one")
     await membership.txn((), (Remove(root + "s"),))
 
@@ -151,25 +147,23 @@ async def test_a_key_that_somebody_deleted_is_noticed_and_taken_again(
     await eventually(back, TTL_S)
 
 
-async def test_a_key_that_a_rival_took_is_given_up(
+async def test_registration_ends_when_another_process_takes_the_key(
     root: str, hold: Register, membership: Membership
 ) -> None:
-    standings: list[RegistrationStatus] = []
-    registration = await hold(root + "s", "one", standings=standings)
+    statuses: list[RegistrationStatus] = []
+    registration = await hold(root + "s", "one", statuses=statuses)
     await membership.txn((), (Write(root + "s", b"two"),))
     await eventually(lambda: registration.status is RegistrationStatus.TAKEN, TTL_S)
     with pytest.raises(SessionTakenError):
         await registration.wait_held()
     assert not registration.is_held(CLOCK.now())
-    assert standings[-1] is RegistrationStatus.TAKEN
+    assert statuses[-1] is RegistrationStatus.TAKEN
     entry = await membership.get(root + "s")
     assert entry is not None
     assert entry.value == b"two"
 
 
-async def test_a_reading_of_another_boot_is_never_within_the_fence(
-    root: str, hold: Register
-) -> None:
+async def test_key_is_not_held_after_a_reboot(root: str, hold: Register) -> None:
     registration = await hold(root + "s", "one")
     now = CLOCK.now()
     assert registration.is_held(now)

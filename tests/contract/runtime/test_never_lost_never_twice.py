@@ -1,6 +1,6 @@
-"""A bank on a store with faults, against a dumb reference: nothing acked is lost, nothing is twice.
+"""A stateful test of the runtime on a faulty store: no acknowledged change is lost or duplicated.
 
-The machine turns the crank itself, so faults, crashes and late commits fall between any two steps.
+The test steps the runtime itself, so faults, crashes and late commits can occur between any steps.
 """
 
 from collections import Counter
@@ -38,18 +38,18 @@ T = TypeVar("T")
 accounts = st.sampled_from(["ann", "bob", "cid", "dan", "eve"])
 
 
-def at_once(coroutine: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine that waits for nothing: the store is in memory."""
+def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends, and return its result."""
     try:
         coroutine.send(None)
     except StopIteration as done:
         value: T = done.value
         return value
-    raise AssertionError("a store in memory does not wait")
+    raise AssertionError("the memory store must not suspend")
 
 
-class Fate(Enum):
-    """What becomes of a commit."""
+class Outcome(Enum):
+    """The outcome of a commit."""
 
     PASS = auto()
     FAIL_BEFORE = auto()
@@ -66,28 +66,28 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
         self.store = FaultyStore(self.inner)
         self.moves: dict[str, Move] = {}
         self.acked: set[str] = set()
-        self.told: set[tuple[int, int]] = set()
+        self.logged_seqs: set[tuple[int, int]] = set()
         self.noticed: Counter[str] = Counter()
         self.late: list[Sequence[ShardCommit]] = []
         self.correlation_ids = 0
-        self.life = 0
+        self.incarnation = 0
         self.start()
 
-    # --- the process -----------------------------------------------------------------------------
+    # Process lifecycle
 
     def start(self) -> None:
-        self.life += 1
-        self.drive = bank_runtime(max_batch=4)
+        self.incarnation += 1
+        self.runtime = bank_runtime(max_batch=4)
         self.waiting: dict[int, object] = {}
         self.commits: Sequence[ShardCommit] | None = None
         self.load()
 
     def load(self) -> None:
-        heads = [at_once(self.store.acquire(shard)) for shard in range(SHARDS)]
-        self.drive.load(heads, self.rows(), self.clock.now())
+        heads = [run_sync(self.store.acquire(shard)) for shard in range(SHARDS)]
+        self.runtime.load(heads, self.rows(), self.clock.now())
 
     def rows(self) -> list[LoadedRow]:
-        return at_once(self.scanned())
+        return run_sync(self.scanned())
 
     async def scanned(self) -> list[LoadedRow]:
         return [
@@ -98,18 +98,18 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
 
     def push(self, event: Move | DelayedTotal, request: Request | None = None) -> None:
         self.waiting[event.correlation_id] = event
-        self.drive.push(event, request)
+        self.runtime.push(event, request)
 
-    def next_ticket(self) -> int:
+    def next_correlation_id(self) -> int:
         self.correlation_ids += 1
         return self.correlation_ids
 
     def submit(self, name: str, source: str, target: str, amount: int) -> Move:
-        move = Move(self.next_ticket(), source, target, amount, name)
+        move = Move(self.next_correlation_id(), source, target, amount, name)
         self.push(move, Request(SPACE, name, digest_of(move), move.correlation_id))
         return move
 
-    # --- what happens ----------------------------------------------------------------------------
+    # Rules
 
     @rule(source=accounts, to=accounts, amount=st.integers(1, 9))
     def a_caller_moves_money(self, source: str, to: str, amount: int) -> None:
@@ -130,57 +130,57 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
 
     @rule(delay_ns=st.integers(0, 50))
     def a_caller_waits_for_a_promise(self, delay_ns: int) -> None:
-        self.push(DelayedTotal(self.next_ticket(), self.clock.now().boot_ns + delay_ns))
+        self.push(DelayedTotal(self.next_correlation_id(), self.clock.now().boot_ns + delay_ns))
 
     @rule(duration_ns=st.integers(1, 50))
     def time_passes(self, duration_ns: int) -> None:
-        self.drive.tick(self.clock.advance_ns(duration_ns))
+        self.runtime.tick(self.clock.advance_ns(duration_ns))
 
     @precondition(lambda self: self.commits is None)
     @rule()
     def a_batch_begins(self) -> None:
-        names = self.drive.begin_batch()
+        names = self.runtime.begin_batch()
         if names is None:
             return
-        found = at_once(self.store.claims(names))
-        self.commits = self.drive.decide(found, self.clock.now())
+        found = run_sync(self.store.claims(names))
+        self.commits = self.runtime.decide(found, self.clock.now())
 
     @precondition(lambda self: self.commits is not None)
-    @rule(fate=st.sampled_from(Fate))
-    def a_commit_ends(self, fate: Fate) -> None:
+    @rule(outcome=st.sampled_from(Outcome))
+    def a_commit_ends(self, outcome: Outcome) -> None:
         commits, self.commits = self.commits, None
         assert commits is not None
         try:
             if commits:
-                self.commit(commits, fate)
+                self.commit(commits, outcome)
         except (FencedError, StoreUnavailableError):
-            self.answered(self.drive.on_commit_failed())
+            self.check_replies(self.runtime.on_commit_failed())
         else:
-            self.released(self.drive.on_committed())
+            self.released(self.runtime.on_committed())
 
-    def commit(self, commits: Sequence[ShardCommit], fate: Fate) -> None:
-        if fate is Fate.FAIL_AND_LAND_LATER:
+    def commit(self, commits: Sequence[ShardCommit], outcome: Outcome) -> None:
+        if outcome is Outcome.FAIL_AND_LAND_LATER:
             self.late.append(commits)
-            raise StoreUnavailableError("lost on the way, for now")
-        if fate is not Fate.PASS:
-            self.store.inject(Fault[fate.name])
-        at_once(self.store.commit(commits))
+            raise StoreUnavailableError("delayed in transit")
+        if outcome is not Outcome.PASS:
+            self.store.inject(Fault[outcome.name])
+        run_sync(self.store.commit(commits))
 
     @precondition(lambda self: self.late)
     @rule()
     def a_late_commit_reaches_the_store(self) -> None:
         commits = self.late.pop(0)
-        is_loaded = self.drive.core is not None
+        is_loaded = self.runtime.core is not None
         try:
-            at_once(self.inner.commit(commits))
+            run_sync(self.inner.commit(commits))
         except FencedError:
             return
         assert not is_loaded, "a commit of an earlier owner was applied under a new one"
 
-    @precondition(lambda self: self.drive.core is None)
+    @precondition(lambda self: self.runtime.core is None)
     @rule()
     def the_core_is_loaded_again(self) -> None:
-        self.answered(self.drive.reject_queued())
+        self.check_replies(self.runtime.reject_queued())
         self.load()
 
     @rule()
@@ -189,48 +189,48 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
             self.late.append(self.commits)
         self.start()
 
-    # --- what callers see ------------------------------------------------------------------------
+    # Checks of replies and released effects
 
     def released(self, released: Released) -> None:
         for entry in released.logged:
             self.check_logged(entry)
-        self.answered(released.effects)
+        self.check_replies(released.effects)
         for effect in released.effects:
             if isinstance(effect, Notice):
                 self.noticed[effect.move] += 1
                 assert self.in_log(effect.move) == 2, "released before it was durable"
 
-    def answered(self, effects: Sequence[object]) -> None:
+    def check_replies(self, effects: Sequence[object]) -> None:
         for effect in effects:
             if isinstance(effect, Reply | Fail):
-                event = self.waiting.pop(effect.correlation_id)  # a second answer finds nobody
+                event = self.waiting.pop(effect.correlation_id)  # a second reply raises KeyError
                 if isinstance(event, Move):
-                    self.check_answer(event, effect)
+                    self.check_reply(event, effect)
 
-    def check_answer(self, move: Move, answer: Reply | Fail) -> None:
+    def check_reply(self, move: Move, answer: Reply | Fail) -> None:
         is_first_payload = digest_of(move) == digest_of(self.moves[move.move])
         if isinstance(answer, Fail):
             expected = Reason.STORE_UNAVAILABLE if is_first_payload else answer.error.reason
             assert answer.error.reason is expected
             return
-        assert is_first_payload, "another payload was taken under a used name"
+        assert is_first_payload, "a reused request_id was accepted with another payload"
         assert move.move not in self.acked or isinstance(answer.value, Replayed)
         self.acked.add(move.move)
 
     def check_logged(self, entry: LogEntry) -> None:
-        assert (entry.shard, entry.seq) not in self.told, "a log number was given twice"
-        self.told.add((entry.shard, entry.seq))
-        (stored,) = at_once(self.inner.events(entry.shard, entry.seq - 1, limit=1))
+        assert (entry.shard, entry.seq) not in self.logged_seqs, "a sequence number was used twice"
+        self.logged_seqs.add((entry.shard, entry.seq))
+        (stored,) = run_sync(self.inner.events(entry.shard, entry.seq - 1, limit=1))
         assert (stored.seq, stored.key) == (entry.seq, entry.key)
         assert decode_moved(stored.body) == entry.value
 
-    # --- what must hold --------------------------------------------------------------------------
+    # Invariants
 
     def log(self) -> list[str]:
         return [
             decode_moved(stored.body).move
             for shard in range(SHARDS)
-            for stored in at_once(self.inner.events(shard, 0, limit=10_000))
+            for stored in run_sync(self.inner.events(shard, 0, limit=10_000))
         ]
 
     def in_log(self, name: str) -> int:
@@ -252,13 +252,13 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
 
     @invariant()
     def readers_see_what_is_stored(self) -> None:
-        if self.drive.core is not None:
+        if self.runtime.core is not None:
             stored = {row.key: row.value for row in self.rows()}
-            held = {a.name: a for a in self.drive.view.values(ACCOUNT) if isinstance(a, Account)}
+            held = {a.name: a for a in self.runtime.view.values(ACCOUNT) if isinstance(a, Account)}
             assert held == stored
 
     def teardown(self) -> None:
-        """Faults end, everyone retries: all moves are made, and every caller is answered."""
+        """Stop the faults and retry everything: all moves must apply and all callers get a reply."""
         while self.late:
             self.a_late_commit_reaches_the_store()
         self.settle()
@@ -266,21 +266,21 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
             self.submit(move.move, move.source, move.target, move.amount)
         self.settle()
         assert self.acked == self.moves.keys()
-        assert not self.waiting, "somebody waits for ever"
+        assert not self.waiting, "a caller never got a reply"
         self.every_acked_move_is_stored_and_none_twice()
         self.the_store_agrees_with_the_reference()
         self.readers_see_what_is_stored()
 
     def settle(self) -> None:
         if self.commits is not None:
-            self.a_commit_ends(Fate.PASS)
-        if self.drive.core is None:
+            self.a_commit_ends(Outcome.PASS)
+        if self.runtime.core is None:
             self.the_core_is_loaded_again()
         self.time_passes(1_000)
-        while self.drive.backlog:
+        while self.runtime.backlog:
             self.a_batch_begins()
-            self.a_commit_ends(Fate.PASS)
-            assert self.drive.core is not None, "a commit failed without a fault"
+            self.a_commit_ends(Outcome.PASS)
+            assert self.runtime.core is not None, "a commit failed without a fault"
             self.time_passes(1_000)
 
 

@@ -1,4 +1,4 @@
-"""The stores that the contract runs over, and how each is closed and found again."""
+"""Runs the store contract tests on each backend."""
 
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -13,15 +13,15 @@ from intertie.devcluster.postgres import (
 )
 from intertie.ports import Store
 from tests.support.store_contract import (
-    _BACKENDS,
+    BACKENDS,
     Backend,
-    _Postgres,
+    PostgresBackend,
 )
 
 
 @pytest.fixture(scope="session")
 def postgres() -> Iterator[PostgresServer]:
-    """One server for all tests of a worker; each test finds its database empty."""
+    """One server per test worker. Each test starts with an empty database."""
     if postgres_programs() is None:
         pytest.skip("PostgreSQL is not installed")
     with running_postgres() as server:
@@ -35,11 +35,11 @@ def postgres_url(postgres: PostgresServer) -> str:
     return postgres.url()
 
 
-@pytest.fixture(params=sorted([*_BACKENDS, "postgres"]))
+@pytest.fixture(params=sorted([*BACKENDS, "postgres"]))
 def backend(request: pytest.FixtureRequest, tmp_path: Path) -> Backend:
     if request.param == "postgres":
-        return _Postgres(request.getfixturevalue("postgres_url"))
-    return _BACKENDS[request.param](tmp_path)
+        return PostgresBackend(request.getfixturevalue("postgres_url"))
+    return BACKENDS[request.param](tmp_path)
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ async def store(backend: Backend) -> AsyncIterator[Store]:
 
 @pytest.fixture
 def reopen(backend: Backend, store: Store) -> Callable[[], Awaitable[Store]]:
-    """Closes the store and opens it again; closing the new one is up to the test."""
+    """Close the store and open it again. The test must close the new store."""
 
     async def close_and_open() -> Store:
         await store.close()

@@ -1,4 +1,4 @@
-"""Random histories: every store answers as the store in memory does."""
+"""For random sequences of operations, every store behaves like the memory store."""
 
 import tempfile
 
@@ -60,11 +60,11 @@ _STEPS = st.lists(
 )
 Step = list[ShardCommit] | int | tuple[str, int]
 _TWO_EVENTS: list[Step] = [0, [ShardCommit(0, 1, 1, events=[Event("", "", b"e")] * 2)]]
-"""What few histories come to: events that are read back."""
+"""A sequence that reads events back, which random generation rarely produces."""
 
 
-async def _take(store: Store, step: Step) -> object:
-    """What one step answers: a commit, an acquire (a shard), or forgetting claims."""
+async def _apply_step(store: Store, step: Step) -> object:
+    """Apply one step (a commit, an acquire or a purge) and return its result."""
     if isinstance(step, int):
         return await store.acquire(step)
     if isinstance(step, tuple):
@@ -102,7 +102,7 @@ async def _contents(store: Store) -> object:
 @settings(max_examples=60, deadline=None)
 @given(steps=_STEPS)
 @example(steps=_TWO_EVENTS)
-async def test_a_history_leaves_sqlite_as_it_leaves_the_reference(steps: list[Step]) -> None:
+async def test_sqlite_matches_the_reference(steps: list[Step]) -> None:
     with tempfile.TemporaryDirectory() as directory:
         await _compare(open_store(f"sqlite:///{directory}/store.db"), steps)
 
@@ -114,9 +114,7 @@ async def test_a_history_leaves_sqlite_as_it_leaves_the_reference(steps: list[St
 )
 @given(steps=_STEPS)
 @example(steps=_TWO_EVENTS)
-async def test_a_history_leaves_postgres_as_it_leaves_the_reference(
-    postgres: PostgresServer, steps: list[Step]
-) -> None:
+async def test_postgres_matches_the_reference(postgres: PostgresServer, steps: list[Step]) -> None:
     postgres.empty()
     await _compare(open_store(postgres.url()), steps)
 
@@ -124,7 +122,7 @@ async def test_a_history_leaves_postgres_as_it_leaves_the_reference(
 @settings(max_examples=60, deadline=None)
 @given(steps=_STEPS)
 @example(steps=_TWO_EVENTS)
-async def test_a_history_leaves_the_simulated_database_as_it_leaves_the_reference(
+async def test_simulated_database_matches_the_reference(
     steps: list[Step],
 ) -> None:
     await _compare(RealTimeDatabase().open(), steps)
@@ -135,7 +133,7 @@ async def _compare(store: Store, steps: list[Step]) -> None:
     reference: Store = ChainedStore(MemoryStore()) if is_chained else MemoryStore()
     try:
         for step in steps:
-            assert await _take(store, step) == await _take(reference, step)
+            assert await _apply_step(store, step) == await _apply_step(reference, step)
         assert await _contents(store) == await _contents(reference)
     finally:
         await store.close()

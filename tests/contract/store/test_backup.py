@@ -1,4 +1,4 @@
-"""Backups: one consistent state of a live store, each file checked, restored whole or not."""
+"""Backups are consistent, verified, and restored atomically."""
 
 import asyncio
 import json
@@ -59,7 +59,7 @@ def refused(call: Callable[[], object]) -> IntertieError:
     return caught.value
 
 
-async def test_a_restored_directory_is_the_saved_one_without_what_must_not_come_back(
+async def test_restore_reproduces_the_directory_without_excluded_files(
     state: Path, backup: Path, tmp_path: Path
 ) -> None:
     restored = tmp_path / "new" / "region"
@@ -68,22 +68,20 @@ async def test_a_restored_directory_is_the_saved_one_without_what_must_not_come_
     assert [(s.shard, s.epoch) for s in manifest.shards] == [(SHARD, 1)]
     assert set(manifest.by_path) == {STORE, "config.toml", "keys/log.key"}
     for path in ("config.toml", "keys/log.key"):
-        ours, theirs = restored / path, state / path
-        assert ours.read_bytes() == theirs.read_bytes()
-        assert stat.S_IMODE(ours.stat().st_mode) == stat.S_IMODE(theirs.stat().st_mode)
+        copy, original = restored / path, state / path
+        assert copy.read_bytes() == original.read_bytes()
+        assert stat.S_IMODE(copy.stat().st_mode) == stat.S_IMODE(original.stat().st_mode)
     assert not (restored / "blobs").exists()
     assert not any((restored / name).exists() for name in LEFT_OUT - {RESTORED})
-    assert (restored / RESTORED).read_bytes() == b"", "the region is told, and not by the backup"
+    assert (restored / RESTORED).read_bytes() == b"", "restore must create a new marker file"
     store = open_store(url(restored))
     assert await store.get(SHARD, "run", "k") == b"body"
-    assert (await store.acquire(SHARD)).epoch == 2, "whoever held the shard before is fenced"
+    assert (await store.acquire(SHARD)).epoch == 2, "the previous owner is fenced"
     await store.close()
 
 
-async def test_a_store_that_is_written_meanwhile_is_saved_as_it_was_at_one_instant(
-    state: Path, tmp_path: Path
-) -> None:
-    """Each commit writes two rows of one number: a copy that has one of them only is torn."""
+async def test_backup_of_a_running_store_is_consistent(state: Path, tmp_path: Path) -> None:
+    """Each commit writes the same number to two rows, so a mismatch shows a torn copy."""
     store = open_store(url(state))
     head = await store.acquire(SHARD)
     stopped = False
@@ -116,13 +114,13 @@ async def test_a_store_that_is_written_meanwhile_is_saved_as_it_was_at_one_insta
         await copy.close()
 
 
-def test_a_backup_is_for_its_owner_alone_and_leaves_no_other_file(backup: Path) -> None:
+def test_backup_is_private_and_leaves_no_temporary_files(backup: Path) -> None:
     assert stat.S_IMODE(backup.stat().st_mode) == 0o600
     assert {path.name for path in backup.parent.iterdir()} == {"region", "backup.tar"}
 
 
 @pytest.mark.parametrize("path", [MANIFEST, STORE, "config.toml", "keys/log.key"])
-def test_a_changed_byte_of_any_file_is_found_and_nothing_is_restored(
+def test_corrupt_backup_is_detected_and_not_restored(
     backup: Path, tmp_path: Path, path: str
 ) -> None:
     with tarfile.open(backup) as archive:
@@ -139,27 +137,27 @@ def test_a_changed_byte_of_any_file_is_found_and_nothing_is_restored(
 
 
 @pytest.mark.parametrize("share", [0.0, 0.2, 0.9])
-def test_a_backup_that_was_cut_off_is_refused(backup: Path, share: float) -> None:
+def test_truncated_backup_is_refused(backup: Path, share: float) -> None:
     data = backup.read_bytes()
     backup.write_bytes(data[: int(len(data.rstrip(bytes(1))) * share)])
     assert refused(lambda: read_backup(backup)).reason is Reason.DIGEST_MISMATCH
 
 
-def test_a_file_that_the_manifest_does_not_name_is_refused(backup: Path, tmp_path: Path) -> None:
+def test_file_missing_from_the_manifest_is_refused(backup: Path, tmp_path: Path) -> None:
     with tarfile.open(backup, "a") as archive:
         archive.add(tmp_path / "region" / "config.toml", "more")
-    assert "more than its manifest" in refused(lambda: read_backup(backup)).message
+    assert "not in its manifest" in refused(lambda: read_backup(backup)).message
 
 
 @pytest.mark.parametrize("path", ["../evil", "/etc/evil", "a/../../evil", "", "."])
-def test_a_manifest_that_names_a_path_elsewhere_is_no_manifest(path: str) -> None:
+def test_manifest_path_outside_the_directory_is_refused(path: str) -> None:
     file = {"path": path, "mode": 0o600, "size": 0, "sha256": ""}
-    body = {"format": "intertie.backup/v1", "shards": [], "files": [file]}
-    with pytest.raises(ValueError, match="no path below a state directory"):
+    body = {"format": "intertie.backup/v2", "shards": [], "files": [file]}
+    with pytest.raises(ValueError, match="not a path inside the state directory"):
         Manifest.decode(json.dumps(body).encode())
 
 
-def test_a_backup_and_a_restore_overwrite_nothing(backup: Path, state: Path) -> None:
+def test_backup_and_restore_never_overwrite(backup: Path, state: Path) -> None:
     now = SystemClock().now()
     again = refused(lambda: save(state, backup, software="1", now=now))
     assert again.reason is Reason.ALREADY_EXISTS
@@ -167,11 +165,15 @@ def test_a_backup_and_a_restore_overwrite_nothing(backup: Path, state: Path) -> 
 
 
 @pytest.mark.parametrize("missing", [STORE, "keys/log.key"])
-def test_what_is_no_state_directory_is_told_with_what_is_missing(
-    backup: Path, state: Path, missing: str
-) -> None:
+def test_backup_error_names_the_missing_file(backup: Path, state: Path, missing: str) -> None:
     (state / missing).unlink()
     now = SystemClock().now()
     fault = refused(lambda: save(state, backup.with_name("b"), software="1", now=now))
     assert fault.reason is Reason.NOT_FOUND
     assert missing in fault.message
+
+
+def test_backup_of_intertie_0_1_is_refused() -> None:
+    with pytest.raises(IntertieError) as caught:
+        Manifest.decode(b'{"format": "intertie.backup/v1"}')
+    assert caught.value.reason is Reason.STATE_DIR_OLDER

@@ -1,4 +1,4 @@
-"""Giving back the room of a blob root."""
+"""Garbage collection of blobs and stalled uploads."""
 
 import asyncio
 import hashlib
@@ -28,7 +28,7 @@ def clock() -> FakeClock:
 
 @pytest.fixture
 async def blobs(tmp_path: Path, clock: FakeClock) -> BlobStore:
-    """An old blob, an old one that is needed, a new one, and an upload that stands still."""
+    """An old blob, an old referenced blob, a new blob and a stalled upload."""
     store = BlobStore(str(tmp_path / "blobs"))
     now_ms = clock.now().utc_ms
     for data, age_ms in ((OLD, 2 * HOUR_MS), (NEEDED, 2 * HOUR_MS), (NEW, 0)):
@@ -41,45 +41,49 @@ async def blobs(tmp_path: Path, clock: FakeClock) -> BlobStore:
     return store
 
 
-async def there(blobs: BlobStore) -> set[bytes]:
+async def existing(blobs: BlobStore) -> set[bytes]:
     stats = await blobs.stat([sha(OLD), sha(NEEDED), sha(NEW)])
     return {data for data, s in zip((OLD, NEEDED, NEW), stats, strict=True) if s.exists}
 
 
-async def test_old_blobs_go_when_the_judge_lets_them_and_new_ones_are_not_asked_about(
+async def test_collector_deletes_only_old_unreferenced_blobs(
     blobs: BlobStore, clock: FakeClock
 ) -> None:
-    asked = []
+    requested = []
 
-    async def let_go(sha256: str, before_ms: int) -> bool:
-        assert blobs.lock(sha256).locked(), "a blob is judged while it is held"
+    async def release_blob(sha256: str, before_ms: int) -> bool:
+        assert blobs.lock(sha256).locked(), "the blob must be locked during the decision"
         assert before_ms == clock.now().utc_ms - HOUR_MS
-        asked.append(sha256)
+        requested.append(sha256)
         return sha256 != sha(NEEDED)
 
-    collector = BlobCollector(blobs, clock, upload_ms=HOUR_MS, keep_ms=HOUR_MS, release_blob=let_go)
+    collector = BlobCollector(
+        blobs, clock, upload_ms=HOUR_MS, keep_ms=HOUR_MS, release_blob=release_blob
+    )
     assert await collector.sweep() == 2
-    assert await there(blobs) == {NEEDED, NEW}
-    assert sorted(asked) == sorted([sha(OLD), sha(NEEDED)])
+    assert await existing(blobs) == {NEEDED, NEW}
+    assert sorted(requested) == sorted([sha(OLD), sha(NEEDED)])
     assert await collector.sweep() == 0
 
 
-async def test_a_blob_that_somebody_holds_waits(
+async def test_collector_waits_for_a_locked_blob(
     blobs: BlobStore, clock: FakeClock, tmp_path: Path
 ) -> None:
-    async def let_go(sha256: str, before_ms: int) -> bool:
+    async def release_blob(sha256: str, before_ms: int) -> bool:
         return True
 
-    collector = BlobCollector(blobs, clock, upload_ms=HOUR_MS, keep_ms=HOUR_MS, release_blob=let_go)
+    collector = BlobCollector(
+        blobs, clock, upload_ms=HOUR_MS, keep_ms=HOUR_MS, release_blob=release_blob
+    )
     async with blobs.lock(sha(OLD)):
         sweep = asyncio.create_task(collector.sweep())
         await eventually(lambda: not any((tmp_path / "blobs" / "uploads").iterdir()))
-        assert OLD in await there(blobs)
+        assert OLD in await existing(blobs)
     await sweep
-    assert await there(blobs) == {NEW}
+    assert await existing(blobs) == {NEW}
 
 
-async def test_a_blob_that_is_asked_for_counts_as_new(tmp_path: Path) -> None:
+async def test_touch_resets_the_age_of_a_blob(tmp_path: Path) -> None:
     blobs = BlobStore(str(tmp_path / "blobs"))
     hour_ago_ms = SystemClock().now().utc_ms - HOUR_MS
     sha256 = await blobs.put(OLD)

@@ -1,4 +1,4 @@
-"""Blobs over a local directory and over another fsspec file system."""
+"""The blob store, on a local directory and on another fsspec file system."""
 
 import asyncio
 import hashlib
@@ -65,12 +65,12 @@ async def test_a_blob_is_read_back_in_chunks(blobs: BlobStore) -> None:
     ("offset", "limit"),
     [(0, 10), (5, 0), (70_000, 100_000), (299_999, 0), (300_000, 0), (9, 1 << 30)],
 )
-async def test_a_part_of_a_blob_is_read(blobs: BlobStore, offset: int, limit: int) -> None:
+async def test_read_returns_a_byte_range(blobs: BlobStore, offset: int, limit: int) -> None:
     await _upload(blobs)
     assert await _read(blobs, offset, limit) == _DATA[offset:][: limit or None]
 
 
-async def test_reading_past_the_end_names_the_size(blobs: BlobStore) -> None:
+async def test_read_past_the_end_reports_the_size(blobs: BlobStore) -> None:
     await _upload(blobs)
     with pytest.raises(IntertieError) as caught:
         await _read(blobs, 300_001)
@@ -87,7 +87,7 @@ async def test_an_upload_is_invisible_until_it_is_finished(blobs: BlobStore) -> 
     assert _reason(caught) is Reason.NOT_FOUND
 
 
-async def test_an_upload_goes_on_after_a_restart(open_blobs: Open) -> None:
+async def test_upload_resumes_after_a_restart(open_blobs: Open) -> None:
     upload = await open_blobs().begin(_SHA, len(_DATA))
     await upload.append(0, _DATA[:50_000])
     again = open_blobs()
@@ -97,12 +97,12 @@ async def test_an_upload_goes_on_after_a_restart(open_blobs: Open) -> None:
     assert await _read(again) == _DATA
 
 
-async def test_a_finished_blob_is_there_after_a_restart(open_blobs: Open) -> None:
+async def test_finished_blob_survives_a_restart(open_blobs: Open) -> None:
     await _upload(open_blobs())
     assert await _read(open_blobs()) == _DATA
 
 
-async def test_a_wrong_offset_is_told_the_right_one(blobs: BlobStore) -> None:
+async def test_wrong_offset_reports_the_expected_one(blobs: BlobStore) -> None:
     upload = await blobs.begin(_SHA, len(_DATA))
     await upload.append(0, _DATA[:10])
     for wrong in (0, 9, 11):
@@ -113,7 +113,7 @@ async def test_a_wrong_offset_is_told_the_right_one(blobs: BlobStore) -> None:
     assert await upload.append(10, _DATA[10:20]) == 20
 
 
-async def test_two_appends_at_one_offset_write_once(blobs: BlobStore) -> None:
+async def test_concurrent_appends_at_one_offset_write_once(blobs: BlobStore) -> None:
     first, second = [await blobs.begin(_SHA, len(_DATA)) for _ in range(2)]
     outcomes = await asyncio.gather(
         first.append(0, _DATA[:1000]), second.append(0, _DATA[:1000]), return_exceptions=True
@@ -122,7 +122,7 @@ async def test_two_appends_at_one_offset_write_once(blobs: BlobStore) -> None:
     assert (await blobs.begin(_SHA, len(_DATA))).offset == 1000
 
 
-async def test_bytes_with_another_digest_are_refused_and_forgotten(blobs: BlobStore) -> None:
+async def test_upload_with_a_wrong_digest_is_discarded(blobs: BlobStore) -> None:
     upload = await blobs.begin(_OTHER, 5)
     await upload.append(0, b"wrong")
     with pytest.raises(IntertieError) as caught:
@@ -134,7 +134,7 @@ async def test_bytes_with_another_digest_are_refused_and_forgotten(blobs: BlobSt
     assert await blobs.get(_OTHER, 10) == b"other"
 
 
-async def test_finishing_early_is_told_where_to_go_on(blobs: BlobStore) -> None:
+async def test_early_finish_reports_the_resume_offset(blobs: BlobStore) -> None:
     upload = await blobs.begin(_SHA, len(_DATA))
     await upload.append(0, _DATA[:10])
     with pytest.raises(IntertieError) as caught:
@@ -143,7 +143,7 @@ async def test_finishing_early_is_told_where_to_go_on(blobs: BlobStore) -> None:
     assert caught.value.metadata["expected_offset"] == "10"
 
 
-async def test_finishing_and_uploading_again_change_nothing(blobs: BlobStore) -> None:
+async def test_repeated_upload_and_finish_are_idempotent(blobs: BlobStore) -> None:
     await _upload(blobs)
     upload = await blobs.begin(_SHA, len(_DATA))
     assert upload.offset == upload.size
@@ -155,7 +155,7 @@ async def test_finishing_and_uploading_again_change_nothing(blobs: BlobStore) ->
     assert [violation.field for violation in caught.value.fields] == ["size_bytes"]
 
 
-async def test_one_owner_cannot_spoil_what_another_uploads(blobs: BlobStore) -> None:
+async def test_one_owner_cannot_corrupt_the_upload_of_another(blobs: BlobStore) -> None:
     spoiler = await blobs.begin(_SHA, len(_DATA), owner="projects/bad")
     await spoiler.append(0, b"x" * 1000)
     assert (await blobs.begin(_SHA, len(_DATA), owner="projects/good")).offset == 0
@@ -164,7 +164,7 @@ async def test_one_owner_cannot_spoil_what_another_uploads(blobs: BlobStore) -> 
     await spoiler.finish()
 
 
-async def test_what_is_over_a_limit_is_refused(blobs: BlobStore) -> None:
+async def test_size_limits_are_enforced(blobs: BlobStore) -> None:
     with pytest.raises(IntertieError) as caught:
         await blobs.begin(_SHA, 1_000_001)
     assert _reason(caught) is Reason.TOO_LARGE
@@ -183,9 +183,7 @@ async def test_what_is_over_a_limit_is_refused(blobs: BlobStore) -> None:
     assert _reason(caught) is Reason.TOO_LARGE
 
 
-async def test_unfinished_uploads_are_bounded_and_given_up_by_age(
-    blobs: BlobStore, tmp_path: Path
-) -> None:
+async def test_unfinished_uploads_are_limited_and_expire(blobs: BlobStore, tmp_path: Path) -> None:
     digests = [hashlib.sha256(b"%d" % i).hexdigest() for i in range(4)]
     for sha256 in digests[:3]:
         await (await blobs.begin(sha256, 10)).append(0, b"part")
@@ -206,7 +204,7 @@ async def test_unfinished_uploads_are_bounded_and_given_up_by_age(
     await blobs.begin(digests[3], 10)
 
 
-async def test_an_owner_has_so_many_unfinished_uploads_and_others_are_not_touched(
+async def test_upload_count_is_limited_per_owner(
     tmp_path: Path,
 ) -> None:
     limits = BlobLimits(max_owner_uploads=2)
@@ -217,16 +215,16 @@ async def test_an_owner_has_so_many_unfinished_uploads_and_others_are_not_touche
     with pytest.raises(IntertieError) as caught:
         await blobs.begin(digests[2], 10, owner="ann")
     assert _reason(caught) is Reason.QUOTA_EXCEEDED
-    await blobs.begin(digests[1], 10, owner="ann")  # its own goes on
+    await blobs.begin(digests[1], 10, owner="ann")  # an existing upload can resume
     await blobs.begin(digests[2], 10, owner="bob")
     await blobs.collect_uploads(before_utc_ms=1 << 50)
     await blobs.begin(digests[2], 10, owner="ann")
 
 
-async def test_an_owner_has_so_many_unfinished_bytes(tmp_path: Path) -> None:
+async def test_unfinished_bytes_are_limited_per_owner(tmp_path: Path) -> None:
     blobs = BlobStore(str(tmp_path), limits=BlobLimits(max_owner_bytes=300_000))
     first = await blobs.begin(_OTHER, 200_000, owner="ann")
-    second = await blobs.begin(_SHA, len(_DATA), owner="ann")  # nothing has come yet
+    second = await blobs.begin(_SHA, len(_DATA), owner="ann")  # no data has been uploaded yet
     await first.append(0, b"x" * 200_000)
     await second.append(0, _DATA[:100_000])
     with pytest.raises(IntertieError) as caught:
@@ -237,17 +235,17 @@ async def test_an_owner_has_so_many_unfinished_bytes(tmp_path: Path) -> None:
     assert _reason(caught) is Reason.QUOTA_EXCEEDED
     await _upload(blobs, owner="bob")
     with pytest.raises(IntertieError):
-        await first.finish()  # its bytes are not those of the digest: it is given up
+        await first.finish()  # digest mismatch: the upload is discarded
     assert await second.append(100_000, _DATA[100_000:110_000]) == 110_000
 
 
-async def test_a_finished_upload_counts_no_more(tmp_path: Path) -> None:
+async def test_finished_upload_does_not_count_against_the_quota(tmp_path: Path) -> None:
     blobs = BlobStore(str(tmp_path), limits=BlobLimits(max_owner_uploads=1))
     for data in (b"one", b"two", b"three"):
         await _upload(blobs, data, owner="ann")
 
 
-async def test_whoever_must_prove_brings_every_byte_and_learns_nothing_before(
+async def test_prove_requires_all_data_and_hides_an_existing_blob(
     blobs: BlobStore,
 ) -> None:
     await _upload(blobs)
@@ -256,7 +254,7 @@ async def test_whoever_must_prove_brings_every_byte_and_learns_nothing_before(
     with pytest.raises(IntertieError) as caught:
         await upload.finish()
     assert _reason(caught) is Reason.OFFSET_MISMATCH
-    wrong = await blobs.begin(_SHA, 3, owner="eve2", prove=True)  # no word about the real size
+    wrong = await blobs.begin(_SHA, 3, owner="eve2", prove=True)  # the real size stays hidden
     await wrong.append(0, b"abc")
     with pytest.raises(IntertieError) as caught:
         await wrong.finish()
@@ -268,7 +266,7 @@ async def test_whoever_must_prove_brings_every_byte_and_learns_nothing_before(
     assert await _read(blobs) == _DATA
 
 
-async def test_bytes_are_checked_while_others_hold_the_blob_and_appear_when_they_are_done(
+async def test_finish_verifies_without_the_blob_lock_and_publishes_with_it(
     blobs: BlobStore,
 ) -> None:
     wrong = await blobs.begin(_OTHER, 5, owner="eve")
@@ -291,16 +289,16 @@ async def test_bytes_are_checked_while_others_hold_the_blob_and_appear_when_they
     assert seen == [b"other"]
 
 
-async def test_a_blob_that_goes_while_it_is_uploaded_again_has_to_come_again(
+async def test_blob_deleted_during_a_repeated_upload_must_be_uploaded_again(
     blobs: BlobStore,
 ) -> None:
     early = await blobs.begin(_OTHER, 5, owner="ann")
-    await early.append(0, b"wrong")  # never checked: the blob comes from another owner
+    await early.append(0, b"wrong")  # never verified, because another owner finishes first
     await _upload(blobs, b"other")
-    upload = await blobs.begin(_OTHER, 5)  # it is there: nothing has to come
+    upload = await blobs.begin(_OTHER, 5)  # the blob exists, so no data is needed
     async with blobs.lock(_OTHER):
         finishing = [asyncio.create_task(u.finish()) for u in (early, upload)]
-        await asyncio.wait(finishing, timeout=0.2)  # both have seen it by now, or soon will
+        await asyncio.wait(finishing, timeout=0.2)  # let both reach the blob lock
         await blobs.delete(_OTHER)
     for task in finishing:
         with pytest.raises(IntertieError) as caught:
@@ -309,7 +307,7 @@ async def test_a_blob_that_goes_while_it_is_uploaded_again_has_to_come_again(
     assert not (await blobs.stat([_OTHER]))[0].exists
 
 
-async def test_what_is_not_known_to_the_caller_is_not_there(blobs: BlobStore) -> None:
+async def test_stat_hides_blobs_that_are_not_visible(blobs: BlobStore) -> None:
     await _upload(blobs)
     (hidden,) = await blobs.stat([_SHA], owner="eve", visible=())
     assert hidden == BlobStat(_SHA, exists=False, size=0)
@@ -317,7 +315,7 @@ async def test_what_is_not_known_to_the_caller_is_not_there(blobs: BlobStore) ->
     assert shown == BlobStat(_SHA, exists=True, size=len(_DATA))
 
 
-async def test_blobs_are_listed_by_when_they_came(blobs: BlobStore) -> None:
+async def test_blobs_are_listed_by_age(blobs: BlobStore) -> None:
     await _upload(blobs)
     await _upload(blobs, b"other")
     await blobs.begin("0" * 64, 5)
@@ -325,7 +323,7 @@ async def test_blobs_are_listed_by_when_they_came(blobs: BlobStore) -> None:
     assert not [sha256 async for sha256 in blobs.list_older_than(1_000)]
 
 
-async def test_an_upload_that_was_given_up_starts_again(blobs: BlobStore) -> None:
+async def test_discarded_upload_restarts_from_zero(blobs: BlobStore) -> None:
     upload = await blobs.begin(_SHA, len(_DATA))
     await upload.append(0, _DATA[:10])
     await blobs.collect_uploads(before_utc_ms=1 << 50)
@@ -345,7 +343,7 @@ async def test_a_deleted_blob_is_gone(blobs: BlobStore) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"other", _DATA], ids=["empty", "small", "large"])
-async def test_small_blobs_are_put_and_got_at_once(blobs: BlobStore, data: bytes) -> None:
+async def test_put_and_get_round_trip(blobs: BlobStore, data: bytes) -> None:
     sha256 = await blobs.put(data)
     assert sha256 == hashlib.sha256(data).hexdigest()
     assert await blobs.get(sha256, 1_000_000) == data
@@ -355,7 +353,7 @@ async def test_small_blobs_are_put_and_got_at_once(blobs: BlobStore, data: bytes
 @pytest.mark.parametrize(
     "digest", ["", "../" * 20 + "etc/passwd", _SHA.upper(), _SHA[:-1], _SHA + "\n", _SHA + "0"]
 )
-async def test_only_digests_become_file_names(blobs: BlobStore, digest: str) -> None:
+async def test_malformed_digests_are_rejected(blobs: BlobStore, digest: str) -> None:
     with pytest.raises(IntertieError) as caught:
         await blobs.begin(digest, 1)
     assert _reason(caught) is Reason.INVALID_FIELD
@@ -369,19 +367,19 @@ async def test_only_digests_become_file_names(blobs: BlobStore, digest: str) -> 
 
 @settings(max_examples=15, deadline=None)
 @given(data=st.binary(max_size=2000), cuts=st.lists(st.integers(1, 500), max_size=6))
-async def test_any_cut_of_an_upload_gives_the_same_blob(
+async def test_any_split_of_an_upload_gives_the_same_blob(
     tmp_path_factory: pytest.TempPathFactory, data: bytes, cuts: list[int]
 ) -> None:
     root = str(tmp_path_factory.mktemp("cuts"))
     sha256 = hashlib.sha256(data).hexdigest()
-    for cut in [*cuts, 2000]:  # every piece by a new process, as it were
+    for cut in [*cuts, 2000]:  # a new store for each piece simulates restarts
         piece = await BlobStore(root).begin(sha256, len(data))
         await piece.append(piece.offset, data[piece.offset : piece.offset + cut])
     await (await BlobStore(root).begin(sha256, len(data))).finish()
     assert await BlobStore(root).get(sha256, 2000) == data
 
 
-async def test_directories_and_files_are_for_their_owner_only(tmp_path: Path) -> None:
+async def test_directories_and_files_are_private(tmp_path: Path) -> None:
     blobs = BlobStore(str(tmp_path / "blobs"))
     await _upload(blobs)
     await blobs.begin(_OTHER, 5)
@@ -401,19 +399,19 @@ async def test_negative_sizes_and_offsets_name_the_field(tmp_path: Path) -> None
         assert [violation.field for violation in caught.value.fields] == [field]
 
 
-async def test_a_root_elsewhere_needs_a_local_directory_for_uploads() -> None:
+async def test_remote_root_requires_a_staging_directory() -> None:
     with pytest.raises(IntertieError) as caught:
         BlobStore("memory://somewhere")
     assert [violation.field for violation in caught.value.fields] == ["staging"]
 
 
-async def test_a_root_that_cannot_be_made_is_the_worlds_fault(tmp_path: Path) -> None:
+async def test_root_that_cannot_be_created_is_unavailable(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(StoreUnavailableError, match="file"):
         BlobStore(str(tmp_path / "file"))
 
 
-async def test_a_full_disk_refuses_bytes_and_keeps_the_offset(small_disk: Path) -> None:
+async def test_full_disk_rejects_data_and_keeps_the_offset(small_disk: Path) -> None:
     ballast = small_disk / "ballast"
     ballast.write_bytes(b"x" * 3_000_000)
     blobs = BlobStore(str(small_disk / "blobs"))

@@ -1,4 +1,4 @@
-"""Change logs are chained as they are written, over any store and after whatever befell it."""
+"""Change logs stay hash-chained on every store, across restarts and failures."""
 
 from collections.abc import Awaitable, Callable, Sequence
 
@@ -31,7 +31,7 @@ def _assert_chained(found: Sequence[StoredEvent], before: bytes = GENESIS) -> No
         assert event.link == before, f"entry {event.seq} does not follow"
 
 
-async def test_entries_come_back_as_given_and_linked_to_those_before(store: Store) -> None:
+async def test_entries_are_read_back_unchanged_with_their_links(store: Store) -> None:
     chained = ChainedStore(store)
     head = await chained.acquire(3)
     await chained.commit([ShardCommit(3, head.epoch, 1, events=_events("a", "b"))])
@@ -45,7 +45,7 @@ async def test_entries_come_back_as_given_and_linked_to_those_before(store: Stor
     _assert_chained(found)
 
 
-async def test_the_chain_goes_on_after_a_restart(store: Store, reopen: Reopen) -> None:
+async def test_chain_continues_after_a_restart(store: Store, reopen: Reopen) -> None:
     head = await store.acquire(0)
     await ChainedStore(store).commit([ShardCommit(0, head.epoch, 1, events=_events("a", "b"))])
     again = ChainedStore(await reopen())
@@ -56,7 +56,7 @@ async def test_the_chain_goes_on_after_a_restart(store: Store, reopen: Reopen) -
 
 
 @pytest.mark.parametrize("fault", [Fault.FAIL_BEFORE, Fault.FAIL_AFTER])
-async def test_the_chain_goes_on_after_a_commit_of_unknown_outcome(fault: Fault) -> None:
+async def test_chain_continues_after_a_commit_with_unknown_outcome(fault: Fault) -> None:
     faulty = FaultyStore(MemoryStore())
     chained = ChainedStore(faulty)
     head = await chained.acquire(0)
@@ -69,7 +69,7 @@ async def test_the_chain_goes_on_after_a_commit_of_unknown_outcome(fault: Fault)
     _assert_chained(await chained.events(0, 0, limit=9))
 
 
-async def test_two_owners_in_turns_write_one_chain() -> None:
+async def test_alternating_owners_write_one_chain() -> None:
     inner = MemoryStore()
     first, second = ChainedStore(inner), ChainedStore(inner)
     for number, owner in enumerate([first, second, first, second], start=1):
@@ -80,7 +80,7 @@ async def test_two_owners_in_turns_write_one_chain() -> None:
     _assert_chained(await first.events(0, 0, limit=9))
 
 
-async def test_entries_from_before_the_chain_are_read_as_they_are_and_have_no_link() -> None:
+async def test_unchained_entries_are_read_without_a_link() -> None:
     old = MemoryStore()
     head = await old.acquire(0)
     await old.commit([ShardCommit(0, head.epoch, 1, events=_events("a", "b"))])

@@ -1,4 +1,4 @@
-"""What a commit promises: all or nothing, one owner, dense numbers, unique names."""
+"""Commits are atomic, fenced by epoch, numbered without gaps, and keep names unique."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def _events(*keys: str) -> list[Event]:
     return [Event(key, "projects/a", key.encode()) for key in keys]
 
 
-async def _standing(store: Store, space: str, name: str) -> Claim | None:
+async def _get_claim(store: Store, space: str, name: str) -> Claim | None:
     return (await store.claims([(space, name)])).get((space, name))
 
 
@@ -33,21 +33,21 @@ async def test_a_new_shard_starts_at_epoch_1_without_changes(store: Store) -> No
     assert await store.last_seq(5) == 0
 
 
-async def test_acquiring_again_bumps_the_epoch_and_keeps_the_number(store: Store) -> None:
+async def test_acquire_increments_the_epoch_and_keeps_the_sequence_number(store: Store) -> None:
     await store.acquire(0)
     await store.commit([ShardCommit(0, 1, 1, events=_events("a", "b"))])
     head = await store.acquire(0)
     assert (head.epoch, head.last_seq) == (2, 2)
 
 
-async def test_an_owner_takes_its_shard_anew_but_not_from_its_successor(store: Store) -> None:
+async def test_conditional_acquire_fails_after_another_owner_acquired(store: Store) -> None:
     mine = await store.acquire(0)
     mine = await store.acquire(0, mine.epoch)
     assert mine.epoch == 2
     await store.acquire(0)
-    for held in (1, 2, 4):
+    for epoch in (1, 2, 4):
         with pytest.raises(FencedError):
-            await store.acquire(0, held)
+            await store.acquire(0, epoch)
     with pytest.raises(FencedError):
         await store.acquire(7, 1)
     await store.commit([ShardCommit(0, 3, 1, events=_events("a"))])
@@ -62,15 +62,15 @@ async def test_a_commit_is_read_back_whole(store: Store) -> None:
     ]
     await store.commit([ShardCommit(0, 1, 1, changes, _events("t1"))])
     assert await store.get(0, "task", "t1") == b"\x00\xffbody"
-    assert await _standing(store, "request", "r1") == _claim("r1")
+    assert await _get_claim(store, "request", "r1") == _claim("r1")
     (event,) = await store.events(0, 0, limit=10)
     assert (event.shard, event.seq, event.key) == (0, 1, "t1")
     assert (event.scope, event.body) == ("projects/a", b"t1")
 
 
-async def test_what_was_never_written_is_none(store: Store) -> None:
+async def test_missing_data_reads_as_empty(store: Store) -> None:
     assert await store.get(0, "task", "none") is None
-    assert await _standing(store, "request", "none") is None
+    assert await _get_claim(store, "request", "none") is None
     assert await store.last_seq(9) == 0
     assert list(await store.events(9, 0, limit=10)) == []
 
@@ -100,7 +100,7 @@ async def test_a_commit_without_events_is_fenced_too(store: Store) -> None:
 
 
 @pytest.mark.parametrize("epoch", [0, 1, 2])
-async def test_a_shard_that_nobody_acquired_refuses_every_epoch(store: Store, epoch: int) -> None:
+async def test_unacquired_shard_rejects_every_epoch(store: Store, epoch: int) -> None:
     for events in ([], _events("a")):
         with pytest.raises(FencedError):
             await store.commit([ShardCommit(3, epoch, 1, [Put("k", "a", b"")], events)])
@@ -113,10 +113,10 @@ async def test_a_gap_or_overlap_in_numbers_is_fenced(store: Store, first_seq: in
     with pytest.raises(FencedError):
         await store.commit([ShardCommit(0, 1, first_seq, [_claim("r")], _events("c"))])
     assert await store.last_seq(0) == 2
-    assert await _standing(store, "request", "r") is None
+    assert await _get_claim(store, "request", "r") is None
 
 
-async def test_one_fenced_shard_undoes_the_others_of_the_commit(store: Store) -> None:
+async def test_one_fenced_shard_aborts_the_whole_commit(store: Store) -> None:
     await store.acquire(0)
     await store.acquire(1)
     await store.acquire(1)
@@ -126,12 +126,12 @@ async def test_one_fenced_shard_undoes_the_others_of_the_commit(store: Store) ->
         with pytest.raises(FencedError):
             await store.commit(commits)
     assert await store.get(0, "task", "t") is None
-    assert await _standing(store, "request", "r") is None
+    assert await _get_claim(store, "request", "r") is None
     assert (await store.last_seq(0), await store.last_seq(1)) == (0, 0)
     await store.commit([good])
 
 
-async def test_one_commit_may_carry_a_shard_twice_in_sequence(store: Store) -> None:
+async def test_commit_may_include_a_shard_twice(store: Store) -> None:
     await store.acquire(0)
     first = ShardCommit(0, 1, 1, [Put("task", "t", b"1")], _events("a", "b"))
     second = ShardCommit(0, 1, 3, [Put("task", "t", b"2")], _events("c"))
@@ -155,7 +155,7 @@ async def test_the_last_change_of_a_row_wins(store: Store) -> None:
     await store.commit([ShardCommit(0, 1, 0, [Delete("k", "never there")])])
 
 
-async def test_a_delete_spares_the_same_key_elsewhere(store: Store) -> None:
+async def test_delete_affects_only_its_shard_and_kind(store: Store) -> None:
     await store.acquire(0)
     await store.acquire(1)
     puts = [Put("k", "a", b"1"), Put("other", "a", b"2")]
@@ -166,7 +166,7 @@ async def test_a_delete_spares_the_same_key_elsewhere(store: Store) -> None:
     assert await store.get(1, "k", "a") == b"1"
 
 
-async def test_a_taken_claim_undoes_the_commit_and_is_told(store: Store) -> None:
+async def test_conflicting_claim_aborts_the_commit(store: Store) -> None:
     await store.acquire(0)
     await store.commit([ShardCommit(0, 1, 1, [_claim("r1", "first")], _events("a"))])
     changes: list[Change] = [
@@ -178,7 +178,7 @@ async def test_a_taken_claim_undoes_the_commit_and_is_told(store: Store) -> None
     with pytest.raises(ConflictError) as caught:
         await store.commit([ShardCommit(0, 1, 2, changes, _events("b"))])
     assert caught.value.claim == _claim("r1", "first")
-    assert await _standing(store, "request", "r0") is None
+    assert await _get_claim(store, "request", "r0") is None
     assert await store.get(0, "task", "t") is None
     assert await store.last_seq(0) == 1
     await store.commit([ShardCommit(0, 1, 2, [_claim("r0")], _events("b"))])
@@ -192,10 +192,10 @@ async def test_a_name_claimed_twice_in_one_commit_conflicts_with_the_first(store
     with pytest.raises(ConflictError) as caught:
         await store.commit([first, second])
     assert caught.value.claim == _claim("r", "first")
-    assert await _standing(store, "request", "r") is None
+    assert await _get_claim(store, "request", "r") is None
 
 
-async def test_the_first_claim_in_order_is_the_one_told(store: Store) -> None:
+async def test_first_conflicting_claim_is_reported(store: Store) -> None:
     await store.acquire(0)
     await store.commit([ShardCommit(0, 1, 0, [_claim("a"), _claim("b")])])
     with pytest.raises(ConflictError) as caught:
@@ -203,14 +203,14 @@ async def test_the_first_claim_in_order_is_the_one_told(store: Store) -> None:
     assert caught.value.claim.name == "b"
 
 
-async def test_spaces_of_claims_are_apart(store: Store) -> None:
+async def test_claim_spaces_are_independent(store: Store) -> None:
     await store.acquire(0)
     claims = [_claim("r", space="request"), _claim("r", space="rid")]
     await store.commit([ShardCommit(0, 1, 0, claims)])
-    assert await _standing(store, "rid", "r") == claims[1]
+    assert await _get_claim(store, "rid", "r") == claims[1]
 
 
-async def test_a_fence_is_told_before_a_conflict(store: Store) -> None:
+async def test_fence_is_reported_before_a_conflict(store: Store) -> None:
     await store.acquire(0)
     await store.commit([ShardCommit(0, 1, 0, [_claim("r")])])
     await store.acquire(0)
@@ -218,8 +218,8 @@ async def test_a_fence_is_told_before_a_conflict(store: Store) -> None:
         await store.commit([ShardCommit(0, 1, 0, [_claim("r")])])
 
 
-async def test_a_large_commit_is_one_commit(store: Store) -> None:
-    count = 777  # no power of two: every size of statement is used
+async def test_large_commit_is_atomic(store: Store) -> None:
+    count = 777
     await store.acquire(0)
     puts = [Put("leaf", f"{i:04}", b"%d" % i) for i in range(count)]
     claims = [_claim(f"{i}", space="rid") for i in range(count)]
@@ -231,6 +231,6 @@ async def test_a_large_commit_is_one_commit(store: Store) -> None:
     with pytest.raises(ConflictError) as caught:
         await store.commit([ShardCommit(0, 1, 0, taken)])
     assert caught.value.claim == claims[-1]
-    assert await _standing(store, "rid", "new 0") is None
+    assert await _get_claim(store, "rid", "new 0") is None
     await store.commit([ShardCommit(0, 1, 0, [Delete("leaf", key) for key in keys[1:]])])
     assert [row.key async for row in store.scan(0, "leaf")] == ["0000"]

@@ -1,4 +1,4 @@
-"""The faults that the faulty store injects, each seen from its caller's side."""
+"""The faults that `FaultyStore` injects, as its caller sees them."""
 
 import asyncio
 
@@ -35,7 +35,7 @@ async def test_a_failure_after_the_commit_has_applied_it(faulty: FaultyStore) ->
     assert await faulty.last_seq(0) == 1
 
 
-async def test_a_fence_is_another_owner(faulty: FaultyStore) -> None:
+async def test_fence_fault_simulates_another_owner(faulty: FaultyStore) -> None:
     faulty.inject(Fault.FENCE)
     with pytest.raises(FencedError):
         await faulty.commit(_FIRST)
@@ -52,7 +52,7 @@ async def test_a_delayed_commit_waits_for_its_release(faulty: FaultyStore) -> No
     assert await faulty.get(0, "task", "t") == b"x"
 
 
-async def test_faults_strike_in_order_one_commit_each(faulty: FaultyStore) -> None:
+async def test_faults_apply_in_order_to_one_commit_each(faulty: FaultyStore) -> None:
     faulty.inject(Fault.NONE, Fault.FAIL_BEFORE)
     await faulty.commit(_FIRST)
     assert faulty.pending == 1
@@ -61,7 +61,7 @@ async def test_faults_strike_in_order_one_commit_each(faulty: FaultyStore) -> No
     await faulty.commit([])
 
 
-async def test_an_unreachable_store_answers_nothing_until_it_is_back(faulty: FaultyStore) -> None:
+async def test_unreachable_store_fails_until_it_is_reachable_again(faulty: FaultyStore) -> None:
     faulty.unreachable = True
     with pytest.raises(StoreUnavailableError):
         await faulty.commit(_FIRST)

@@ -1,4 +1,4 @@
-"""What the journal on disk survives: torn lines, damage, other versions, full disks, growth."""
+"""The journal file: incomplete lines, corruption, format versions, full disks and compaction."""
 
 import itertools
 from pathlib import Path
@@ -41,9 +41,7 @@ async def three_rows(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("cut", [1, 5, 20])
-async def test_a_torn_last_line_is_a_commit_that_nobody_was_told_of(
-    three_rows: Path, cut: int
-) -> None:
+async def test_incomplete_last_line_is_dropped(three_rows: Path, cut: int) -> None:
     data = three_rows.read_bytes()
     three_rows.write_bytes(data[:-cut])
     store = JournalStore(three_rows.parent)
@@ -56,32 +54,32 @@ async def test_a_torn_last_line_is_a_commit_that_nobody_was_told_of(
     await again.close()
 
 
-async def test_damage_before_the_end_is_refused_and_left_as_it_is(three_rows: Path) -> None:
+async def test_corrupt_journal_is_refused_and_left_unchanged(three_rows: Path) -> None:
     lines = three_rows.read_bytes().split(b"\n")
     lines[3] = lines[3][:-2] + b"??"
     damaged = b"\n".join(lines)
     three_rows.write_bytes(damaged)
-    with pytest.raises(IntertieError, match="line 4 does not check") as refusal:
+    with pytest.raises(IntertieError, match="line 4 is invalid") as refusal:
         JournalStore(three_rows.parent)
     assert refusal.value.reason is Reason.CONFIG_INVALID
     assert three_rows.read_bytes() == damaged
 
 
 async def test_a_journal_of_a_newer_version_is_refused(tmp_path: Path) -> None:
-    header = b'{"v":2}'
+    header = b'{"v":3}'
     (tmp_path / "journal").write_bytes(journal._line(header))
     with pytest.raises(IntertieError) as refusal:
         JournalStore(tmp_path)
     assert refusal.value.reason is Reason.STATE_DIR_NEWER
 
 
-async def test_a_file_that_is_no_journal_is_refused(tmp_path: Path) -> None:
+async def test_file_without_a_journal_header_is_refused(tmp_path: Path) -> None:
     (tmp_path / "journal").write_text("something else\n")
     with pytest.raises(IntertieError, match="header"):
         JournalStore(tmp_path)
 
 
-async def test_a_directory_serves_one_process(three_rows: Path) -> None:
+async def test_directory_is_locked_for_one_process(three_rows: Path) -> None:
     store = JournalStore(three_rows.parent)
     with pytest.raises(IntertieError) as refusal:
         JournalStore(three_rows.parent)
@@ -90,9 +88,7 @@ async def test_a_directory_serves_one_process(three_rows: Path) -> None:
     await JournalStore(three_rows.parent).close()
 
 
-async def test_an_outgrown_journal_is_rewritten_without_losing_a_row(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_compaction_keeps_all_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "COMPACT_FROM_BYTES", 10_000)
     store = JournalStore(tmp_path)
     head = await store.acquire(0)
@@ -110,7 +106,7 @@ async def test_an_outgrown_journal_is_rewritten_without_losing_a_row(
     await again.close()
 
 
-async def test_a_full_disk_refuses_commits_and_recovers_with_room(small_disk: Path) -> None:
+async def test_full_disk_fails_commits_until_space_is_freed(small_disk: Path) -> None:
     store = JournalStore(small_disk / "state")
     head = await store.acquire(0)
     await commit(store, head.epoch, "before")
@@ -138,3 +134,15 @@ async def test_rows_hold_any_bytes(tmp_path: Path) -> None:
     again = JournalStore(tmp_path)
     assert await again.get(0, "k", "k\n\u2028") == body
     await again.close()
+
+
+async def test_journal_of_intertie_0_1_is_refused_and_left_unchanged(tmp_path: Path) -> None:
+    old = journal._line(b'{"v":1}')
+    (tmp_path / "journal").write_bytes(old)
+
+    with pytest.raises(IntertieError) as caught:
+        JournalStore(tmp_path)
+
+    assert caught.value.reason is Reason.STATE_DIR_OLDER
+    assert str(tmp_path) in caught.value.message
+    assert (tmp_path / "journal").read_bytes() == old

@@ -1,4 +1,4 @@
-"""What reads promise: order, bounds, limits, cursors, retention, persistence."""
+"""Store reads: ordering, bounds, limits, cursors, retention and persistence."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -19,12 +19,12 @@ from intertie.ports import (
 Reopen = Callable[[], Awaitable[Store]]
 
 
-async def _standing(store: Store, space: str, name: str) -> Claim | None:
+async def _get_claim(store: Store, space: str, name: str) -> Claim | None:
     return (await store.claims([(space, name)])).get((space, name))
 
 
 async def _listed(store: Store) -> None:
-    """Five rows of one scope over three shards, and rows that belong to other lists."""
+    """Write five rows of one scope across three shards, and some rows of other lists."""
     for shard in range(3):
         await store.acquire(shard)
     await store.commit(
@@ -83,7 +83,7 @@ async def test_a_listed_row_is_read_back_whole(store: Store) -> None:
     assert (row.scope, row.ord, row.body) == ("projects/b", "x", b"x")
 
 
-async def test_a_row_without_an_order_is_in_no_list(store: Store) -> None:
+async def test_row_without_ord_is_not_listed(store: Store) -> None:
     await _listed(store)
     assert await store.get(2, "task", "unlisted") == b""
     assert "unlisted" not in [
@@ -126,7 +126,7 @@ async def test_scan_gives_one_kind_of_one_shard_in_key_order(store: Store) -> No
     assert [row.key async for row in store.scan(0, "task")] == sorted(keys)
 
 
-async def test_scan_goes_past_a_page(store: Store) -> None:
+async def test_scan_reads_several_pages(store: Store) -> None:
     await store.acquire(0)
     keys = [f"{i:05}" for i in range(2000)]
     await store.commit([ShardCommit(0, 1, 0, [Put("task", key, b"") for key in keys])])
@@ -146,41 +146,41 @@ async def test_events_are_read_by_cursor(store: Store) -> None:
     assert await store.last_seq(0) == 10
 
 
-async def test_claims_are_looked_up_many_at_once(store: Store) -> None:
+async def test_claims_are_looked_up_in_bulk(store: Store) -> None:
     await store.acquire(0)
     made = [Claim(space, f"{i}", "d", "", 0) for i in range(300) for space in ("a", "b")]
     await store.commit([ShardCommit(0, 1, 0, made)])
-    asked = [("a", f"{i}") for i in range(250, 350)] + [("b", "7"), ("b", "7"), ("c", "7")]
-    found = await store.claims(asked)
+    requested = [("a", f"{i}") for i in range(250, 350)] + [("b", "7"), ("b", "7"), ("c", "7")]
+    found = await store.claims(requested)
     assert set(found) == {("a", f"{i}") for i in range(250, 300)} | {("b", "7")}
     assert found["b", "7"] == Claim("b", "7", "d", "", 0)
     assert await store.claims([]) == {}
 
 
-async def test_forgetting_drops_the_oldest_claims_first(store: Store) -> None:
+async def test_purge_deletes_the_oldest_claims_first(store: Store) -> None:
     await store.acquire(0)
     claims = [Claim("request", f"r{i}", "", "", utc_ms=i) for i in (3, 1, 4, 2)]
     other = Claim("rid", "kept", "", "", utc_ms=0)
     await store.commit([ShardCommit(0, 1, 0, [*claims, other])])
     assert await store.purge_claims("request", 4, limit=2) == 2
-    assert await _standing(store, "request", "r2") is None
-    assert await _standing(store, "request", "r3") is not None
+    assert await _get_claim(store, "request", "r2") is None
+    assert await _get_claim(store, "request", "r3") is not None
     assert await store.purge_claims("request", 4, limit=2) == 1
     assert await store.purge_claims("request", 4, limit=2) == 0
-    assert await _standing(store, "request", "r4") is not None
-    assert await _standing(store, "rid", "kept") is not None
+    assert await _get_claim(store, "request", "r4") is not None
+    assert await _get_claim(store, "rid", "kept") is not None
 
 
-async def test_a_forgotten_name_can_be_claimed_again(store: Store) -> None:
+async def test_purged_name_can_be_claimed_again(store: Store) -> None:
     await store.acquire(0)
     old, new = (Claim("request", "r", digest, "", utc_ms=1) for digest in ("old", "new"))
     await store.commit([ShardCommit(0, 1, 0, [old])])
     await store.purge_claims("request", 2, limit=10)
     await store.commit([ShardCommit(0, 1, 0, [new])])
-    assert await _standing(store, "request", "r") == new
+    assert await _get_claim(store, "request", "r") == new
 
 
-async def test_everything_is_there_after_a_restart(store: Store, reopen: Reopen) -> None:
+async def test_all_data_survives_a_restart(store: Store, reopen: Reopen) -> None:
     await store.acquire(0)
     claim = Claim("request", "r", "d", "t", 5)
     changes: list[Change] = [Put("task", "t", b"body", "projects/a", "1"), claim]
@@ -188,7 +188,7 @@ async def test_everything_is_there_after_a_restart(store: Store, reopen: Reopen)
     again = await reopen()
     try:
         assert await again.get(0, "task", "t") == b"body"
-        assert await _standing(again, "request", "r") == claim
+        assert await _get_claim(again, "request", "r") == claim
         assert await _names(again) == "1"
         head = await again.acquire(0)
         assert (head.epoch, head.last_seq) == (2, 1)
@@ -199,7 +199,7 @@ async def test_everything_is_there_after_a_restart(store: Store, reopen: Reopen)
         await again.close()
 
 
-async def test_a_closed_store_says_so_and_closes_twice(store: Store) -> None:
+async def test_closed_store_is_unavailable_and_close_is_idempotent(store: Store) -> None:
     await store.acquire(0)
     await store.close()
     await store.close()
@@ -211,16 +211,14 @@ async def test_a_closed_store_says_so_and_closes_twice(store: Store) -> None:
         await store.acquire(0)
 
 
-async def test_commits_begun_together_are_all_applied(store: Store) -> None:
+async def test_concurrent_commits_are_all_applied(store: Store) -> None:
     await store.acquire(0)
     puts = [[Put("task", f"{i}", b"")] for i in range(50)]
     await asyncio.gather(*(store.commit([ShardCommit(0, 1, 0, put)]) for put in puts))
     assert len([row async for row in store.scan(0, "task")]) == 50
 
 
-async def test_old_changes_are_forgotten_by_number_and_the_newest_stays(
-    store: Store, reopen: Reopen
-) -> None:
+async def test_purge_deletes_old_events_and_keeps_the_newest(store: Store, reopen: Reopen) -> None:
     head = await store.acquire(0)
     events = [Event(key, "p", key.encode()) for key in "abacd"]
     await store.commit([ShardCommit(0, head.epoch, 1, events=events)])

@@ -1,4 +1,4 @@
-"""A full disk and a killed process: nothing acked is lost, nothing is half there."""
+"""The SQLite store stays atomic and durable with a full disk or a killed process."""
 
 import os
 import signal
@@ -36,7 +36,7 @@ asyncio.run(write())
 
 
 def _write_until_killed(path: Path, acks: int) -> int:
-    """Run a writer, kill -9 it after some acks; returns the last number it acked."""
+    """Kill a writer with SIGKILL after some commits. Return the last acknowledged number."""
     repository = Path(__file__).parents[3]
     with subprocess.Popen(
         [sys.executable, "-c", _WRITER, str(path)],
@@ -51,7 +51,7 @@ def _write_until_killed(path: Path, acks: int) -> int:
     return acked[-1]
 
 
-async def test_a_killed_writer_loses_no_acked_commit_and_leaves_no_half(tmp_path: Path) -> None:
+async def test_killed_writer_leaves_only_complete_commits_and_loses_none(tmp_path: Path) -> None:
     path = tmp_path / "store.db"
     for acks in (1, 40, 150):
         last_acked = _write_until_killed(path, acks)
@@ -71,7 +71,7 @@ async def test_a_killed_writer_loses_no_acked_commit_and_leaves_no_half(tmp_path
 
 
 async def _fill(store: Store, epoch: int, n: int) -> int:
-    """Commit until the store refuses; returns the number of the refused commit."""
+    """Commit until the store fails. Return the number of the failed commit."""
     while True:
         put = Put("task", f"{n:06}", os.urandom(20_000))
         changes: list[Change] = [put, Claim("rid", f"{n}", "", "", 0)]
@@ -82,7 +82,7 @@ async def _fill(store: Store, epoch: int, n: int) -> int:
         n += 1
 
 
-async def test_a_full_disk_refuses_and_the_store_goes_on_when_there_is_space(
+async def test_full_disk_fails_commits_until_space_is_freed(
     small_disk: Path,
 ) -> None:
     ballast = small_disk / "ballast"
@@ -105,13 +105,13 @@ async def test_a_full_disk_refuses_and_the_store_goes_on_when_there_is_space(
     await reopened.close()
 
 
-async def test_a_directory_that_cannot_be_made_is_the_worlds_fault(tmp_path: Path) -> None:
+async def test_directory_that_cannot_be_created_is_unavailable(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(StoreUnavailableError, match="file"):
         open_store(f"sqlite:///{tmp_path}/file/store.db")
 
 
-async def test_our_own_mistake_is_not_taken_for_an_outage(tmp_path: Path) -> None:
+async def test_invalid_input_is_not_reported_as_unavailable(tmp_path: Path) -> None:
     store = open_store(f"sqlite:///{tmp_path}/store.db")
     await store.acquire(0)
     text: Any = "no bytes"

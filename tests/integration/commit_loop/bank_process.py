@@ -1,7 +1,6 @@
-"""A bank as a process of its own, for tests that kill it: `bank_process.py STORE_URL FIRST`.
+"""Run the example bank in a process that tests can kill: `bank_process.py STORE_URL FIRST`.
 
-Makes the moves FIRST, FIRST + 1, ... without end, many at a time, and prints the number of each
-that was acked. Must print nothing that was not acked.
+It submits moves FIRST, FIRST + 1, ... concurrently, and prints each number once it is acknowledged.
 """
 
 import asyncio
@@ -28,9 +27,9 @@ CALLERS = 16
 
 async def serve(url: str, first: int) -> None:
     def release(effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
-        """Nothing is told to anybody but the callers."""
+        """Ignore external effects."""
 
-    pump = CommitLoop(
+    loop = CommitLoop(
         bank_runtime(max_batch=8),
         open_store(url),
         SystemClock(),
@@ -38,12 +37,12 @@ async def serve(url: str, first: int) -> None:
         decoders={ACCOUNT: DECODERS[ACCOUNT]},
         release=release,
     )
-    await pump.start()
+    await loop.start()
 
     async def call(number: int) -> None:
         while True:
             request = (SPACE, f"m{number}", digest_of(numbered_move(number)))
-            await pump.call(partial(numbered_move, number), request)
+            await loop.call(partial(numbered_move, number), request)
             sys.stdout.write(f"{number}\n")
             sys.stdout.flush()
             number += CALLERS

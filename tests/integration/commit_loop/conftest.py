@@ -1,4 +1,4 @@
-"""Banks on real event loops: a pump over a store in memory or in a file, with a queue of faults."""
+"""Runs the example bank in a commit loop, on a faulty memory or SQLite store."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -32,12 +32,12 @@ async def start_bank(store: FaultyStore) -> AsyncIterator[StartBank]:
     ) -> RunningBank:
         bank = RunningBank(store, clock or SystemClock(), max_batch, yields_to_leader)
         running.append(bank)
-        await bank.pump.start()
+        await bank.loop.start()
         return bank
 
     yield start
     for bank in running:
-        await bank.pump.stop()
+        await bank.loop.stop()
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""kill -9 at any moment: what was acked is there after the restart, and nothing is there twice."""
+"""After SIGKILL at any time, every acknowledged change is stored exactly once."""
 
 import asyncio
 import subprocess
@@ -19,15 +19,15 @@ from tests.support.bank import (
 )
 
 PROCESS = Path(__file__).with_name("bank_process.py")
-LIVES = 8
-ENOUGH_S = 8.0
-"""No further life begins after this time, on a slow machine."""
+RESTARTS = 8
+TIME_BUDGET_S = 8.0
+"""No more restarts after this time, to bound the test on a slow machine."""
 OVERLAP = 40
-"""Moves that the next life repeats although they were acked."""
+"""Acknowledged moves that the next process repeats."""
 
 
-def one_life(url: str, first: int, acks: int) -> set[int]:
-    """Start, read so many acks, kill -9; what else was acked by then counts too."""
+def run_until_killed(url: str, first: int, acks: int) -> set[int]:
+    """Start a process and kill it after `acks` acknowledgements. Return all acknowledged moves."""
     command = [sys.executable, str(PROCESS), url, str(first)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
@@ -42,7 +42,7 @@ def one_life(url: str, first: int, acks: int) -> set[int]:
 
 
 async def read_back(url: str) -> tuple[list[tuple[str, str, int]], dict[str, int]]:
-    """The log as (move, account, amount), and the balances."""
+    """Return the log as (move, account, amount) tuples, and the balances."""
     store = await asyncio.to_thread(open_store, url)
     entries, balances = [], {}
     for shard in range(SHARDS):
@@ -56,18 +56,18 @@ async def read_back(url: str) -> tuple[list[tuple[str, str, int]], dict[str, int
     return entries, balances
 
 
-async def test_killed_at_random_moments_a_bank_loses_nothing_and_doubles_nothing(
+async def test_random_kills_lose_and_duplicate_nothing(
     tmp_path: Path,
 ) -> None:
     url = f"sqlite:///{tmp_path}/state/store.sqlite"
     random = Random(20260101)
     acked: set[int] = set()
     first = 0
-    enough_at = perf_counter() + ENOUGH_S
-    for _ in range(LIVES):
+    enough_at = perf_counter() + TIME_BUDGET_S
+    for _ in range(RESTARTS):
         if perf_counter() > enough_at:
             break
-        acked |= await asyncio.to_thread(one_life, url, first, random.randint(1, 150))
+        acked |= await asyncio.to_thread(run_until_killed, url, first, random.randint(1, 150))
         unknown = next(number for number in range(len(acked) + 1) if number not in acked)
         first = max(0, unknown - OVERLAP)
     entries, balances = await read_back(url)

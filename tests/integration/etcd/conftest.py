@@ -1,4 +1,4 @@
-"""Real etcd processes, a proxy that cuts and mutes, and clients with short waits."""
+"""Real etcd servers, a fault-injecting proxy, and clients with short timeouts."""
 
 import contextlib
 import dataclasses
@@ -22,14 +22,14 @@ def _servers(tmp_path_factory: pytest.TempPathFactory, size: int) -> Iterator[Et
 
 
 @pytest.fixture(scope="session")
-def lone_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdServers]:
-    """One member. Whoever harms it mends it."""
+def single_etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdServers]:
+    """A shared cluster of one member. A test that stops it must restart it."""
     yield from _servers(tmp_path_factory, 1)
 
 
 @pytest.fixture(scope="session")
 def three_etcds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdServers]:
-    """Three members. Whoever harms one mends it."""
+    """A shared cluster of three members. A test that stops one must restart it."""
     yield from _servers(tmp_path_factory, 3)
 
 
@@ -38,7 +38,7 @@ Connect = Callable[..., EtcdClient]
 
 @pytest.fixture
 async def connect() -> AsyncIterator[Connect]:
-    """Make clients with short waits; they are closed at the end of the test."""
+    """Create clients with short timeouts, and close them after the test."""
     async with contextlib.AsyncExitStack() as clients:
 
         def connect(
@@ -53,9 +53,9 @@ async def connect() -> AsyncIterator[Connect]:
 
 
 @pytest.fixture
-async def proxy(lone_etcd: EtcdServers) -> AsyncIterator[FaultProxy]:
-    """A proxy before the lone member."""
-    proxy = FaultProxy(lone_etcd.endpoints[0])
+async def proxy(single_etcd: EtcdServers) -> AsyncIterator[FaultProxy]:
+    """A proxy in front of the single member."""
+    proxy = FaultProxy(single_etcd.endpoints[0])
     await proxy.open()
     yield proxy
     await proxy.disconnect()
@@ -63,5 +63,5 @@ async def proxy(lone_etcd: EtcdServers) -> AsyncIterator[FaultProxy]:
 
 @pytest.fixture
 def root(request: pytest.FixtureRequest) -> str:
-    """A prefix of this test's own; the servers are shared."""
+    """A key prefix for this test, because the servers are shared."""
     return f"{request.node.name}/"

@@ -1,4 +1,4 @@
-"""Three members: loss and freeze of the leader. Figures of the gaps are printed with `-s`."""
+"""A cluster of three whose leader is killed or frozen. Use `-s` to print the write gaps."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -21,7 +21,7 @@ TTL_S = 10
 
 
 class Writer:
-    """Writes 0, 1, 2 ... under one key, each until it is surely written; knows its longest gap."""
+    """Writes 0, 1, 2 ... to one key, with retries, and records the longest gap between writes."""
 
     def __init__(self, client: EtcdClient, key: str) -> None:
         self._client, self._key = client, key
@@ -51,67 +51,67 @@ async def writer(three_etcds: EtcdServers, connect: Connect, root: str) -> Async
     await asyncio.gather(task, return_exceptions=True)
 
 
-async def check_that_all_goes_on(
-    told: EtcdWatcher, writer: Writer, registration: Registration, what: str
+async def assert_recovers(
+    watcher: EtcdWatcher, writer: Writer, registration: Registration, what: str
 ) -> None:
-    """Some more writes are written and told; the key is held; nothing was told again."""
+    """Check that writes and the watch continue without a resync, and the key is still held."""
     goal = writer.written + 20
-    await told.until(lambda told: int(told.rows.get(writer._key, b"-1")) >= goal)
+    await watcher.until(lambda watcher: int(watcher.rows.get(writer._key, b"-1")) >= goal)
     await asyncio.wait_for(registration.wait_held(), WAIT_TIMEOUT_S)
     assert registration.is_held(CLOCK.now())
-    assert told.resyncs == 1
+    assert watcher.resyncs == 1
     print(f"\n{what}: longest gap between two writes {writer.gap_s:.2f} s")
     assert writer.gap_s < GAP_BOUND_S
 
 
-async def harmed(
+async def run_with_fault(
     three_etcds: EtcdServers,
     connect: Connect,
     root: str,
     writer: Writer,
-    harm: Callable[[EtcdNode], None],
+    inject_fault: Callable[[EtcdNode], None],
 ) -> list[RegistrationStatus]:
     leader = await asyncio.to_thread(three_etcds.leader)
-    # The leader first, so that it is the member in use.
+    # List the leader first, so that the client uses it.
     endpoints = sorted(three_etcds.endpoints, key=lambda e: e != leader.endpoint)
     client = connect(*endpoints)
-    standings: list[RegistrationStatus] = []
+    statuses: list[RegistrationStatus] = []
     registration = await register(
-        client, CLOCK, root + "s", incarnation="one", ttl_s=4, on_change=standings.append
+        client, CLOCK, root + "s", incarnation="one", ttl_s=4, on_change=statuses.append
     )
-    async with EtcdWatcher(client, root + "w/") as told:
-        await told.until(lambda told: writer.written >= 5)
-        harm(leader)
-        await check_that_all_goes_on(told, writer, registration, harm.__name__)
+    async with EtcdWatcher(client, root + "w/") as watcher:
+        await watcher.until(lambda watcher: writer.written >= 5)
+        inject_fault(leader)
+        await assert_recovers(watcher, writer, registration, inject_fault.__name__)
     await registration.close()
-    return standings
+    return statuses
 
 
-async def test_all_goes_on_when_the_leader_is_killed(
+async def test_clients_recover_when_the_leader_is_killed(
     three_etcds: EtcdServers, connect: Connect, root: str, writer: Writer
 ) -> None:
     leader = await asyncio.to_thread(three_etcds.leader)
     try:
-        standings = await harmed(three_etcds, connect, root, writer, EtcdNode.kill)
+        statuses = await run_with_fault(three_etcds, connect, root, writer, EtcdNode.kill)
     finally:
         three_etcds.start_node(leader)
         await asyncio.to_thread(three_etcds.wait_healthy, leader)
-    assert standings == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
+    assert statuses == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
 
 
-async def test_all_goes_on_when_the_leader_is_frozen(
+async def test_clients_recover_when_the_leader_is_frozen(
     three_etcds: EtcdServers, connect: Connect, root: str, writer: Writer
 ) -> None:
     leader = await asyncio.to_thread(three_etcds.leader)
     try:
-        standings = await harmed(three_etcds, connect, root, writer, EtcdNode.freeze)
+        statuses = await run_with_fault(three_etcds, connect, root, writer, EtcdNode.freeze)
     finally:
         leader.thaw()
         await asyncio.to_thread(three_etcds.wait_healthy, leader)
-    assert standings == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
+    assert statuses == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
 
 
-async def test_none_of_fifty_regions_loses_its_session_with_the_leader(
+async def test_fifty_sessions_survive_the_loss_of_the_leader(
     three_etcds: EtcdServers, connect: Connect, root: str
 ) -> None:
     leader = await asyncio.to_thread(three_etcds.leader)
@@ -124,7 +124,7 @@ async def test_none_of_fifty_regions_loses_its_session_with_the_leader(
     before = [await reader.get(key) for key in keys]
     leader.kill()
     try:
-        await let_pass(TTL_S + 1, "what is not renewed at the next leader is no longer held")
+        await let_pass(TTL_S + 1, "leases must be renewed by the new leader")
         await eventually(
             lambda: all(each.is_held(CLOCK.now()) for each in sessions), what="all sessions"
         )

@@ -1,4 +1,4 @@
-"""The fence in real failures: nobody believes to hold a key that the server has dropped."""
+"""The fence under real failures: a key is never reported as held after the server expired it."""
 
 import asyncio
 import os
@@ -27,7 +27,7 @@ async def held(
     client: EtcdClient,
     key: str,
     incarnation: str,
-    standings: list[RegistrationStatus] | None = None,
+    statuses: list[RegistrationStatus] | None = None,
 ) -> AsyncIterator[Registration]:
     registration = await register(
         client,
@@ -35,7 +35,7 @@ async def held(
         key,
         incarnation=incarnation,
         ttl_s=TTL_S,
-        on_change=None if standings is None else standings.append,
+        on_change=None if statuses is None else statuses.append,
     )
     try:
         yield registration
@@ -43,35 +43,35 @@ async def held(
         await registration.close()
 
 
-async def test_a_cut_off_holder_stops_before_the_server_drops_its_key(
-    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
+async def test_partitioned_holder_stops_before_its_key_expires(
+    single_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
-    through, direct = connect(proxy.endpoint), connect(*lone_etcd.endpoints)
-    standings: list[RegistrationStatus] = []
-    async with held(through, root + "s", "one", standings) as registration:
+    proxied, direct = connect(proxy.endpoint), connect(*single_etcd.endpoints)
+    statuses: list[RegistrationStatus] = []
+    async with held(proxied, root + "s", "one", statuses) as registration:
         await proxy.disconnect()
 
         async def dropped() -> bool:
             return await direct.get(root + "s") is None
 
-        # The key is asked for first and the fence second: a dropped key must find it down.
+        # Read the key first and the fence second: once the key is gone, the fence must have passed.
         await eventually(dropped, TTL_S + 4, 0.005)
         assert not registration.is_held(CLOCK.now())
-        assert standings == [RegistrationStatus.HELD, RegistrationStatus.ACQUIRING]
+        assert statuses == [RegistrationStatus.HELD, RegistrationStatus.ACQUIRING]
 
         await proxy.open()
         await eventually(lambda: registration.is_held(CLOCK.now()))
         assert await direct.get(root + "s") is not None
 
 
-async def test_a_rival_may_come_in_only_after_the_fence_and_then_stays(
-    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
+async def test_second_process_acquires_the_key_only_after_the_fence(
+    single_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
-    through, direct = connect(proxy.endpoint), connect(*lone_etcd.endpoints)
-    async with held(through, root + "s", "one") as first:
+    proxied, direct = connect(proxy.endpoint), connect(*single_etcd.endpoints)
+    async with held(proxied, root + "s", "one") as first:
         await proxy.disconnect()
 
-        async def rival() -> Registration | None:
+        async def second_process() -> Registration | None:
             try:
                 second = await register(direct, CLOCK, root + "s", incarnation="two", ttl_s=TTL_S)
             except SessionTakenError:
@@ -79,7 +79,7 @@ async def test_a_rival_may_come_in_only_after_the_fence_and_then_stays(
             assert not first.is_held(CLOCK.now())
             return second
 
-        second = await eventually(rival)
+        second = await eventually(second_process)
         assert second is not None
         await proxy.open()
         await eventually(lambda: first.status is RegistrationStatus.TAKEN)
@@ -87,36 +87,36 @@ async def test_a_rival_may_come_in_only_after_the_fence_and_then_stays(
         await second.close()
 
 
-async def test_a_registration_outlives_a_restart_of_the_server(
-    lone_etcd: EtcdServers, connect: Connect, root: str
+async def test_registration_survives_a_server_restart(
+    single_etcd: EtcdServers, connect: Connect, root: str
 ) -> None:
-    client, node = connect(*lone_etcd.endpoints), lone_etcd.nodes[0]
-    standings: list[RegistrationStatus] = []
-    async with held(client, root + "s", "one", standings) as registration:
+    client, node = connect(*single_etcd.endpoints), single_etcd.nodes[0]
+    statuses: list[RegistrationStatus] = []
+    async with held(client, root + "s", "one", statuses) as registration:
         lease = registration.lease
         node.kill()
-        lone_etcd.start_node(node)
-        await asyncio.to_thread(lone_etcd.wait_healthy, node)
+        single_etcd.start_node(node)
+        await asyncio.to_thread(single_etcd.wait_healthy, node)
         await eventually(lambda: registration.is_held(CLOCK.now()))
         entry = await client.get(root + "s")
         assert entry is not None
         assert entry.lease == registration.lease
-        if standings == [RegistrationStatus.HELD]:
+        if statuses == [RegistrationStatus.HELD]:
             assert registration.lease == lease
 
 
-async def test_a_frozen_server_fences_its_clients_and_takes_them_back(
-    lone_etcd: EtcdServers, connect: Connect, root: str
+async def test_frozen_server_fences_its_clients_until_it_resumes(
+    single_etcd: EtcdServers, connect: Connect, root: str
 ) -> None:
-    client, node = connect(*lone_etcd.endpoints), lone_etcd.nodes[0]
-    standings: list[RegistrationStatus] = []
-    async with held(client, root + "s", "one", standings) as registration:
+    client, node = connect(*single_etcd.endpoints), single_etcd.nodes[0]
+    statuses: list[RegistrationStatus] = []
+    async with held(client, root + "s", "one", statuses) as registration:
         node.freeze()
         await eventually(lambda: not registration.is_held(CLOCK.now()), TTL_S + 1)
         node.thaw()
         await eventually(lambda: registration.is_held(CLOCK.now()))
-        await eventually(lambda: standings[-1] is RegistrationStatus.HELD)
-    assert standings == [
+        await eventually(lambda: statuses[-1] is RegistrationStatus.HELD)
+    assert statuses == [
         RegistrationStatus.HELD,
         RegistrationStatus.ACQUIRING,
         RegistrationStatus.HELD,
@@ -142,12 +142,12 @@ asyncio.run(main(sys.argv[1], sys.argv[2], int(sys.argv[3])))
 """
 
 
-async def test_a_process_that_wakes_from_a_freeze_knows_at_once_that_it_lost_its_key(
-    lone_etcd: EtcdServers, connect: Connect, root: str
+async def test_resumed_process_immediately_detects_its_lost_key(
+    single_etcd: EtcdServers, connect: Connect, root: str
 ) -> None:
-    client = connect(*lone_etcd.endpoints)
+    client = connect(*single_etcd.endpoints)
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-c", HOLDER, lone_etcd.endpoints[0], root + "s", str(TTL_S)),
+        *(sys.executable, "-c", HOLDER, single_etcd.endpoints[0], root + "s", str(TTL_S)),
         stdout=asyncio.subprocess.PIPE,
         env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
     )
@@ -165,9 +165,11 @@ async def test_a_process_that_wakes_from_a_freeze_knows_at_once_that_it_lost_its
         process.send_signal(signal.SIGCONT)
         is_held, lease = b"0", old_lease
         while is_held == b"0" or lease == old_lease:
-            said_ns, is_held, lease = (await process.stdout.readline()).split()
-            believes = is_held == b"1" and lease == old_lease
-            assert not (believes and int(said_ns) >= woken_ns), "it woke believing in its old lease"
+            reported_ns, is_held, lease = (await process.stdout.readline()).split()
+            claims_old_lease = is_held == b"1" and lease == old_lease
+            assert not (claims_old_lease and int(reported_ns) >= woken_ns), (
+                "it reported the old lease as held after resuming"
+            )
         entry = await client.get(root + "s")
         assert entry is not None
     finally:
@@ -175,11 +177,11 @@ async def test_a_process_that_wakes_from_a_freeze_knows_at_once_that_it_lost_its
         await process.wait()
 
 
-async def test_closing_does_not_wait_for_a_server_that_is_away(
-    lone_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
+async def test_close_does_not_wait_for_an_unreachable_server(
+    single_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
-    through = connect(proxy.endpoint)
-    async with held(through, root + "s", "one") as registration:
+    proxied = connect(proxy.endpoint)
+    async with held(proxied, root + "s", "one") as registration:
         await proxy.disconnect()
         start_ns = CLOCK.now().boot_ns
         await registration.close(within_s=0.3)
@@ -187,8 +189,8 @@ async def test_closing_does_not_wait_for_a_server_that_is_away(
         assert not registration.is_held(CLOCK.now())
 
 
-async def test_a_loop_that_dies_is_noticed_by_whoever_waits(
-    lone_etcd: EtcdServers, connect: Connect, root: str
+async def test_crashed_registration_loop_fails_its_waiters(
+    single_etcd: EtcdServers, connect: Connect, root: str
 ) -> None:
     faults = [ZeroDivisionError("on purpose")]
 
@@ -197,7 +199,7 @@ async def test_a_loop_that_dies_is_noticed_by_whoever_waits(
             raise faults.pop()
 
     registration = Registration(
-        connect(*lone_etcd.endpoints),
+        connect(*single_etcd.endpoints),
         CLOCK,
         root + "s",
         incarnation="one",
@@ -206,6 +208,6 @@ async def test_a_loop_that_dies_is_noticed_by_whoever_waits(
     )
     registration.start()
     await eventually(lambda: registration.status is RegistrationStatus.BROKEN)
-    with pytest.raises(RuntimeError, match="bug"):
+    with pytest.raises(RuntimeError, match="internal error"):
         await registration.wait_held()
     await eventually(lambda: not registration.is_held(CLOCK.now()), TTL_S + 1)

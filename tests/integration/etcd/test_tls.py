@@ -1,4 +1,4 @@
-"""etcd over mutual TLS: who is let in, who is not, and going on with new certificates."""
+"""etcd over mutual TLS: authentication and certificate rotation."""
 
 import datetime
 import ipaddress
@@ -32,7 +32,7 @@ class Authority:
         self.root = built.public_bytes(serialization.Encoding.PEM)
 
     def leaf(self, name: str) -> tuple[bytes, bytes]:
-        """Certificate and key, both PEM."""
+        """Return a certificate and its key, as PEM."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         built = self._certificate(subject, key.public_key(), is_ca=False)
@@ -91,17 +91,17 @@ def client_tls(authority: Authority, signer: Authority) -> Tls:
     return Tls(root=authority.root, certificate=certificate, key=key)
 
 
-async def test_a_client_with_a_certificate_of_the_root_is_let_in(
+async def test_client_with_a_trusted_certificate_is_accepted(
     tls_etcd: EtcdServers, authority: Authority, connect: Connect, root: str
 ) -> None:
     client = connect(*tls_etcd.endpoints, tls=client_tls(authority, authority))
     await client.txn((), (Write(root + "a", b"1"),))
-    async with EtcdWatcher(client, root) as told:
+    async with EtcdWatcher(client, root) as watcher:
         await client.txn((), (Write(root + "a", b"2"),))
-        await told.until(lambda told: told.rows == {root + "a": b"2"})
+        await watcher.until(lambda watcher: watcher.rows == {root + "a": b"2"})
 
 
-async def test_a_client_with_a_certificate_of_another_root_is_not_let_in(
+async def test_client_with_an_untrusted_certificate_is_rejected(
     tls_etcd: EtcdServers, authority: Authority, connect: Connect, root: str
 ) -> None:
     client = connect(
@@ -111,7 +111,7 @@ async def test_a_client_with_a_certificate_of_another_root_is_not_let_in(
         await client.get(root + "a")
 
 
-async def test_a_client_without_tls_is_not_let_in(
+async def test_client_without_tls_is_rejected(
     tls_etcd: EtcdServers, connect: Connect, root: str
 ) -> None:
     with pytest.raises(EtcdUnavailableError):
@@ -126,18 +126,18 @@ async def test_a_server_of_another_root_is_not_trusted(
         await connect(*tls_etcd.endpoints, call_s=1, tls=tls).get(root + "a")
 
 
-async def test_new_certificates_are_taken_up_without_a_gap_in_a_watch(
+async def test_watch_continues_across_a_certificate_rotation(
     tls_etcd: EtcdServers, authority: Authority, connect: Connect, root: str
 ) -> None:
     client = connect(*tls_etcd.endpoints, tls=client_tls(authority, authority))
-    async with EtcdWatcher(client, root) as told:
+    async with EtcdWatcher(client, root) as watcher:
         await client.txn((), (Write(root + "a", b"1"),))
         await client.replace_tls(client_tls(authority, authority))
         await client.txn((), (Write(root + "a", b"2"),))
-        await told.until(lambda told: told.rows == {root + "a": b"2"})
-    assert told.resyncs == 1
+        await watcher.until(lambda watcher: watcher.rows == {root + "a": b"2"})
+    assert watcher.resyncs == 1
 
 
-def test_a_private_key_is_not_shown_when_tls_is_printed(authority: Authority) -> None:
+def test_tls_repr_hides_the_private_key(authority: Authority) -> None:
     tls = client_tls(authority, authority)
     assert "PRIVATE" not in repr(tls)

@@ -57,7 +57,7 @@ async def test_request_id_reused_with_another_payload_is_rejected(tasks: TaskSer
     created = await tasks.CreateTask(make_create(7))
     refused = await refusal_of(tasks.CreateTask(make_create(7, name="other")))
     assert refused.reason is Reason.REQUEST_ID_REUSED
-    assert refused.metadata["made"] == created.name
+    assert refused.metadata["result"] == created.name
 
 
 async def test_two_projects_may_use_the_same_request_id(

@@ -8,10 +8,10 @@ import pytest
 from intertie.clock import SystemClock
 from intertie.enrollment.session import ReplicaSession, remember_incarnation
 from intertie.errors import IntertieError, Reason
-from intertie.etcd.model.memory import MemoryEtcd
 from intertie.etcd.port import Write
 from intertie.model.spec import TaskSpec
 from intertie.pki.bans import Bans
+from tests.support.memory_etcd import MemoryEtcd
 from tests.support.regional_harness import RegionHarness, publisher_of
 from tests.support.waiting import consistently, eventually
 

@@ -8,8 +8,8 @@ import pytest
 from federation.adapters.election import LeaderElector
 from federation.domain import election as module
 from federation.domain.election import KEY, Campaign, Event, ReadKey, Ready
-from intertie.etcd.model.memory import MemoryEtcd
 from tests.support.clock import FakeClock
+from tests.support.memory_etcd import MemoryEtcd
 from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 TTL_S = 5

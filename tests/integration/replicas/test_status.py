@@ -77,7 +77,7 @@ async def test_new_leader_serves_while_a_frozen_leader_holds_the_join_port(
     await replicas.tasks(standby).CreateTask(replicas.create(1))
     found = (await conditions(replicas, standby))["joining"]
     assert found.have == f"{listen} is taken by another process."
-    assert found.runbook == "Nobody can join"
+    assert found.runbook == "Join port is unavailable"
 
     await replicas.kill(leader)
 

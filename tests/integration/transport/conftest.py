@@ -1,4 +1,4 @@
-"""A real server and real clients over loopback, with an echo service of every shape of call."""
+"""A real gRPC server and clients on loopback, with an echo service for every call type."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -7,7 +7,7 @@ import pytest
 
 from intertie.transport.server import ServerOptions
 from tests.support.pki import FederationPki, federation_pki
-from tests.support.transport_harness import Bench, say
+from tests.support.transport_harness import TransportHarness, say
 
 
 @pytest.fixture
@@ -16,10 +16,10 @@ def pki(tmp_path: Path) -> FederationPki:
 
 
 @pytest.fixture
-async def bench(pki: FederationPki) -> AsyncIterator[Bench]:
-    bench = Bench(pki)
-    yield bench
-    await bench.close()
+async def harness(pki: FederationPki) -> AsyncIterator[TransportHarness]:
+    harness = TransportHarness(pki)
+    yield harness
+    await harness.close()
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Errors over the wire: they arrive as they were raised, and our own faults tell nothing."""
+"""Errors reach the client unchanged, and internal errors reveal no details."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -15,7 +15,7 @@ from intertie.transport.call import Context
 from intertie.transport.channel import ChannelOptions
 from intertie.transport.layers.rate_limit import Limits
 from intertie.transport.server import ServerOptions
-from tests.support.transport_harness import Bench
+from tests.support.transport_harness import TransportHarness
 from tests.support.waiting import eventually
 
 Say = Callable[..., Awaitable[bytes]]
@@ -28,13 +28,13 @@ def raising(problem: BaseException) -> Callable[[bytes, Context], Awaitable[byte
     return say
 
 
-async def failure(bench: Bench, call: Say, **arguments: Any) -> IntertieError:
+async def failure(harness: TransportHarness, call: Say, **arguments: Any) -> IntertieError:
     with pytest.raises(IntertieError) as caught:
-        await call(bench.channel(await bench.serve(**arguments)))
+        await call(harness.channel(await harness.serve(**arguments)))
     return caught.value
 
 
-async def test_an_error_arrives_with_all_its_fields(bench: Bench, call: Say) -> None:
+async def test_an_error_arrives_with_all_its_fields(harness: TransportHarness, call: Say) -> None:
     sent = error(
         Reason.INVALID_FIELD,
         "resources.cpu: must be above 0.",
@@ -43,27 +43,31 @@ async def test_an_error_arrives_with_all_its_fields(bench: Bench, call: Say) -> 
         metadata={"limit": "1"},
         retry_after_ms=1500,
     )
-    bench.echo.say = raising(sent)
-    told = await failure(bench, call)
-    assert (told.reason, told.message, told.remedy) == (sent.reason, sent.message, sent.remedy)
-    assert (told.fields, told.metadata, told.retry_after_ms) == (
+    harness.echo.say = raising(sent)
+    received = await failure(harness, call)
+    assert (received.reason, received.message, received.remedy) == (
+        sent.reason,
+        sent.message,
+        sent.remedy,
+    )
+    assert (received.fields, received.metadata, received.retry_after_ms) == (
         sent.fields,
         {"limit": "1"},
         1500,
     )
-    assert type(told) is type(sent)
+    assert type(received) is type(sent)
 
 
-async def test_an_unexpected_exception_tells_an_id_and_nothing_else(
-    bench: Bench, call: Say
+async def test_unexpected_exception_reveals_only_an_error_id(
+    harness: TransportHarness, call: Say
 ) -> None:
-    bench.echo.say = raising(KeyError("the secret detail"))
+    harness.echo.say = raising(KeyError("the secret detail"))
     with capture_logs() as logs:
-        told = await failure(bench, call)
-    assert told.reason is Reason.INTERNAL
-    assert "secret" not in str(told)
+        received = await failure(harness, call)
+    assert received.reason is Reason.INTERNAL
+    assert "secret" not in str(received)
     lines = [line for line in logs if line["event"] == "unexpected exception"]
-    assert [line["error_id"] for line in lines] == [told.metadata["error_id"]]
+    assert [line["error_id"] for line in lines] == [received.metadata["error_id"]]
     assert isinstance(lines[0]["exc_info"], KeyError)
 
 
@@ -74,64 +78,64 @@ async def test_an_unexpected_exception_tells_an_id_and_nothing_else(
         (FencedError("epoch 4"), Reason.NOT_LEADER),
     ],
 )
-async def test_a_store_that_fails_asks_for_a_retry(
-    bench: Bench, call: Say, problem: Exception, reason: Reason
+async def test_store_error_asks_the_client_to_retry(
+    harness: TransportHarness, call: Say, problem: Exception, reason: Reason
 ) -> None:
-    bench.echo.say = raising(problem)
-    told = await failure(bench, call)
-    assert told.reason is reason
-    assert "request_id" in told.remedy
+    harness.echo.say = raising(problem)
+    received = await failure(harness, call)
+    assert received.reason is reason
+    assert "request_id" in received.remedy
 
 
-async def test_an_abort_of_the_handler_s_own_passes_through(bench: Bench, call: Say) -> None:
+async def test_handler_abort_passes_through(harness: TransportHarness, call: Say) -> None:
     async def say(_request: bytes, context: Context) -> bytes:
         await context.abort(grpc.StatusCode.NOT_FOUND, "nothing here")
 
-    bench.echo.say = say
-    told = await failure(bench, call)
-    assert (told.reason, told.message) == (Reason.NOT_FOUND, "nothing here")
-    handled = bench.metrics.counter(RPC_HANDLED, "/test.Echo/Say", "NOT_FOUND")
+    harness.echo.say = say
+    received = await failure(harness, call)
+    assert (received.reason, received.message) == (Reason.NOT_FOUND, "nothing here")
+    handled = harness.metrics.counter(RPC_HANDLED, "/test.Echo/Say", "NOT_FOUND")
     await eventually(lambda: handled._value.get() == 1)
 
 
-async def test_a_call_without_a_deadline_gets_the_server_s(bench: Bench) -> None:
+async def test_call_without_a_deadline_gets_the_server_default(harness: TransportHarness) -> None:
     async def say(_request: bytes, _context: Context) -> bytes:
         await asyncio.Event().wait()
         return b""
 
-    bench.echo.say = say
-    target = await bench.serve(options=ServerOptions(default_deadline_s=0.05))
-    # Our channels always set a deadline; a client in another language may not.
+    harness.echo.say = say
+    target = await harness.serve(options=ServerOptions(default_deadline_s=0.05))
+    # Intertie's channels always set a deadline, but other clients may not.
     raw: Any = grpc.aio.secure_channel(
         target,
-        bench.channel_credentials("admin/ann"),
+        harness.channel_credentials("admin/ann"),
         options=[("grpc.ssl_target_name_override", "federation.intertie.example")],
     )
-    bench.channels.append(raw)
+    harness.channels.append(raw)
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await raw.unary_unary("/test.Echo/Say")(b"")
     assert caught.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-    assert "the server's 0.05 s" in (caught.value.details() or "")
+    assert "default of 0.05 s" in (caught.value.details() or "")
 
 
-async def test_a_client_sets_a_deadline_by_itself(bench: Bench, call: Say) -> None:
+async def test_client_sets_a_default_deadline(harness: TransportHarness, call: Say) -> None:
     async def say(_request: bytes, _context: Context) -> bytes:
         await asyncio.Event().wait()
         return b""
 
-    bench.echo.say = say
-    channel = bench.channel(await bench.serve(), options=ChannelOptions(default_deadline_s=0.1))
+    harness.echo.say = say
+    channel = harness.channel(await harness.serve(), options=ChannelOptions(default_deadline_s=0.1))
     with pytest.raises(IntertieError) as caught:
         await call(channel)
     assert caught.value.reason is Reason.DEADLINE_EXCEEDED
-    in_flight = bench.metrics.gauge(RPC_IN_FLIGHT, "/test.Echo/Say")
+    in_flight = harness.metrics.gauge(RPC_IN_FLIGHT, "/test.Echo/Say")
     await eventually(lambda: in_flight._value.get() == 0)
 
 
-async def test_too_many_calls_are_told_when_to_come_back(bench: Bench, call: Say) -> None:
+async def test_rate_limited_call_has_a_retry_delay(harness: TransportHarness, call: Say) -> None:
     options = ServerOptions(limits=Limits(calls_per_s=0.1, burst=2))
-    target = await bench.serve(options=options)
-    ann, bob = bench.channel(target, "admin/ann"), bench.channel(target, "admin/bob")
+    target = await harness.serve(options=options)
+    ann, bob = harness.channel(target, "admin/ann"), harness.channel(target, "admin/bob")
     for _ in range(2):
         await call(ann)
     with pytest.raises(IntertieError) as caught:
@@ -141,9 +145,9 @@ async def test_too_many_calls_are_told_when_to_come_back(bench: Bench, call: Say
     assert await call(bob)
 
 
-async def test_too_many_streams_are_refused_until_one_ends(bench: Bench) -> None:
+async def test_too_many_streams_are_refused_until_one_ends(harness: TransportHarness) -> None:
     options = ServerOptions(limits=Limits(streams=1))
-    channel = bench.channel(await bench.serve(options=options))
+    channel = harness.channel(await harness.serve(options=options))
     first = channel.stream_stream("/test.Echo/Chat")()
     await first.write(b"one")
     assert await first.read() == b"one"
@@ -158,40 +162,40 @@ async def test_too_many_streams_are_refused_until_one_ends(bench: Bench) -> None
     assert await third.read() == b"three"
 
 
-async def test_a_message_over_the_limit_is_named(bench: Bench, call: Say) -> None:
-    target = await bench.serve(options=ServerOptions(max_message_bytes=1000))
+async def test_oversized_message_is_too_large(harness: TransportHarness, call: Say) -> None:
+    target = await harness.serve(options=ServerOptions(max_message_bytes=1000))
     with pytest.raises(IntertieError) as caught:
-        await call(bench.channel(target), b"x" * 2000)
+        await call(harness.channel(target), b"x" * 2000)
     assert caught.value.reason is Reason.TOO_LARGE
 
 
-async def test_an_unknown_method_is_a_matter_of_versions(bench: Bench, call: Say) -> None:
+async def test_unknown_method_is_an_unsupported_version(
+    harness: TransportHarness, call: Say
+) -> None:
     with pytest.raises(IntertieError) as caught:
-        await call(bench.channel(await bench.serve()), method="FromTheFuture")
+        await call(harness.channel(await harness.serve()), method="FromTheFuture")
     assert caught.value.reason is Reason.VERSION_UNSUPPORTED
 
 
-async def test_authorization_comes_before_the_handler_sees_the_request(
-    bench: Bench, call: Say
-) -> None:
+async def test_authorization_runs_before_the_handler(harness: TransportHarness, call: Say) -> None:
     seen: list[bytes] = []
 
     async def say(request: bytes, _context: Context) -> bytes:
         seen.append(request)
         return b""
 
-    bench.echo.say = say
-    channel = bench.channel(await bench.serve(), "project/genome/bob")
+    harness.echo.say = say
+    channel = harness.channel(await harness.serve(), "project/genome/bob")
     with pytest.raises(IntertieError) as caught:
         await call(channel, b"not even valid", method="Admin")
     assert caught.value.reason is Reason.PERMISSION_DENIED
     assert seen == []
 
 
-async def test_a_call_on_a_closed_connection_is_told_as_unreachable(
-    bench: Bench, call: Say
+async def test_call_on_a_closed_channel_is_unreachable(
+    harness: TransportHarness, call: Say
 ) -> None:
-    channel = bench.channel(await bench.serve())
+    channel = harness.channel(await harness.serve())
     await call(channel)
     await channel.close()
     with pytest.raises(IntertieError) as caught:

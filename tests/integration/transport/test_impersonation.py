@@ -1,4 +1,4 @@
-"""No member can pose as a server, whatever it puts into a certificate (ADR 11)."""
+"""No member can impersonate a server with a forged certificate (ADR 11)."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -45,7 +45,7 @@ async def serve(identity: Path) -> AsyncIterator[str]:
 
 
 async def accepts(pki: FederationPki, client: str, server: Path, name: str) -> bool:
-    """Whether a request reaches the server, which then reports an unknown method."""
+    """Return whether a request reaches the server, which then reports an unknown method."""
     options = ChannelOptions(connect_timeout_ms=20_000)
     channels = Channels(pki.identity(client), pki.clock, Metrics(), options=options)
     async with serve(server) as target:
@@ -100,7 +100,7 @@ def test_joining_ignores_the_pinned_key_in_a_certificate_signed_by_another(
         pki.regions["eu"], pki.spiffe_id("eu:scheduler"), pki.root.key.public_key(), (0, 1000), ()
     )
     pin = root_pin(pki.root.cert)
-    with pytest.raises(IntertieError, match="not the one that the token names"):
+    with pytest.raises(IntertieError, match="does not match the token"):
         find_pinned_root([wrapped], pin, "server")
     found = find_pinned_root([wrapped, pki.root.cert], pin, "server")
     assert x509.load_pem_x509_certificate(found.root_pem) == pki.root.cert

@@ -1,4 +1,4 @@
-"""A server that ends a call while its client writes: the client learns why."""
+"""If the server ends a call while the client is writing, the client gets the real status."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -29,7 +29,7 @@ async def _takes_one(requests: AsyncIterator[bytes], context: Any) -> bytes:
 async def _chunks() -> AsyncIterator[bytes]:
     for _ in range(1_000):
         yield b"x"
-        await asyncio.sleep(0)  # a turn for the reader
+        await asyncio.sleep(0)  # let the reader run
 
 
 @pytest.fixture
@@ -54,23 +54,23 @@ async def _write_until_it_fails(call: Callable[..., Awaitable[bytes]]) -> BaseEx
             await call.write(b"x")
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError) as failure:
             return failure
-        await asyncio.sleep(0)  # a turn for the reader
+        await asyncio.sleep(0)  # let the reader run
 
 
-async def test_a_link_that_is_cut_amid_its_writes_is_preserve_status(
+async def test_aborted_stream_keeps_its_status_during_writes(
     channel: grpc.aio.Channel,
 ) -> None:
     for _ in range(ROUNDS):
         call: Any = preserve_status(channel.stream_stream("/test/Both")())
         writer = asyncio.create_task(_write_until_it_fails(call))
-        with pytest.raises(grpc.aio.AioRpcError, match="the reason") as told:
+        with pytest.raises(grpc.aio.AioRpcError, match="the reason") as received:
             await call.read()
-        assert told.value.code() is grpc.StatusCode.FAILED_PRECONDITION
+        assert received.value.code() is grpc.StatusCode.FAILED_PRECONDITION
         failure = await writer
         assert not isinstance(failure, grpc.aio.AioRpcError) or failure.details() == "the reason"
 
 
-async def test_an_upload_that_is_refused_amid_its_writes_is_preserve_status(
+async def test_rejected_upload_keeps_its_status_during_writes(
     channel: grpc.aio.Channel,
 ) -> None:
     upload: Any = channel.stream_unary("/test/Upload")
@@ -80,7 +80,7 @@ async def test_an_upload_that_is_refused_amid_its_writes_is_preserve_status(
             await call
 
 
-async def test_an_upload_of_which_the_server_needs_no_more_succeeds(
+async def test_upload_that_the_server_ends_early_succeeds(
     channel: grpc.aio.Channel,
 ) -> None:
     upload: Any = channel.stream_unary("/test/Enough")
@@ -88,7 +88,7 @@ async def test_an_upload_of_which_the_server_needs_no_more_succeeds(
         assert await preserve_status(upload(_chunks())) == b"x"
 
 
-async def test_a_cancelled_call_is_cancelled(channel: grpc.aio.Channel) -> None:
+async def test_cancellation_is_preserved(channel: grpc.aio.Channel) -> None:
     call: Any = preserve_status(channel.stream_stream("/test/Both")())
     await call.write(b"x")
     call.cancel()

@@ -1,10 +1,10 @@
-"""Logs with a past, written as services write them, and read back as an export."""
+"""Fixtures for the audit tests."""
 
 import pytest
 
-from tests.support.audit import Past
+from tests.support.audit import LogHistory
 
 
 @pytest.fixture
-def past() -> Past:
-    return Past()
+def history() -> LogHistory:
+    return LogHistory()

@@ -1,4 +1,4 @@
-"""A flood of refused calls comes to a few entries, and none of the calls is lost from the sum."""
+"""A flood of refused calls produces few audit entries, and every call is counted."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,7 +13,7 @@ def refusal(caller: int = 0) -> Refusal:
     return Refusal(f"c{caller}", "", "RegionService/CordonRegion", "PERMISSION_DENIED")
 
 
-def test_calls_refused_alike_are_one_entry_with_their_number() -> None:
+def test_identical_refusals_share_one_entry() -> None:
     refusals = RefusalCounter(0)
     for at_ms in (5, 6, 9):
         refusals.add(refusal(), at_ms)
@@ -23,7 +23,7 @@ def test_calls_refused_alike_are_one_entry_with_their_number() -> None:
 
 
 @given(callers=st.integers(1, 3 * MAX_DISTINCT), minutes=st.integers(1, 90))
-def test_a_flood_is_bounded_by_the_hour_and_fully_counted(callers: int, minutes: int) -> None:
+def test_entries_are_rate_limited_and_all_calls_are_counted(callers: int, minutes: int) -> None:
     refusals, entries, now_ms = RefusalCounter(0), [], 0
     for minute in range(minutes):
         now_ms = minute * 60 * SECOND_MS
@@ -31,6 +31,6 @@ def test_a_flood_is_bounded_by_the_hour_and_fully_counted(callers: int, minutes:
             refusals.add(refusal(caller), now_ms)
         entries += refusals.flush(now_ms)
     assert sum(entry.count for entry in entries) == callers * minutes
-    apart = [entry for entry in entries if entry.actor != "others"]
-    assert len(apart) <= MAX_ENTRIES_PER_HOUR * (1 + now_ms / HOUR_MS)
-    assert len(entries) - len(apart) <= minutes
+    separate = [entry for entry in entries if entry.actor != "others"]
+    assert len(separate) <= MAX_ENTRIES_PER_HOUR * (1 + now_ms / HOUR_MS)
+    assert len(entries) - len(separate) <= minutes

@@ -1,4 +1,4 @@
-"""Whoever changes a chained log is found out, and the first entry that is wrong is named."""
+"""The verifier detects any change to a chained log and reports the first invalid entry."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -9,17 +9,17 @@ from intertie.ports import Event, ShardCommit, StoredEvent
 from intertie.store.chained import ChainedStore
 from intertie.store.memory import MemoryStore
 from intertie.values import changed
-from tests.unit.audit.conftest import CHANGES, Export, Past
+from tests.support.audit import CHANGES, Export, LogHistory
 
 _CHANGES = st.sampled_from(
     ["remove", "repeat", "swap", "body", "key", "scope", "link", "unlink", "seq", "shard"]
 )
 
 
-async def test_logs_as_they_were_written_are_right(past: Past) -> None:
+async def test_unmodified_logs_verify(history: LogHistory) -> None:
     for _ in range(3):
-        await past.day()
-    report = (await past.export()).verified()
+        await history.simulate_day()
+    report = (await history.export()).verify()
     assert report.findings == []
     assert (report.logs, report.entries, report.unchained) == (3, 9 + 9 + 9, 0)
 
@@ -30,26 +30,24 @@ async def test_logs_as_they_were_written_are_right(past: Past) -> None:
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(what=_CHANGES, place=st.floats(0, 1, exclude_max=True), is_cut=st.booleans())
-async def test_any_single_change_of_an_export_is_named(
-    what: str, place: float, is_cut: bool
-) -> None:
-    past = Past()
+async def test_any_single_change_is_detected(what: str, place: float, is_cut: bool) -> None:
+    history = LogHistory()
     for _ in range(4):
-        await past.day(2)
+        await history.simulate_day(2)
     if is_cut:
-        assert await past.forget(keep_days=2, keep_audit_days=3) > 0
-    export = await past.export()
-    assert export.verified().findings == []
+        assert await history.purge(keep_days=2, keep_audit_days=3) > 0
+    export = await history.export()
+    assert export.verify().findings == []
     index = int(place * len(export.events))
     if what == "swap" and index + 1 == len(export.events):
         index -= 1
     changed, wrong = _changed(export, index, what)
-    (found, *_) = changed.verified().findings
+    (found, *_) = changed.verify().findings
     assert (found.shard, found.seq) in wrong
 
 
 def _changed(export: Export, index: int, what: str) -> tuple[Export, set[tuple[int, int]]]:
-    """The export with one change, and the entries of which one has to be named."""
+    """Return the export with one change, and the entries that the verifier may report."""
     events = list(export.events)
     event = events[index]
     wrong = {(event.shard, event.seq)}
@@ -69,7 +67,7 @@ def _changed(export: Export, index: int, what: str) -> tuple[Export, set[tuple[i
             events[index] = changed(event, link=bytes(32))
         case "body":
             events[index] = changed(event, body=event.body + b" ")
-        case "seq" | "shard":  # it stands where another one should, or another where it should
+        case "seq" | "shard":  # either the old or the new position may be reported
             is_seq = what == "seq"
             events[index] = changed(event, shard=event.shard + (not is_seq), seq=event.seq + is_seq)
             wrong.add((event.shard, event.seq + 1))
@@ -80,42 +78,42 @@ def _changed(export: Export, index: int, what: str) -> tuple[Export, set[tuple[i
     return export.with_events(events), wrong
 
 
-async def test_a_log_that_was_written_anew_as_a_whole_is_found_by_what_was_cited(
-    past: Past,
+async def test_rewritten_change_log_is_detected_by_recorded_heads(
+    history: LogHistory,
 ) -> None:
     for _ in range(3):
-        await past.day()
-    export = await past.export()
+        await history.simulate_day()
+    export = await history.export()
     forged = await _forged([event for event in export.events if event.shard == 1], change_from=5)
     kept = [event for event in export.events if event.shard != 1]
     ends = tuple(
         Head(1, forged[-1].seq, forged[-1].link.hex()) if head.shard == 1 else head
         for head in export.ends
     )
-    (found,) = Export((*kept, *forged), ends).verified().findings
+    (found,) = Export((*kept, *forged), ends).verify().findings
     assert (found.shard, found.seq) == (1, 6)
     assert "rewritten" in found.problem
 
 
-async def test_an_audit_log_that_was_written_anew_is_found_by_what_others_were_told(
-    past: Past,
+async def test_rewritten_audit_log_is_detected_by_peer_heads(
+    history: LogHistory,
 ) -> None:
     for _ in range(3):
-        await past.day()
-    export = await past.export()
+        await history.simulate_day()
+    export = await history.export()
     audit = [event for event in export.events if event.shard == AUDIT]
     forged = await _forged(audit, change_from=8)
     changes = [event for event in export.events if event.shard != AUDIT]
     end = Head(AUDIT, forged[-1].seq, forged[-1].link.hex())
     alone = Export((*forged, *changes), (end,))
-    assert alone.verified().findings == []
-    told = (Head(AUDIT, 4, audit[3].link.hex()), Head(AUDIT, 9, audit[8].link.hex()))
-    (found,) = alone.verified(told).findings
+    assert alone.verify().findings == []
+    peer_heads = (Head(AUDIT, 4, audit[3].link.hex()), Head(AUDIT, 9, audit[8].link.hex()))
+    (found,) = alone.verify(peer_heads).findings
     assert (found.shard, found.seq) == (AUDIT, 9)
 
 
 async def _forged(events: list[StoredEvent], change_from: int) -> list[StoredEvent]:
-    """The log as somebody writes it who knows how it is chained."""
+    """Return a modified copy of a log with valid links."""
     store = ChainedStore(MemoryStore())
     shard = events[0].shard
     head = await store.acquire(shard)
@@ -132,43 +130,43 @@ async def _forged(events: list[StoredEvent], change_from: int) -> list[StoredEve
     return list(await store.events(shard, 0, limit=1_000))
 
 
-async def test_entries_from_before_the_chain_are_counted_and_not_found_wrong(past: Past) -> None:
+async def test_unchained_entries_are_counted_and_accepted(history: LogHistory) -> None:
     for shard in CHANGES:
-        head = await past.inner.acquire(shard)
+        head = await history.inner.acquire(shard)
         old = [Event("t", "p", b'{"old":true}')] * 2
-        await past.inner.commit([ShardCommit(shard, head.epoch, 1, (), old)])
-    await past.day()
-    report = (await past.export()).verified()
+        await history.inner.commit([ShardCommit(shard, head.epoch, 1, (), old)])
+    await history.simulate_day()
+    report = (await history.export()).verify()
     assert (report.findings, report.unchained) == ([], 4)
 
 
-async def test_what_is_forgotten_in_good_order_leaves_the_rest_right(past: Past) -> None:
+async def test_logs_verify_after_a_purge(history: LogHistory) -> None:
     for _ in range(6):
-        await past.day()
-    before = await past.export()
-    assert await past.forget(keep_days=2, keep_audit_days=4) > 0
-    assert await past.forget(keep_days=2, keep_audit_days=4) == 0
-    after = await past.export()
-    report = after.verified()
+        await history.simulate_day()
+    before = await history.export()
+    assert await history.purge(keep_days=2, keep_audit_days=4) > 0
+    assert await history.purge(keep_days=2, keep_audit_days=4) == 0
+    after = await history.export()
+    report = after.verify()
     assert report.findings == []
     assert report.purged == len(before.events) - (len(after.events) - 1)
     for _ in range(6):
-        await past.day()
-        await past.forget(keep_days=2, keep_audit_days=4)
-    assert (await past.export()).verified().findings == []
+        await history.simulate_day()
+        await history.purge(keep_days=2, keep_audit_days=4)
+    assert (await history.export()).verify().findings == []
 
 
-async def test_a_sweep_that_was_interrupted_leaves_logs_that_are_right(
-    past: Past, monkeypatch: pytest.MonkeyPatch
+async def test_logs_verify_after_an_interrupted_purge(
+    history: LogHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for _ in range(6):
-        await past.day()
+        await history.simulate_day()
 
     async def some(shard: int, through: int, *, limit: int) -> int:
         if shard == 1:
             return 0
-        return min(1, await past.inner.purge_events(shard, min(through, 2), limit=1))
+        return min(1, await history.inner.purge_events(shard, min(through, 2), limit=1))
 
-    monkeypatch.setattr(past.store, "purge_events", some)
-    assert await past.forget(keep_days=2, keep_audit_days=4) > 0
-    assert (await past.export()).verified().findings == []
+    monkeypatch.setattr(history.store, "purge_events", some)
+    assert await history.purge(keep_days=2, keep_audit_days=4) > 0
+    assert (await history.export()).verify().findings == []

@@ -131,18 +131,9 @@ def test_one_region_is_described_without_a_proxy_and_format_1_is_still_read(tmp_
     layout.save(made)
     assert layout.load() == made
     assert not made.is_delayed
-    old = {
-        "etcd": [1, 2, 3],
-        "federation": {"grpc": 4, "telemetry": 5},
-        "region": {"grpc": 6, "telemetry": 7},
-        "agents": {"agent-1": {"grpc": 0, "telemetry": 8}},
-        "format": 1,
-    }
-    layout.description_file.write_text(json.dumps(old), encoding="utf-8")
-    loaded = layout.load()
-    assert loaded.region.grpc == 6
-    assert loaded.agents["agent-1"].telemetry == 8
-    assert loaded.regions["region"].id == "suzhou-core"
+    layout.description_file.write_text(json.dumps({"format": 2}), encoding="utf-8")
+    with pytest.raises(IntertieError, match="older version"):
+        layout.load()
 
 
 def test_each_region_has_identities_of_its_own_authority(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""What a response on a watch means: go on, open another stream, or list everything again."""
+"""The watch cursor decides whether to continue, reopen the stream, or list the prefix again."""
 
 import pytest
 from hypothesis import given
@@ -14,14 +14,14 @@ def put(revision: int) -> Put:
     return Put(Entry(f"k{revision}", b"", revision, revision))
 
 
-def test_changes_up_to_the_cursor_are_not_told_again() -> None:
+def test_changes_up_to_the_cursor_are_not_delivered_again() -> None:
     cursor = WatchCursor(Head(1, 10))
     verdict, events = cursor.advance(Batch((put(9), put(10), put(11), Delete("k", 12))))
     assert (verdict, events) == (WatchAction.CONTINUE, [put(11), Delete("k", 12)])
     assert cursor.advance(Batch((put(12),))) == (WatchAction.CONTINUE, [])
 
 
-def test_all_changes_of_one_revision_are_told() -> None:
+def test_all_changes_of_one_revision_are_delivered() -> None:
     cursor = WatchCursor(Head(1, 10))
     assert cursor.advance(Batch((put(11), Delete("k", 11))))[1] == [put(11), Delete("k", 11)]
 
@@ -45,7 +45,7 @@ def test_a_compacted_watch_is_listed_again() -> None:
     ("head", "is_consistent"),
     [(Head(1, 10), True), (Head(1, 11), True), (Head(1, 9), False), (Head(2, 10), False)],
 )
-def test_another_cluster_or_an_older_one_does_not_fit(head: Head, *, is_consistent: bool) -> None:
+def test_different_or_older_cluster_is_inconsistent(head: Head, *, is_consistent: bool) -> None:
     assert WatchCursor(Head(1, 10)).is_consistent_with(head) is is_consistent
 
 
@@ -54,7 +54,7 @@ def test_a_prefix_range_holds_exactly_the_keys_that_start_with_it(prefix: str, o
     try:
         first, end = prefix_range(prefix)
         keys = [(prefix + other).encode(), other.encode()]
-    except UnicodeEncodeError:  # a lone surrogate is no key
+    except UnicodeEncodeError:  # a lone surrogate is not a valid key
         return
     for key in keys:
         assert (first <= key < end) == key.startswith(prefix.encode())

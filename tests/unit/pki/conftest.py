@@ -1,4 +1,4 @@
-"""Fixtures of the pki tests: one federation with two regions, and a clock that stands still."""
+"""Fixtures for the PKI tests: one federation with two regions, and a fixed time."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""certs/: the profiles say what the code does, and the script issues what a server can load."""
+"""certs/: the profiles match the code, and the script issues usable identities."""
 
 import importlib.util
 import tomllib
@@ -23,7 +23,7 @@ def script() -> ModuleType:
     return module
 
 
-def test_the_profiles_repeat_the_code() -> None:
+def test_profiles_match_the_code() -> None:
     profiles = tomllib.loads((CERTS / "profiles.toml").read_text(encoding="utf-8"))
     hours = {role.value: ms / profile.HOUR_MS for role, ms in profile.LEAF_TTL_MS.items()}
     assert profiles["leaf_hours"] == hours
@@ -47,15 +47,15 @@ def test_a_federation_and_a_region_can_be_set_up_by_hand(
     assert "PRIVATE" not in printed
 
 
-def test_a_refusal_names_its_reason_and_exits_by_the_catalogue(
+def test_script_reports_errors_with_their_exit_code(
     script: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     ca = str(tmp_path / "ca")
     assert script.main(["root", ca]) == 0
     assert script.main(["root", ca]) == 7
-    assert "exists already" in capsys.readouterr().err
+    assert "already exists" in capsys.readouterr().err
 
 
-def test_no_key_lies_in_the_directory() -> None:
+def test_directory_contains_no_private_key() -> None:
     texts = [path for path in CERTS.iterdir() if path.is_file()]
     assert not [path for path in texts if b"PRIVATE KEY-----" in path.read_bytes()]

@@ -1,4 +1,4 @@
-"""The check of a peer's leaf: one URI, time, clocks, bans; and that a good leaf passes."""
+"""Validation of a peer's certificate: URI SAN, validity period, clock skew and bans."""
 
 from pathlib import Path
 
@@ -31,7 +31,7 @@ def refused(pki: FederationPki, pem: bytes, now: Now) -> Reason:
     return caught.value.reason
 
 
-def test_a_good_leaf_gives_its_identity(pki: FederationPki, now: Now) -> None:
+def test_valid_leaf_gives_its_identity(pki: FederationPki, now: Now) -> None:
     identity = pki.check()(leaf(pki.directory("project/genome/bob")), now)
     assert identity.role is Role.PROJECT
     assert (identity.project, identity.region, identity.name) == ("genome", None, "bob")
@@ -48,12 +48,12 @@ def test_a_good_leaf_gives_its_identity(pki: FederationPki, now: Now) -> None:
         (Forgery(uris=(NODE, NODE + "2")), "2 URI names"),
         (Forgery(uris=(NODE, NODE)), "2 URI names"),
         (Forgery(uris=("spiffe://other.example/admin/ann",)), "trust domain"),
-        (Forgery(uris=("spiffe://intertie.example/root",)), "no role"),
+        (Forgery(uris=("spiffe://intertie.example/root",)), "any role"),
         (Forgery(uris=(NODE,), ca=True), "is a CA"),
         (Forgery(uris=(NODE,), purposes=(ExtendedKeyUsageOID.SERVER_AUTH,)), "clientAuth"),
     ],
 )
-def test_a_faulty_leaf_is_no_identity(
+def test_invalid_leaf_is_rejected(
     pki: FederationPki, now: Now, forgery: Forgery, message: str
 ) -> None:
     with pytest.raises(IntertieError, match=message) as caught:
@@ -61,24 +61,24 @@ def test_a_faulty_leaf_is_no_identity(
     assert caught.value.reason is Reason.IDENTITY_INVALID
 
 
-def test_a_faulty_leaf_is_refused_from_the_cache_too(pki: FederationPki, now: Now) -> None:
+def test_cached_invalid_leaf_is_rejected_again(pki: FederationPki, now: Now) -> None:
     check, pem = pki.check(), leaf(pki.forge(Forgery(uris=())))
     for _ in range(2):
         with pytest.raises(IntertieError, match="0 URI names"):
             check(pem, now)
 
 
-def test_bytes_that_are_no_certificate_are_no_identity(pki: FederationPki, now: Now) -> None:
+def test_malformed_certificate_is_rejected(pki: FederationPki, now: Now) -> None:
     assert refused(pki, b"garbage", now) is Reason.IDENTITY_INVALID
 
 
-def test_an_expired_leaf_is_refused_from_its_last_second_on(pki: FederationPki, now: Now) -> None:
+def test_expired_leaf_is_rejected(pki: FederationPki, now: Now) -> None:
     pem = leaf(pki.directory("eu:node/n1", life_ms=HOUR_MS))
     assert pki.check()(pem, shifted(now, HOUR_MS - 2000)).role is Role.NODE
     assert refused(pki, pem, shifted(now, HOUR_MS + 1000)) is Reason.CERTIFICATE_EXPIRED
 
 
-def test_a_clock_nine_minutes_off_passes_and_eleven_is_named(pki: FederationPki, now: Now) -> None:
+def test_clock_skew_limit_is_ten_minutes(pki: FederationPki, now: Now) -> None:
     for minutes, passes in ((9, True), (11, False)):
         pem = leaf(pki.directory("eu:node/n1", clock=SystemClock(offset_ms=minutes * MINUTE_MS)))
         if passes:
@@ -87,13 +87,13 @@ def test_a_clock_nine_minutes_off_passes_and_eleven_is_named(pki: FederationPki,
             assert refused(pki, pem, now) is Reason.CLOCK_SKEW
 
 
-def test_a_leaf_that_starts_later_names_the_clocks(pki: FederationPki, now: Now) -> None:
+def test_leaf_from_the_future_reports_clock_skew(pki: FederationPki, now: Now) -> None:
     pem = leaf(pki.forge(Forgery(uris=(NODE,), starts_in_ms=HOUR_MS, expires_in_ms=2 * HOUR_MS)))
     assert refused(pki, pem, now) is Reason.CLOCK_SKEW
     assert BACKDATE_MS > 10 * MINUTE_MS
 
 
-def test_a_ban_by_serial_and_by_id_holds_at_once(pki: FederationPki, now: Now) -> None:
+def test_ban_by_serial_or_id_applies_immediately(pki: FederationPki, now: Now) -> None:
     check = pki.check()
     first, second = (leaf(pki.directory("eu:node/n1")) for _ in range(2))
     identity = check(first, now)
@@ -108,7 +108,7 @@ def test_a_ban_by_serial_and_by_id_holds_at_once(pki: FederationPki, now: Now) -
     assert check(first, now).name == "n1"
 
 
-def test_what_one_side_says_replaces_nothing_of_another(pki: FederationPki) -> None:
+def test_ban_sources_are_independent(pki: FederationPki) -> None:
     pki.bans.ban(ids=[NODE])
     pki.bans.replace([], [NODE + "2"], SESSION)
     assert pki.bans.ids == {NODE, NODE + "2"}
@@ -116,14 +116,14 @@ def test_what_one_side_says_replaces_nothing_of_another(pki: FederationPki) -> N
     assert pki.bans.ids == {NODE}
 
 
-def test_listeners_hear_of_each_change_until_they_leave(pki: FederationPki) -> None:
-    heard: list[int] = []
+def test_listeners_are_notified_until_removed(pki: FederationPki) -> None:
+    notified: list[int] = []
 
     def listener() -> None:
-        heard.append(len(pki.bans.ids))
+        notified.append(len(pki.bans.ids))
 
     pki.bans.listen(listener)
     pki.bans.ban(ids=[NODE])
     pki.bans.unlisten(listener)
     pki.bans.ban(ids=[NODE + "2"])
-    assert heard == [1]
+    assert notified == [1]

@@ -1,4 +1,4 @@
-"""Identities, CAs and signing keys on disk: modes, cross-checks, rotation, and helpful errors."""
+"""Identity and CA directories: permissions, validation, rotation and error messages."""
 
 import stat
 from collections.abc import Callable
@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from intertie.errors import IntertieError, Reason
 from intertie.pki.authority import new_key
 from intertie.pki.ca_files import load_authority, write_authority
-from intertie.pki.keys import generate_signing_key, load_signing_key, seed_of
 from intertie.pki.load import IdentityDirectory, key_to_pem, load
 from intertie.pki.profile import BACKDATE_MS, renew_at_ms
 from tests.support.pki import FederationPki
@@ -20,7 +19,7 @@ from tests.support.pki import FederationPki
 TD = "intertie.example"
 
 
-def test_an_identity_is_written_closed_and_loads_back(pki: FederationPki) -> None:
+def test_identity_is_written_privately_and_loads_back(pki: FederationPki) -> None:
     path = pki.directory("eu:node/n1")
     assert {file.name for file in path.iterdir()} == {
         "key.pem",
@@ -48,29 +47,29 @@ def _other_key(path: Path) -> None:
 
 
 def _broken(name: str) -> Callable[[Path], None]:
-    def spoil(path: Path) -> None:
+    def corrupt(path: Path) -> None:
         (path / name).write_bytes(b"nonsense")
 
-    return spoil
+    return corrupt
 
 
 @pytest.mark.parametrize(
-    ("spoil", "message"),
+    ("corrupt", "message"),
     [
         (_open_key, r"key\.pem has mode 0640.*chmod 600 .*key\.pem"),
         (_no_cert, r"cert\.pem does not exist.*intertie ca issue"),
         (_other_key, r"key\.pem is not the key of .*cert\.pem"),
-        (_broken("key.pem"), r"key\.pem holds no private key"),
-        (_broken("cert.pem"), r"cert\.pem holds no certificate"),
-        (_broken("region-trust.pem"), r"region-trust\.pem holds no certificate"),
-        (_broken("trust.pem"), r"trust\.pem holds no certificate"),
+        (_broken("key.pem"), r"key\.pem contains no PEM private key"),
+        (_broken("cert.pem"), r"cert\.pem contains no PEM certificate"),
+        (_broken("region-trust.pem"), r"region-trust\.pem contains no PEM certificate"),
+        (_broken("trust.pem"), r"trust\.pem contains no PEM certificate"),
     ],
 )
 def test_an_error_names_the_file_and_the_remedy(
-    pki: FederationPki, spoil: Callable[[Path], None], message: str
+    pki: FederationPki, corrupt: Callable[[Path], None], message: str
 ) -> None:
     path = pki.directory("eu:node/n1")
-    spoil(path)
+    corrupt(path)
     with pytest.raises(IntertieError, match=message) as caught:
         load(path, TD)
     assert caught.value.reason is Reason.CONFIG_INVALID
@@ -84,7 +83,7 @@ def test_a_directory_in_place_of_a_file_is_named(pki: FederationPki) -> None:
         load(path, TD)
 
 
-def test_rotation_is_seen_once_and_a_half_written_one_keeps_the_old(pki: FederationPki) -> None:
+def test_refresh_detects_rotation_and_ignores_a_partial_one(pki: FederationPki) -> None:
     path = pki.directory("eu:node/n1")
     directory = IdentityDirectory(path, TD)
     first = directory.current
@@ -117,36 +116,12 @@ def test_a_ca_with_another_key_is_refused(pki: FederationPki, tmp_path: Path) ->
     with pytest.raises(IntertieError, match="is not the key of"):
         load_authority(tmp_path / "ca", TD)
     (tmp_path / "ca" / "ca.pem").write_bytes(b"nonsense")
-    with pytest.raises(IntertieError, match=r"ca\.pem holds no certificate"):
+    with pytest.raises(IntertieError, match=r"ca\.pem contains no PEM certificate"):
         load_authority(tmp_path / "ca", TD)
 
 
-def test_a_signing_key_is_made_once_and_loads_back(tmp_path: Path) -> None:
-    path = tmp_path / "log-key.pem"
-    key = generate_signing_key(path)
-    assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    assert seed_of(load_signing_key(path)) == seed_of(key)
-    assert len(seed_of(key)) == 32
-    with pytest.raises(IntertieError) as caught:
-        generate_signing_key(path)
-    assert caught.value.reason is Reason.ALREADY_EXISTS
-
-
-def test_a_wrong_signing_key_is_named(tmp_path: Path) -> None:
-    path = tmp_path / "log-key.pem"
-    path.touch(mode=0o600)
-    with pytest.raises(IntertieError, match=r"log-key\.pem holds no private key"):
-        load_signing_key(path)
-    path.write_bytes(key_to_pem(new_key()))
-    with pytest.raises(IntertieError, match="not Ed25519"):
-        load_signing_key(path)
-    path.chmod(0o644)
-    with pytest.raises(IntertieError, match="mode 0644"):
-        load_signing_key(path)
-
-
 @given(seed=st.integers(), ttl_ms=st.integers(1000, 10**10))
-def test_renewal_lies_between_half_and_two_thirds_of_the_life(seed: int, ttl_ms: int) -> None:
+def test_renewal_is_between_half_and_two_thirds_of_the_ttl(seed: int, ttl_ms: int) -> None:
     issued_ms = 1_800_000_000_000
     at = renew_at_ms(issued_ms - BACKDATE_MS, issued_ms + ttl_ms, Random(seed))
     assert ttl_ms / 2 - 1 <= at - issued_ms <= ttl_ms * 2 / 3 + 1

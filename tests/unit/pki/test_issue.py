@@ -1,4 +1,4 @@
-"""Issuing: what a leaf contains, and that nothing in a request but its key counts."""
+"""The content of issued certificates. Only the public key of a CSR is used."""
 
 import pytest
 from cryptography import x509
@@ -24,9 +24,7 @@ def leaf_of(
     return x509.load_pem_x509_certificate(issued.cert_pem)
 
 
-def test_a_leaf_has_one_uri_the_derived_name_and_the_dialled_hosts(
-    pki: FederationPki, now: Now
-) -> None:
+def test_leaf_has_one_uri_its_dns_names_and_its_hosts(pki: FederationPki, now: Now) -> None:
     leaf = leaf_of(pki, "federation/r1", now, hosts=("localhost", "127.0.0.1"))
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.UniformResourceIdentifier) == [
@@ -61,9 +59,7 @@ def test_a_leaf_may_sign_handshakes_and_nothing_else(pki: FederationPki, now: No
         ("project/genome/bob", 12),
     ],
 )
-def test_a_leaf_lives_as_long_as_its_role_says(
-    pki: FederationPki, now: Now, text: str, hours: int
-) -> None:
+def test_leaf_ttl_depends_on_the_role(pki: FederationPki, now: Now, text: str, hours: int) -> None:
     leaf = leaf_of(pki, text, now)
     issued_s = now.utc_ms // 1000
     assert leaf.not_valid_before_utc.timestamp() == pytest.approx(issued_s - 15 * 60, abs=1)
@@ -71,19 +67,19 @@ def test_a_leaf_lives_as_long_as_its_role_says(
     assert BACKDATE_MS == 15 * 60_000
 
 
-def test_every_role_that_has_certificates_has_a_life() -> None:
+def test_every_role_with_certificates_has_a_ttl() -> None:
     assert set(LEAF_TTL_MS) == set(Role) - {Role.ANONYMOUS}
 
 
 def test_the_names_in_a_request_are_ignored(pki: FederationPki, now: Now) -> None:
     key = new_key()
-    wish = x509.SubjectAlternativeName(
+    requested_names = x509.SubjectAlternativeName(
         [x509.UniformResourceIdentifier("spiffe://intertie.example/admin/root")]
     )
     csr = (
         x509.CertificateSigningRequestBuilder()
         .subject_name(x509.Name([]))
-        .add_extension(wish, critical=False)
+        .add_extension(requested_names, critical=False)
         .sign(key, hashes.SHA256())
     )
     public_key = public_key_of_csr(csr.public_bytes(serialization.Encoding.PEM))
@@ -107,7 +103,7 @@ _DER = serialization.Encoding.DER
 
 
 @pytest.mark.parametrize("pem", [b"", b"nonsense", b"x" * 20_000])
-def test_bytes_that_are_no_request_are_refused(pem: bytes) -> None:
+def test_malformed_csr_is_rejected(pem: bytes) -> None:
     with pytest.raises(IntertieError) as caught:
         public_key_of_csr(pem)
     assert caught.value.reason is Reason.INVALID_FIELD
@@ -127,15 +123,13 @@ def test_a_regional_ca_issues_for_no_other_region(pki: FederationPki, now: Now) 
         issue(pki.regions["eu"], pki.spiffe_id("us:node/n1"), new_key().public_key(), now)
 
 
-def test_a_person_gets_no_host_names(pki: FederationPki, now: Now) -> None:
+def test_user_certificate_cannot_have_hosts(pki: FederationPki, now: Now) -> None:
     with pytest.raises(IntertieError, match="hosts"):
         leaf_of(pki, "admin/ann", now, hosts=("federation.intertie.example",))
 
 
 @pytest.mark.parametrize("ttl_ms", [0, -1, 25 * HOUR_MS])
-def test_a_life_longer_than_the_role_s_is_refused(
-    pki: FederationPki, now: Now, ttl_ms: int
-) -> None:
+def test_ttl_outside_the_role_limit_is_rejected(pki: FederationPki, now: Now, ttl_ms: int) -> None:
     with pytest.raises(IntertieError, match="ttl"):
         issue(pki.root, pki.spiffe_id("federation/r1"), new_key().public_key(), now, ttl_ms=ttl_ms)
 

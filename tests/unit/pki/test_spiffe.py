@@ -1,4 +1,4 @@
-"""SPIFFE IDs: every legal shape parses and prints back, everything else is refused."""
+"""SPIFFE IDs: valid forms round-trip, and all others are rejected."""
 
 from contextlib import suppress
 
@@ -22,7 +22,7 @@ TD = "intertie.example"
         ("/witness/w1", Role.WITNESS, "w1", None, None, f"w1.witness.{TD}"),
     ],
 )
-def test_each_path_of_the_federation_stands_for_its_role(
+def test_federation_paths_map_to_roles(
     text: str, role: Role, name: str, project: str | None, region: str | None, dns: str
 ) -> None:
     spiffe_id = parse(f"spiffe://{TD}{text}", TD)
@@ -40,15 +40,13 @@ def test_each_path_of_the_federation_stands_for_its_role(
         ("/node/n-17", Role.NODE, "n-17", f"n-17.node.eu-1.{TD}"),
     ],
 )
-def test_each_path_of_a_region_stands_for_its_role(
-    path: str, role: Role, name: str, dns: str
-) -> None:
+def test_region_paths_map_to_roles(path: str, role: Role, name: str, dns: str) -> None:
     spiffe_id = parse(f"spiffe://eu-1.{TD}{path}", TD)
     assert (spiffe_id.role, spiffe_id.name, spiffe_id.region) == (role, name, "eu-1")
     assert spiffe_id.dns_names == (dns,)
 
 
-def test_only_replicas_share_the_federation_s_name() -> None:
+def test_only_replicas_have_the_federation_dns_name() -> None:
     replica = parse(f"spiffe://{TD}/federation/r1", TD)
     person = parse(f"spiffe://{TD}/admin/ann", TD)
     assert replica.dns_names == (f"r1.federation.{TD}", f"federation.{TD}")
@@ -93,7 +91,7 @@ def test_only_replicas_share_the_federation_s_name() -> None:
         f"spiffe://{TD}/admin/{'a' * 3000}",
     ],
 )
-def test_any_other_shape_is_refused(text: str) -> None:
+def test_other_forms_are_rejected(text: str) -> None:
     with pytest.raises(IntertieError) as caught:
         parse(text, TD)
     assert caught.value.reason is Reason.IDENTITY_INVALID
@@ -101,13 +99,13 @@ def test_any_other_shape_is_refused(text: str) -> None:
 
 
 @given(st.text(max_size=60))
-def test_what_parses_prints_back_unchanged(tail: str) -> None:
+def test_parsed_id_formats_unchanged(tail: str) -> None:
     for text in (f"spiffe://{TD}/{tail}", f"spiffe://{tail}", f"spiffe://eu.{TD}/node/{tail}"):
         with suppress(IntertieError):
             assert str(parse(text, TD)) == text
 
 
 @pytest.mark.parametrize("region", ["federation", "admin", "e", "1eu", "Eu", "eu.x", ""])
-def test_a_region_cannot_take_a_name_that_reads_as_something_else(region: str) -> None:
+def test_invalid_or_reserved_region_id_is_rejected(region: str) -> None:
     with pytest.raises(IntertieError, match=r"region id.*Choose another id"):
         region_trust_domain(region, TD)

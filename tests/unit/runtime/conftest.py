@@ -1,4 +1,4 @@
-"""A drive over a bank, and a hand on its crank."""
+"""Fixtures that step a runtime manually, with the example bank as its core."""
 
 from collections.abc import Callable, Mapping, Sequence
 
@@ -7,41 +7,41 @@ import pytest
 from intertie.ports import Put, ShardCommit
 from intertie.runtime.effects import Fail, Reply
 from tests.support.bank import bank_runtime
-from tests.support.runtime import Crank
+from tests.support.runtime import RuntimeStepper
 
 
 @pytest.fixture
-def crank() -> Crank:
-    made = Crank(bank_runtime())
-    made.load()
-    return made
+def stepper() -> RuntimeStepper:
+    created = RuntimeStepper(bank_runtime())
+    created.load()
+    return created
 
 
 @pytest.fixture
-def small() -> Crank:
+def small() -> RuntimeStepper:
     """Batches of at most three events."""
-    made = Crank(bank_runtime(max_batch=3))
-    made.load()
-    return made
+    created = RuntimeStepper(bank_runtime(max_batch=3))
+    created.load()
+    return created
 
 
 @pytest.fixture
-def answers() -> Callable[[Sequence[object]], Mapping[int, object]]:
-    """Tickets and what each was answered with; twice is an error."""
+def replies() -> Callable[[Sequence[object]], Mapping[int, object]]:
+    """Map each correlation ID to its reply. A second reply fails the test."""
 
-    def by_ticket(effects: Sequence[object]) -> Mapping[int, object]:
+    def by_correlation_id(effects: Sequence[object]) -> Mapping[int, object]:
         found: dict[int, object] = {}
         for effect in effects:
             if isinstance(effect, Reply | Fail):
                 assert effect.correlation_id not in found, (
-                    f"ticket {effect.correlation_id} is answered twice"
+                    f"call {effect.correlation_id} is answered twice"
                 )
                 found[effect.correlation_id] = (
                     effect.value if isinstance(effect, Reply) else effect.error
                 )
         return found
 
-    return by_ticket
+    return by_correlation_id
 
 
 @pytest.fixture

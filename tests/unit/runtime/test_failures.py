@@ -1,4 +1,4 @@
-"""A commit that failed, or whose outcome nobody knows: the core is gone, and everyone is told."""
+"""A failed or unconfirmed commit discards the core and fails all waiting callers."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -8,141 +8,143 @@ import pytest
 from intertie.errors import Reason
 from intertie.runtime.effects import Fail, Tick
 from tests.support.bank import ACCOUNT, Account, DelayedTotal
-from tests.support.runtime import Crank
+from tests.support.runtime import RuntimeStepper
 
 
-def told(fails: Any) -> list[int]:
+def failed_ids(fails: Any) -> list[int]:
     assert all(isinstance(fail, Fail) for fail in fails)
     assert all(fail.error.reason is Reason.STORE_UNAVAILABLE for fail in fails)
     return [fail.correlation_id for fail in fails]
 
 
-def test_a_failed_commit_discards_the_core_and_keeps_the_view(crank: Crank) -> None:
-    crank.move(1, 5)
-    crank.turn()
-    crank.move(2, 6)
-    crank.begin()
-    assert told(crank.drive.on_commit_failed()) == [2]
-    assert crank.drive.core is None
-    assert crank.drive.deadline is None
-    assert crank.drive.view.get(ACCOUNT, "bob") == Account("bob", 5, 1)
+def test_a_failed_commit_discards_the_core_and_keeps_the_view(stepper: RuntimeStepper) -> None:
+    stepper.move(1, 5)
+    stepper.run_batch()
+    stepper.move(2, 6)
+    stepper.decide()
+    assert failed_ids(stepper.runtime.on_commit_failed()) == [2]
+    assert stepper.runtime.core is None
+    assert stepper.runtime.deadline is None
+    assert stepper.runtime.view.get(ACCOUNT, "bob") == Account("bob", 5, 1)
 
 
 def test_nothing_of_a_failed_batch_is_released_later(
-    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
+    stepper: RuntimeStepper, replies: Callable[[Sequence[object]], Mapping[int, object]]
 ) -> None:
-    crank.move(1, 5)
-    crank.begin()
-    crank.drive.on_commit_failed()
-    crank.load()
-    crank.move(2, 7)
-    released = crank.turn()
-    assert answers(released.effects) == {2: 7}
+    stepper.move(1, 5)
+    stepper.decide()
+    stepper.runtime.on_commit_failed()
+    stepper.load()
+    stepper.move(2, 7)
+    released = stepper.run_batch()
+    assert replies(released.effects) == {2: 7}
     assert [(entry.key, entry.value.amount) for entry in released.logged] == [
         ("ann", -7),
         ("bob", 7),
     ]
 
 
-def test_a_batch_may_fail_before_it_is_decided(crank: Crank) -> None:
-    crank.move(1, 5, "m1")
-    crank.drive.begin_batch()
-    assert told(crank.drive.on_commit_failed()) == [1]
-    assert crank.drive.core is None
+def test_a_batch_may_fail_before_it_is_decided(stepper: RuntimeStepper) -> None:
+    stepper.move(1, 5, "m1")
+    stepper.runtime.begin_batch()
+    assert failed_ids(stepper.runtime.on_commit_failed()) == [1]
+    assert stepper.runtime.core is None
 
 
-def test_callers_who_are_owed_an_answer_are_told_when_their_core_dies(
-    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
+def test_failed_commit_fails_unanswered_earlier_calls(
+    stepper: RuntimeStepper, replies: Callable[[Sequence[object]], Mapping[int, object]]
 ) -> None:
-    crank.drive.push(DelayedTotal(1, crank.now.boot_ns + 50))
-    crank.turn()
-    crank.drive.push(DelayedTotal(2, crank.now.boot_ns))
-    crank.turn()
-    crank.drive.push(Tick())
-    assert answers(crank.turn().effects) == {2: 0}
-    crank.move(3, 5)
-    crank.begin()
-    assert told(crank.drive.on_commit_failed()) == [1, 3]
+    stepper.runtime.push(DelayedTotal(1, stepper.now.boot_ns + 50))
+    stepper.run_batch()
+    stepper.runtime.push(DelayedTotal(2, stepper.now.boot_ns))
+    stepper.run_batch()
+    stepper.runtime.push(Tick())
+    assert replies(stepper.run_batch().effects) == {2: 0}
+    stepper.move(3, 5)
+    stepper.decide()
+    assert failed_ids(stepper.runtime.on_commit_failed()) == [1, 3]
 
 
-def test_callers_are_told_of_a_failure_once(crank: Crank) -> None:
-    crank.drive.push(DelayedTotal(1, crank.now.boot_ns + 50))
-    crank.turn()
+def test_each_caller_is_failed_once(stepper: RuntimeStepper) -> None:
+    stepper.runtime.push(DelayedTotal(1, stepper.now.boot_ns + 50))
+    stepper.run_batch()
     for correlation_id in (2, 3):
-        crank.move(correlation_id, 5)
-        crank.begin()
-        assert told(crank.drive.on_commit_failed()) == ([1, 2] if correlation_id == 2 else [3])
-        crank.load()
+        stepper.move(correlation_id, 5)
+        stepper.decide()
+        assert failed_ids(stepper.runtime.on_commit_failed()) == (
+            [1, 2] if correlation_id == 2 else [3]
+        )
+        stepper.load()
 
 
-def test_events_without_a_waiter_are_lost_with_their_batch(crank: Crank) -> None:
-    crank.drive.push(Tick())
-    crank.move(0, 5)
-    crank.begin()
-    assert not told(crank.drive.on_commit_failed())
-    assert crank.drive.backlog == 0
+def test_events_without_a_waiter_are_lost_with_their_batch(stepper: RuntimeStepper) -> None:
+    stepper.runtime.push(Tick())
+    stepper.move(0, 5)
+    stepper.decide()
+    assert not failed_ids(stepper.runtime.on_commit_failed())
+    assert stepper.runtime.backlog == 0
 
 
-def test_events_that_waited_are_handled_by_the_next_core(
-    crank: Crank, answers: Callable[[Sequence[object]], Mapping[int, object]]
+def test_queued_events_are_handled_by_the_next_core(
+    stepper: RuntimeStepper, replies: Callable[[Sequence[object]], Mapping[int, object]]
 ) -> None:
-    crank.move(1, 5)
-    crank.begin()
-    crank.move(2, 6)
-    crank.drive.on_commit_failed()
-    assert crank.drive.begin_batch() is None
-    crank.load()
-    assert answers(crank.turn().effects) == {2: 6}
+    stepper.move(1, 5)
+    stepper.decide()
+    stepper.move(2, 6)
+    stepper.runtime.on_commit_failed()
+    assert stepper.runtime.begin_batch() is None
+    stepper.load()
+    assert replies(stepper.run_batch().effects) == {2: 6}
 
 
-def test_without_a_core_callers_are_refused_and_messages_kept(crank: Crank) -> None:
-    crank.move(1, 5)
-    crank.begin()
-    crank.drive.on_commit_failed()
-    crank.move(2, 5)
-    crank.drive.push(Tick())
-    crank.move(3, 5, "m3")
-    crank.move(0, 5)
-    assert told(crank.drive.reject_queued()) == [2, 3]
-    assert crank.drive.backlog == 2
-    crank.load()
-    crank.turn()
-    assert crank.drive.view.get(ACCOUNT, "bob") == Account("bob", 5, 1)
+def test_reject_queued_fails_calls_and_keeps_other_events(stepper: RuntimeStepper) -> None:
+    stepper.move(1, 5)
+    stepper.decide()
+    stepper.runtime.on_commit_failed()
+    stepper.move(2, 5)
+    stepper.runtime.push(Tick())
+    stepper.move(3, 5, "m3")
+    stepper.move(0, 5)
+    assert failed_ids(stepper.runtime.reject_queued()) == [2, 3]
+    assert stepper.runtime.backlog == 2
+    stepper.load()
+    stepper.run_batch()
+    assert stepper.runtime.view.get(ACCOUNT, "bob") == Account("bob", 5, 1)
 
 
-def test_a_tick_that_died_with_its_batch_can_be_queued_again(crank: Crank) -> None:
-    crank.drive.push(DelayedTotal(1, crank.now.boot_ns))
-    crank.turn()
-    crank.drive.tick(crank.now)
-    crank.begin()
-    crank.drive.on_commit_failed()
-    crank.load()
-    crank.drive.push(DelayedTotal(2, crank.now.boot_ns))
-    crank.turn()
-    crank.drive.tick(crank.now)
-    assert crank.drive.backlog == 1
+def test_discarded_tick_can_be_queued_again(stepper: RuntimeStepper) -> None:
+    stepper.runtime.push(DelayedTotal(1, stepper.now.boot_ns))
+    stepper.run_batch()
+    stepper.runtime.tick(stepper.now)
+    stepper.decide()
+    stepper.runtime.on_commit_failed()
+    stepper.load()
+    stepper.runtime.push(DelayedTotal(2, stepper.now.boot_ns))
+    stepper.run_batch()
+    stepper.runtime.tick(stepper.now)
+    assert stepper.runtime.backlog == 1
 
 
-def test_numbers_go_on_from_the_heads_that_were_acquired_again(crank: Crank) -> None:
-    crank.move(1, 5)
-    crank.begin()
-    crank.drive.on_commit_failed()
-    crank.load(last_seq=12, epoch=9)
-    crank.move(2, 5)
-    assert {(c.epoch, c.first_seq) for c in crank.begin()} == {(9, 13)}
+def test_sequence_numbers_continue_from_the_reacquired_heads(stepper: RuntimeStepper) -> None:
+    stepper.move(1, 5)
+    stepper.decide()
+    stepper.runtime.on_commit_failed()
+    stepper.load(last_seq=12, epoch=9)
+    stepper.move(2, 5)
+    assert {(c.epoch, c.first_seq) for c in stepper.decide()} == {(9, 13)}
 
 
-def test_a_new_core_is_made_from_rows_and_the_time_of_loading(crank: Crank) -> None:
-    crank.clock.advance(5)
-    crank.load()
-    assert crank.bank.made_at == crank.now
-    assert not crank.bank.accounts
+def test_new_core_gets_the_stored_rows_and_the_load_time(stepper: RuntimeStepper) -> None:
+    stepper.clock.advance(5)
+    stepper.load()
+    assert stepper.bank.made_at == stepper.now
+    assert not stepper.bank.accounts
 
 
-def test_a_ticket_that_is_no_number_is_a_fault_of_ours(crank: Crank) -> None:
+def test_non_integer_correlation_id_fails_an_assertion(stepper: RuntimeStepper) -> None:
     class Odd:
         correlation_id = "seven"
 
-    crank.drive.push(Odd())
+    stepper.runtime.push(Odd())
     with pytest.raises(AssertionError):
-        crank.drive.begin_batch()
+        stepper.runtime.begin_batch()

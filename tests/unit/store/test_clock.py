@@ -1,4 +1,4 @@
-"""The fake clock and the seeded identifiers keep the promises of their ports."""
+"""The fake clock and the seeded ID source."""
 
 import uuid
 
@@ -8,7 +8,7 @@ from intertie.ports import Clock, IdSource
 from tests.support.clock import FakeClock, SeededIds
 
 
-def test_the_fake_clock_stands_still_until_told() -> None:
+def test_fake_clock_does_not_advance_by_itself() -> None:
     clock: Clock = FakeClock()
     assert clock.now() == clock.now()
 
@@ -48,9 +48,9 @@ def test_a_reboot_changes_the_boot_id_and_restarts_the_boot_clock() -> None:
 def test_seeded_ids_repeat_and_seeds_differ() -> None:
     ids: IdSource = SeededIds(1)
     again, other = SeededIds(1), SeededIds(2)
-    made = [ids.uuid7() for _ in range(5)]
-    assert made == [again.uuid7() for _ in range(5)]
-    assert made != [other.uuid7() for _ in range(5)]
+    created = [ids.uuid7() for _ in range(5)]
+    assert created == [again.uuid7() for _ in range(5)]
+    assert created != [other.uuid7() for _ in range(5)]
     assert ids.token_hex(8) == again.token_hex(8)
     assert len(ids.token_hex(8)) == 16
 
@@ -58,11 +58,11 @@ def test_seeded_ids_repeat_and_seeds_differ() -> None:
 def test_seeded_ids_are_uuid7_of_the_clock_in_order() -> None:
     clock = FakeClock()
     ids = SeededIds(3, clock)
-    made = [ids.uuid7() for _ in range(200)]
+    created = [ids.uuid7() for _ in range(200)]
     clock.advance(0.001)
-    made += [ids.uuid7() for _ in range(200)]
-    assert made == sorted(made)
-    assert len(set(made)) == len(made)
-    parsed = uuid.UUID(made[-1])
+    created += [ids.uuid7() for _ in range(200)]
+    assert created == sorted(created)
+    assert len(set(created)) == len(created)
+    parsed = uuid.UUID(created[-1])
     assert (parsed.version, parsed.variant) == (7, uuid.RFC_4122)
     assert abs((parsed.int >> 80) - clock.now().utc_ms) <= 1

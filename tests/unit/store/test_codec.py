@@ -1,4 +1,4 @@
-"""Bodies round-trip, tolerate other versions, and refuse damage."""
+"""Row bodies round-trip, tolerate added and removed fields, and reject corruption."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -75,7 +75,7 @@ _read = decoder(_Whole)
 
 
 @given(value=_WHOLES)
-def test_what_is_encoded_is_decoded_the_same(value: _Whole) -> None:
+def test_value_round_trips(value: _Whole) -> None:
     assert _read(encode(value)) == value
 
 
@@ -92,11 +92,11 @@ def test_enums_are_stored_by_value() -> None:
     assert b'"state":"OFF"' in encode(_Whole(name="", state=_State.OFF))
 
 
-def test_fields_that_the_writer_did_not_know_take_their_defaults() -> None:
+def test_missing_fields_take_their_defaults() -> None:
     assert _read(encode(_Older("x"))) == _Whole(name="x")
 
 
-def test_fields_that_the_reader_does_not_know_are_ignored() -> None:
+def test_unknown_fields_are_ignored() -> None:
     assert decoder(_Older)(encode(_Whole(name="x", count=3))) == _Older("x")
 
 
@@ -104,7 +104,7 @@ def test_fields_that_the_reader_does_not_know_are_ignored() -> None:
     "body",
     [b"", b"{", b"[]", b"{}", b'{"name":1}', b'{"name":"x","state":"BROKEN"}', b"\xff"],
 )
-def test_a_damaged_body_names_the_type(body: bytes) -> None:
+def test_corrupt_body_error_names_the_type(body: bytes) -> None:
     with pytest.raises(IntertieError) as caught:
         _read(body)
     assert caught.value.reason is Reason.INTERNAL

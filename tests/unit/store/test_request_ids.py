@@ -1,4 +1,4 @@
-"""Request ids are kept for seven days and more, and then forgotten in bounded steps."""
+"""Request IDs are kept for at least seven days, then purged in batches."""
 
 import pytest
 
@@ -22,7 +22,7 @@ async def _known(store: MemoryStore, *names: str, space: str = "request") -> set
     return {name for _, name in await store.claims([(space, name) for name in names])}
 
 
-async def test_a_request_id_is_known_for_a_week_and_then_forgotten() -> None:
+async def test_request_id_is_kept_for_a_week_and_then_purged() -> None:
     store, clock = MemoryStore(), FakeClock()
     sweeper = Retention(store, clock, "request")
     await _claim(store, clock, "old")
@@ -34,20 +34,20 @@ async def test_a_request_id_is_known_for_a_week_and_then_forgotten() -> None:
     clock.advance(1 * DAY_S + 1)
     assert await sweeper.sweep() == 1
     assert await _known(store, "old", "young") == {"young"}
-    assert await _known(store, "rid", space="rid") == {"rid"}, "names of a log are unique for ever"
+    assert await _known(store, "rid", space="rid") == {"rid"}, "record IDs are never purged"
 
 
-async def test_many_are_forgotten_in_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_purge_runs_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_ids, "BATCH_SIZE", 10)
     monkeypatch.setattr(request_ids, "PAUSE_S", 0.0)
     store, clock, limits = MemoryStore(), FakeClock(), []
-    forget = store.purge_claims
+    purge = store.purge_claims
 
-    async def noted(space: str, before_utc_ms: int, *, limit: int) -> int:
+    async def recording(space: str, before_utc_ms: int, *, limit: int) -> int:
         limits.append(limit)
-        return await forget(space, before_utc_ms, limit=limit)
+        return await purge(space, before_utc_ms, limit=limit)
 
-    monkeypatch.setattr(store, "purge_claims", noted)
+    monkeypatch.setattr(store, "purge_claims", recording)
     await _claim(store, clock, *(f"r{n}" for n in range(25)))
     clock.advance(9 * DAY_S)
     assert await Retention(store, clock, "request").sweep() == 25

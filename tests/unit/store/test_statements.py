@@ -1,4 +1,4 @@
-"""The statements: portable text, few shapes, and plans that read only what they return."""
+"""The SQL statements are portable, and their query plans use indexes."""
 
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -41,10 +41,10 @@ def test_both_dialects_bind_the_same_arguments(dialect: Dialect, mark: str) -> N
 
 @pytest.fixture
 def database(tmp_path: Path) -> SqliteDatabase:
-    made = SqliteDatabase(tmp_path / "store.db")
-    made.create()
-    made.migrate()
-    return made
+    created = SqliteDatabase(tmp_path / "store.db")
+    created.create()
+    created.migrate()
+    return created
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def connection(database: SqliteDatabase) -> Iterator[sqlite3.Connection]:
     opened.close()
 
 
-def test_no_read_sorts_or_walks_a_whole_table(
+def test_no_read_sorts_or_scans_a_table(
     database: SqliteDatabase, connection: sqlite3.Connection
 ) -> None:
     statements = database.statements
@@ -74,13 +74,13 @@ def test_no_read_sorts_or_walks_a_whole_table(
         assert index in step, sql
 
 
-def test_claims_are_found_by_their_names_alone(connection: sqlite3.Connection) -> None:
+def test_claims_are_read_by_primary_key(connection: sqlite3.Connection) -> None:
     plan = connection.execute(f"EXPLAIN QUERY PLAN {bulk.READ_CLAIMS}", ("[]",)).fetchall()
     assert plan[-1][3] == "SEARCH claims USING PRIMARY KEY (space=? AND name=?)"
 
 
-def test_a_commit_walks_through_no_table(connection: sqlite3.Connection) -> None:
-    """A trigger has no plan to look at, but each row that a walk would step on costs some steps."""
+def test_commit_scans_no_table(connection: sqlite3.Connection) -> None:
+    """A trigger has no query plan, so count the virtual machine steps instead."""
     connection.execute("INSERT INTO shards VALUES (0, 1, 0)")
     puts = [Put("kind", f"{i}", b"x", "scope", f"{i}") for i in range(2_000)]
     connection.execute(bulk.COMMIT, bulk.commit_arguments([ShardCommit(0, 1, 0, puts)]))

@@ -1,4 +1,4 @@
-"""A sweep is repeated, whatever it met."""
+"""The sweeper retries failed sweeps, and waits until sweeping is allowed."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ from tests.support.waiting import eventually
     "fault",
     [StoreUnavailableError("full"), FencedError("another"), error(Reason.UNREACHABLE, "Away.")],
 )
-async def test_a_sweep_that_could_not_be_done_is_done_later(fault: Exception) -> None:
+async def test_failed_sweep_is_retried(fault: Exception) -> None:
     done = asyncio.Event()
     faults = [fault]
 
@@ -31,7 +31,7 @@ async def test_a_sweep_that_could_not_be_done_is_done_later(fault: Exception) ->
     await sweeper.stop()
 
 
-async def test_a_sweep_in_progress_ends_when_it_is_told_to() -> None:
+async def test_stop_cancels_a_running_sweep() -> None:
     begun = asyncio.Event()
 
     async def sweep() -> int:
@@ -45,21 +45,21 @@ async def test_a_sweep_in_progress_ends_when_it_is_told_to() -> None:
     await sweeper.stop()
 
 
-async def test_nothing_is_swept_by_a_clock_that_nobody_has_confirmed() -> None:
-    asked = 0
+async def test_sweep_waits_until_it_is_allowed() -> None:
+    checks = 0
     done = asyncio.Event()
 
-    def may() -> bool:
-        nonlocal asked
-        asked += 1
-        return asked > 2
+    def is_allowed() -> bool:
+        nonlocal checks
+        checks += 1
+        return checks > 2
 
     async def sweep() -> int:
-        assert asked > 2
+        assert checks > 2
         done.set()
         return 0
 
     sweeper = Sweeper("things", sweep)
-    sweeper.start(may)
+    sweeper.start(is_allowed)
     await eventually(done.is_set)
     await sweeper.stop()

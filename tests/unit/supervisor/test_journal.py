@@ -189,13 +189,11 @@ def test_corrupt_record_is_preserved_and_skipped(tmp_path: Path, content: bytes)
     journal.close()
 
 
-@pytest.mark.parametrize(
-    "schema", [{"schema": 3, "supervisor": "x"}, {"schema": 1, "supervisor": "x"}]
-)
+@pytest.mark.parametrize("schema", [{"schema": 4, "supervisor": "x"}, {"schema": 2, "keeper": "x"}])
 def test_other_schema_version_is_rejected(tmp_path: Path, schema: dict[str, Any]) -> None:
     (tmp_path / "schema.json").write_text(json.dumps(schema))
     with pytest.raises(
-        SchemaError, match=f"has schema {schema['schema']}, this supervisor reads 2"
+        SchemaError, match=f"has schema {schema['schema']}, this supervisor reads 3"
     ):
         Journal(str(tmp_path), "id")
 

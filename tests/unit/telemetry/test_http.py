@@ -1,4 +1,4 @@
-"""The private port: metrics, health, and short answers to anything else."""
+"""The HTTP endpoint for metrics and health."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -67,11 +67,11 @@ async def test_health_follows_the_process(port: int, health: Health) -> None:
         (b"GET /metrics HTTP/1.1\r\nX: " + b"y" * 20_000 + b"\r\n\r\n", 431),
     ],
 )
-async def test_anything_else_gets_a_short_answer(port: int, raw: bytes, status: int) -> None:
+async def test_invalid_requests_get_an_error_status(port: int, raw: bytes, status: int) -> None:
     assert (await ask(port, raw))[0] == status
 
 
-async def test_a_taken_port_is_a_typed_error(port: int) -> None:
+async def test_port_in_use_is_reported(port: int) -> None:
     second = TelemetryServer(Metrics().registry, lambda: True)
     with pytest.raises(IntertieError) as caught:
         await second.start(port)

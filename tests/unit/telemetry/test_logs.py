@@ -1,4 +1,4 @@
-"""Logs: one JSON object a line, with bound fields, without secrets, libraries included."""
+"""Logs are JSON lines with context fields and without secrets, including those of libraries."""
 
 import io
 import json
@@ -50,7 +50,7 @@ def test_lines_below_the_level_are_not_written(stream: io.StringIO) -> None:
     assert lines(stream) == []
 
 
-def test_libraries_that_log_come_out_in_the_same_form(stream: io.StringIO) -> None:
+def test_standard_logging_uses_the_same_format(stream: io.StringIO) -> None:
     logging.getLogger("grpc").warning("lost %s", "peer")
     (line,) = lines(stream)
     assert (line["event"], line["level"]) == ("lost peer", "warning")
@@ -74,13 +74,13 @@ def test_a_traceback_is_one_field(stream: io.StringIO) -> None:
         {"body": "-----BEGIN PRIVATE KEY-----abc-hidden"},
     ],
 )
-def test_secrets_are_struck_out(stream: io.StringIO, fields: dict[str, str]) -> None:
+def test_secrets_are_redacted(stream: io.StringIO, fields: dict[str, str]) -> None:
     logger("x").info("hello", **fields)
     assert "abc-hidden" not in stream.getvalue()
-    assert "struck out" in stream.getvalue()
+    assert "redacted" in stream.getvalue()
 
 
-def test_a_terminal_gets_lines_for_people() -> None:
+def test_terminal_gets_plain_text() -> None:
     stream = io.StringIO()
     set_up(SystemClock(), service="cli", stream=stream, human=True)
     logger("x").info("hello", run=3)

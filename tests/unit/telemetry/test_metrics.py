@@ -1,4 +1,4 @@
-"""Metrics: names keep the conventions, children are bound once, the page is what the code says."""
+"""Metric naming conventions, the registry, and the generated documentation page."""
 
 import re
 from pathlib import Path
@@ -20,7 +20,7 @@ from tools.docs.metrics import page
 DOCS = Path(__file__).resolve().parents[3] / "docs" / "metrics.md"
 
 
-def test_names_and_labels_keep_the_conventions() -> None:
+def test_names_and_labels_follow_the_conventions() -> None:
     names = [metric.name for metric in all_metrics()]
     assert len(names) == len(set(names))
     for metric in all_metrics():
@@ -32,7 +32,7 @@ def test_names_and_labels_keep_the_conventions() -> None:
         assert not {"task", "run", "request_id", "peer"} & set(metric.labels)
 
 
-def test_a_child_is_made_once_and_counts() -> None:
+def test_labelled_child_is_cached() -> None:
     metrics = Metrics()
     child = metrics.counter(RPC_HANDLED, "/a.B/C", "OK")
     assert metrics.counter(RPC_HANDLED, "/a.B/C", "OK") is child
@@ -45,18 +45,18 @@ def test_a_child_is_made_once_and_counts() -> None:
     assert 'intertie_rpc_seconds_bucket{le="0.005",method="/a.B/C"} 1.0' in text
 
 
-def test_two_processes_in_one_share_nothing() -> None:
+def test_registries_are_independent() -> None:
     one, two = Metrics(), Metrics()
     one.counter(RPC_HANDLED, "/a.B/C", "OK").inc()
     assert b"/a.B/C" not in generate_latest(two.registry)
 
 
-def test_a_wrong_number_of_labels_is_our_own_fault() -> None:
+def test_wrong_label_count_fails_an_assertion() -> None:
     with pytest.raises(AssertionError, match="method"):
         Metrics().counter(RPC_HANDLED, "/a.B/C")
 
 
-def test_a_process_reports_itself_on_request() -> None:
+def test_process_metrics_are_optional() -> None:
     registry = CollectorRegistry()
     Metrics(registry, process=True)
     assert b"process_cpu_seconds_total" in generate_latest(registry)

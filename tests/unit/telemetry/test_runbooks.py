@@ -1,4 +1,4 @@
-"""Every alarm, and every condition of `intertie status`, has its place in docs/operations.md."""
+"""Every alarm and every condition of `intertie status` has a section in docs/operations.md."""
 
 import re
 from pathlib import Path
@@ -19,7 +19,7 @@ def test_every_alarm_that_the_code_raises_has_a_runbook() -> None:
     raised = set(re.findall(r'Alarm\(\s*kind="(\w+)"', SOURCES))
     raised |= set(re.findall(r'\(ALARMS, "(\w+)"\)', SOURCES))
     raised |= set(re.findall(r'_alarm\("(\w+)"\)', SOURCES))
-    assert raised, "they are found by how they are raised"
+    assert raised, "the patterns must match some alarms"
     assert raised <= set(RUNBOOKS)
 
 
@@ -27,10 +27,10 @@ def test_every_runbook_of_an_alarm_names_the_alarm() -> None:
     assert {*RUNBOOKS.values(), DEFAULT_RUNBOOK} <= HEADINGS
     sections = dict(re.findall(r"^#+ (.+)\n((?:(?!^#).*\n)*)", PAGE, re.MULTILINE))
     silent = [kind for kind, heading in RUNBOOKS.items() if f"`{kind}`" not in sections[heading]]
-    assert silent == [], "whoever searches the page for the alarm finds what to do"
+    assert silent == [], "each section must name its alarms"
 
 
-def test_every_alarm_in_a_log_is_on_the_page_in_its_words() -> None:
+def test_every_alarm_log_message_is_quoted_on_the_page() -> None:
     lines = set(re.findall(r'"(ALARM: [^"{]+)"', SOURCES))
     assert lines
     assert [line for line in sorted(lines) if line not in PAGE] == []

@@ -1,4 +1,4 @@
-"""The authorization table: complete against the service descriptors, exact about every role."""
+"""The authorization table covers every method and admits only the listed roles."""
 
 import importlib
 import pkgutil
@@ -38,7 +38,7 @@ def identity(role: Role) -> Identity:
 
 
 def files() -> Iterator[FileDescriptor]:
-    """Every generated file under intertie.api, and the services that gRPC brings."""
+    """Yield every generated file under intertie.api, and those of gRPC's standard services."""
     yield health_pb2.DESCRIPTOR
     yield reflection_pb2.DESCRIPTOR
     for module in pkgutil.walk_packages(intertie.api.__path__, "intertie.api."):
@@ -58,12 +58,12 @@ def served_methods() -> set[str]:
 def test_every_method_has_a_row_and_every_row_a_method() -> None:
     served = served_methods()
     assert served <= set(METHODS)
-    # What gRPC brings differs by its version (Health.List); our own rows must be exact.
+    # gRPC's own methods vary by version (Health.List), so only Intertie's must match exactly.
     assert {row for row in METHODS if row.startswith("/intertie.")} <= served
 
 
 @pytest.mark.parametrize("method", sorted(METHODS))
-def test_a_row_admits_its_roles_and_nobody_else(method: str) -> None:
+def test_rule_admits_only_its_roles(method: str) -> None:
     rule = Rule(method, METHODS[method])
     for role in Role:
         if role in METHODS[method]:
@@ -91,7 +91,7 @@ def test_billing_reads_metering_and_nothing_else() -> None:
     assert not any("Push" in method or "Add" in method for method in allowed)
 
 
-def test_nothing_but_joining_is_open_to_the_unnamed() -> None:
+def test_anonymous_peers_can_only_enroll() -> None:
     open_methods = {method for method, roles in METHODS.items() if Role.ANONYMOUS in roles}
     assert all("EnrollmentService" in method for method in open_methods)
 
@@ -129,7 +129,9 @@ class Named:
         (Role.PROJECT, object(), True),
     ],
 )
-def test_a_caller_touches_only_its_own(role: Role, request_: object, allowed: bool) -> None:
+def test_caller_can_access_only_its_own_resources(
+    role: Role, request_: object, allowed: bool
+) -> None:
     layer = AuthorizationLayer({"/test.Echo/Say": frozenset(Role)})
     call = call_of(role, request_)
     if allowed:
@@ -140,9 +142,9 @@ def test_a_caller_touches_only_its_own(role: Role, request_: object, allowed: bo
     assert caught.value.reason is Reason.PERMISSION_DENIED
 
 
-def test_a_handler_can_ask_for_the_relation_too() -> None:
+def test_check_relation_rejects_another_project() -> None:
     check_relation(identity(Role.PROJECT), "projects/genome/tasks/1")
-    with pytest.raises(IntertieError, match="only projects/genome is its own"):
+    with pytest.raises(IntertieError, match="limited to projects/genome"):
         check_relation(identity(Role.PROJECT), "projects/x/tasks/1")
 
 
@@ -157,7 +159,7 @@ def test_a_regional_server_admits_its_own_region_only(home: str | None, allowed:
                 layer.enter(call_of(role, Named()))
 
 
-def test_a_method_without_a_row_is_a_fault_of_the_build() -> None:
+def test_method_without_a_rule_fails_an_assertion() -> None:
     layer = AuthorizationLayer(METHODS)
     layer.require_rows(METHODS)
     with pytest.raises(AssertionError, match=r"no row .* /test\.New/Say"):

@@ -1,4 +1,4 @@
-"""Small promises of the layers: what logs carry, whose timeout is whose, who the caller is."""
+"""Log context, default deadlines and the `caller` context variable."""
 
 import asyncio
 from typing import Any
@@ -11,8 +11,8 @@ from intertie.pki.identity import Identity
 from intertie.pki.spiffe import parse
 from intertie.ports import Now
 from intertie.transport.call import Call, caller
-from intertie.transport.layers.deadline import default_deadline
 from intertie.transport.layers.logging import LoggingLayer
+from intertie.transport.layers.timeouts import default_deadline
 
 TD = "intertie.example"
 
@@ -22,7 +22,7 @@ class Request:
     name = "projects/genome/tasks/2a-0190"
 
 
-def test_a_call_s_lines_say_what_it_is_about() -> None:
+def test_logging_layer_binds_the_call_context() -> None:
     identity = Identity.of(
         parse(f"spiffe://eu.{TD}/operator/olga", TD), serial="1", not_before_ms=0, not_after_ms=1
     )
@@ -41,14 +41,14 @@ def test_a_call_s_lines_say_what_it_is_about() -> None:
     }
 
 
-async def test_the_server_s_deadline_is_told_as_such() -> None:
+async def test_default_deadline_raises_deadline_exceeded() -> None:
     with pytest.raises(IntertieError) as caught:
         async with default_deadline(0.01):
             await asyncio.Event().wait()
     assert caught.value.reason is Reason.DEADLINE_EXCEEDED
 
 
-async def test_a_timeout_of_the_handler_s_own_is_left_alone() -> None:
+async def test_handler_timeout_passes_through() -> None:
     with pytest.raises(TimeoutError):
         async with default_deadline(10.0):
             raise TimeoutError

@@ -1,4 +1,4 @@
-"""What waits to be written into a stream."""
+"""The outbox of a stream: batching, limits and closing."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ def _message(size: int = 1) -> BytesValue:
     return BytesValue(value=b"x" * size)
 
 
-async def test_messages_leave_in_order_and_in_batches() -> None:
+async def test_messages_are_batched_in_order() -> None:
     outbox: Outbox[BytesValue] = Outbox(batch=2)
     sent = [_message(n) for n in range(1, 6)]
     for message in sent:
@@ -31,7 +31,7 @@ async def test_a_batch_is_bounded_in_bytes() -> None:
     assert [len(batch) async for batch in outbox.batches()] == [2, 2]
 
 
-async def test_a_full_outbox_closes_with_a_reason_and_drops_what_waits() -> None:
+async def test_full_outbox_closes_with_an_error_and_drops_its_messages() -> None:
     outbox: Outbox[BytesValue] = Outbox(capacity=2)
     for _ in range(3):
         outbox.put(_message())
@@ -51,21 +51,21 @@ async def test_a_reader_waits_for_the_next_message() -> None:
     assert await waiting == [_message()]
 
 
-async def test_nothing_is_queued_after_the_end() -> None:
+async def test_closed_outbox_drops_new_messages() -> None:
     outbox: Outbox[BytesValue] = Outbox()
     outbox.close()
     outbox.put(_message())
     assert [batch async for batch in outbox.batches()] == []
 
 
-async def test_it_is_flushed_when_the_stream_has_come_back_for_more() -> None:
+async def test_flushed_returns_when_the_reader_requests_the_next_batch() -> None:
     outbox: Outbox[BytesValue] = Outbox()
     await outbox.flushed()
     outbox.put(_message())
     batches = outbox.batches()
     flushed = asyncio.ensure_future(outbox.flushed())
     assert len(await anext(batches)) == 1
-    assert not flushed.done(), "taken, and perhaps not sent"
+    assert not flushed.done(), "the batch may not have been sent yet"
     more = asyncio.ensure_future(anext(batches))
     await flushed
     more.cancel()

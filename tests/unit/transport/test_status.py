@@ -1,4 +1,4 @@
-"""Errors as google.rpc.Status: a round trip loses nothing, a stranger's status is understood."""
+"""Errors round-trip through google.rpc.Status, and foreign statuses are converted."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -27,7 +27,7 @@ KEYS = st.from_regex(r"[a-z_]{1,20}", fullmatch=True).filter(lambda key: key != 
     metadata=st.dictionaries(KEYS, WORDS, max_size=3),
     retry=st.one_of(st.none(), st.integers(0, 10**9)),
 )
-def test_an_error_survives_the_wire(
+def test_error_round_trips(
     reason: Reason,
     message: str,
     remedy: str,
@@ -47,7 +47,7 @@ def test_an_error_survives_the_wire(
 
 
 @pytest.mark.parametrize("reason", list(Reason))
-def test_every_reason_has_a_code_that_grpc_knows(reason: Reason) -> None:
+def test_every_reason_has_a_valid_grpc_code(reason: Reason) -> None:
     status = status_of(error(reason, "x"))
     assert status.code == grpc.StatusCode[CATALOGUE[reason].code].value[0]
     info = error_details_pb2.ErrorInfo()
@@ -56,14 +56,14 @@ def test_every_reason_has_a_code_that_grpc_knows(reason: Reason) -> None:
 
 
 def test_failed_preconditions_and_quotas_have_their_details() -> None:
-    told = status_of(error(Reason.WRONG_STATE, "ended.", metadata={"resource": "projects/p"}))
+    result = status_of(error(Reason.WRONG_STATE, "ended.", metadata={"resource": "projects/p"}))
     failure = error_details_pb2.PreconditionFailure()
-    assert told.details[1].Unpack(failure)
+    assert result.details[1].Unpack(failure)
     assert failure.violations[0].type == "WRONG_STATE"
     assert failure.violations[0].subject == "projects/p"
-    told = status_of(error(Reason.QUOTA_EXCEEDED, "full.", metadata={"resource": "projects/p"}))
+    result = status_of(error(Reason.QUOTA_EXCEEDED, "full.", metadata={"resource": "projects/p"}))
     quota = error_details_pb2.QuotaFailure()
-    assert told.details[1].Unpack(quota)
+    assert result.details[1].Unpack(quota)
     assert quota.violations[0].subject == "projects/p"
 
 
@@ -75,13 +75,13 @@ def test_a_reason_from_a_newer_version_keeps_its_name() -> None:
     assert got.metadata == {"peer_reason": "NEW_ONE"}
 
 
-def test_a_reason_of_another_domain_is_not_ours() -> None:
+def test_reason_of_another_domain_is_ignored() -> None:
     status = status_pb2.Status(code=grpc.StatusCode.UNAVAILABLE.value[0], message="away")
     status.details.add().Pack(error_details_pb2.ErrorInfo(domain="other", reason="BANNED"))
     assert error_of(status).reason is Reason.UNREACHABLE
 
 
-def test_broken_details_leave_code_and_message() -> None:
+def test_malformed_details_keep_the_code_and_message() -> None:
     status = status_pb2.Status(code=grpc.StatusCode.ABORTED.value[0], message="changed")
     broken = AnyPb(type_url="type.googleapis.com/google.rpc.ErrorInfo", value=b"\xff\xff")
     status.details.append(broken)

@@ -1,4 +1,4 @@
-"""What two peers agree on."""
+"""Protocol version negotiation."""
 
 import pytest
 
@@ -11,12 +11,12 @@ def test_the_highest_common_version_is_used() -> None:
 
 
 @pytest.mark.parametrize("span", [(PROTOCOL_MAX + 1, PROTOCOL_MAX + 2), (-3, PROTOCOL_MIN - 1)])
-def test_peers_without_a_common_version_are_told_both_ranges(span: tuple[int, int]) -> None:
+def test_incompatible_peer_gets_both_version_ranges(span: tuple[int, int]) -> None:
     with pytest.raises(IntertieError) as refusal:
         negotiate("n1", *span)
     assert refusal.value.reason is Reason.VERSION_UNSUPPORTED
-    assert refusal.value.metadata["theirs"] == f"{span[0]}-{span[1]}"
+    assert refusal.value.metadata["peer"] == f"{span[0]}-{span[1]}"
 
 
-def test_the_software_names_its_version() -> None:
+def test_software_version_is_not_empty() -> None:
     assert software()

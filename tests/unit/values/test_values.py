@@ -1,4 +1,4 @@
-"""Values are made, compared, changed and kept frozen as their declarations say."""
+"""Construction, equality, immutability and copying of `Value` classes."""
 
 import pytest
 
@@ -39,7 +39,7 @@ def test_a_value_stays_frozen() -> None:
         Point(1).x = 2  # type: ignore[misc] # the point of the test
 
 
-def test_a_changed_value_is_another_one_with_the_other_fields_kept() -> None:
+def test_changed_returns_a_modified_copy() -> None:
     task = Task(project="bench", id="1", spec=None)
     after = changed(task, state=TaskState.CANCELLED, version=4)
     assert after == Task(project="bench", id="1", spec=None, state=TaskState.CANCELLED, version=4)

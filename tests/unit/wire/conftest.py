@@ -1,4 +1,4 @@
-"""Values of every class that travels, made by hypothesis from the same hints as the mappers."""
+"""Fixtures for the wire tests."""
 
 from collections.abc import Callable
 from typing import Any
@@ -11,5 +11,5 @@ from tests.support.wire import values_of
 
 @pytest.fixture(scope="session")
 def values() -> Callable[[Any], st.SearchStrategy[Any]]:
-    """The strategy of a class."""
+    """Return the Hypothesis strategy for a value class."""
     return values_of

@@ -17,7 +17,7 @@ from intertie.wire.canonical import decode_spec, encode_spec, read_spec, request
 SPEC = TaskSpec(array=3, name="ü", run=RunSpec(command=("a",), env={"B": "2", "A": "1"}))
 
 
-def test_a_spec_comes_back_equal_from_its_canonical_bytes(
+def test_spec_round_trips_through_canonical_bytes(
     values: Callable[[Any], st.SearchStrategy[Any]],
 ) -> None:
     @given(values(TaskSpec))
@@ -56,11 +56,11 @@ def test_the_order_of_a_mapping_does_not_change_the_digest() -> None:
     ids=["empty", "no run", "utf8", "deep", "tail", "type", "a default", "newer", "twice"],
 )
 def test_bytes_that_are_not_canonical_are_refused(data: bytes) -> None:
-    with pytest.raises(CallerError, match="spec: is no canonical spec"):
+    with pytest.raises(CallerError, match="spec: is not a canonical spec"):
         decode_spec(data)
 
 
-def test_a_default_that_a_client_spells_out_does_no_harm_but_an_unknown_field_is_refused() -> None:
+def test_read_spec_accepts_explicit_defaults_and_rejects_unknown_fields() -> None:
     assert read_spec(b'{"resources":{},"run":{"command":["a"]}}') == TaskSpec(
         run=RunSpec(command=("a",))
     )
@@ -71,11 +71,11 @@ def test_a_default_that_a_client_spells_out_does_no_harm_but_an_unknown_field_is
         b'{"budget":{"total":{"currency":"eur","units":1}},"run":{"command":["a"]}}',
         b'{"kind":"%s","run":{"command":["a"]}}' % (b"x" * 100_000),
     ):
-        with pytest.raises(CallerError, match="spec: is no canonical spec"):
+        with pytest.raises(CallerError, match="spec: is not a canonical spec"):
             read_spec(data)
 
 
-def test_bytes_of_a_version_without_a_field_mean_its_default() -> None:
+def test_missing_field_means_its_default() -> None:
     assert decode_spec(b'{"run":{"command":["a"]}}') == TaskSpec(run=RunSpec(command=("a",)))
 
 
@@ -84,7 +84,7 @@ def request(command: str = "a", **labels: str) -> task_service_pb2.CreateTaskReq
     return task_service_pb2.CreateTaskRequest(parent="projects/p1", spec=spec, request_id="r")
 
 
-def test_equal_requests_have_one_digest_whatever_the_order_of_maps() -> None:
+def test_request_digest_ignores_map_order() -> None:
     assert request_digest(request(a="1", b="2")) == request_digest(request(b="2", a="1"))
 
 
@@ -92,13 +92,13 @@ def test_another_payload_has_another_digest() -> None:
     assert request_digest(request("a")) != request_digest(request("b"))
 
 
-def test_a_default_that_is_written_out_is_another_request() -> None:
+def test_explicit_default_changes_the_request_digest() -> None:
     plain, written = request(), request()
     written.spec.resources.cpu_millis = 1000
     assert request_digest(plain) != request_digest(written)
 
 
-def test_equal_bytes_of_another_method_are_another_request() -> None:
+def test_request_type_changes_the_request_digest() -> None:
     one = task_service_pb2.GetTaskRequest(name="x")
     other = task_service_pb2.ExplainTaskRequest(name="x")
     assert one.SerializeToString() == other.SerializeToString()

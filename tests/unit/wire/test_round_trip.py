@@ -1,4 +1,4 @@
-"""Every class that travels comes back equal, through bytes."""
+"""Every mapped class round-trips through serialized protobuf."""
 
 from collections.abc import Callable
 from typing import Any, get_args
@@ -38,9 +38,7 @@ def through_bytes(message: Message) -> Message:
 
 
 @pytest.mark.parametrize("mapper", MAPPERS, ids=lambda m: m.model.__name__)
-def test_a_value_comes_back_equal_through_its_message(
-    mapper: Mapper[Any, Any], values: Values
-) -> None:
+def test_value_round_trips_through_its_message(mapper: Mapper[Any, Any], values: Values) -> None:
     @given(values(mapper.model))
     def comes_back(value: object) -> None:
         assert mapper.from_pb(through_bytes(mapper.to_pb(value))) == value
@@ -51,7 +49,7 @@ def test_a_value_comes_back_equal_through_its_message(
 @pytest.mark.parametrize(
     ("union", "mapper"), MEMBERS, ids=lambda v: v.model.__name__ if isinstance(v, Mapper) else ""
 )
-def test_a_message_of_a_link_comes_back_equal_through_its_envelope(
+def test_session_message_round_trips_through_its_envelope(
     union: OneOf[Any, Any], mapper: Mapper[Any, Any], values: Values
 ) -> None:
     @given(values(mapper.model))
@@ -70,7 +68,5 @@ def test_a_message_of_a_link_comes_back_equal_through_its_envelope(
         (agent.FROM_SCHEDULER, FromRegionToAgent),
     ],
 )
-def test_every_value_that_a_link_speaks_has_its_message(
-    union: OneOf[Any, Any], members: object
-) -> None:
+def test_every_session_message_has_a_mapper(union: OneOf[Any, Any], members: object) -> None:
     assert {mapper.model for mapper in union.mappers.values()} == set(get_args(members))

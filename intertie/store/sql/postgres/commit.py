@@ -11,7 +11,7 @@ from typing import Any
 import asyncpg
 
 from intertie.ports import Put, ShardCommit
-from intertie.store.sql.commit import check_fences, claims_of, last_changes
+from intertie.store.commit import check_fences, claims_of, last_changes
 from intertie.store.sql.postgres.errors import ClaimTakenError
 from intertie.store.sql.postgres.statements import ArrayStatements
 

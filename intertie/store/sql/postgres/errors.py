@@ -37,15 +37,15 @@ def translate_errors(location: str) -> Iterator[None]:
         yield
     except DataError:
         raise
-    except (InterfaceError, InternalClientError, ConnectionError) as lost:
-        raise RetryableError(f"{location}: {lost}") from lost
+    except (InterfaceError, InternalClientError, ConnectionError) as disconnect:
+        raise RetryableError(f"{location}: {disconnect}") from disconnect
     except PostgresError as exc:
         code = exc.sqlstate or ""
         if not code.startswith(_UNAVAILABLE_STATES):
             raise
         kind = RetryableError if code.startswith(_RETRYABLE_STATES) else StoreUnavailableError
         raise kind(f"{location}: {exc} ({code})") from exc
-    except TimeoutError as late:
-        raise StoreUnavailableError(f"{location}: timed out") from late
+    except TimeoutError as timeout:
+        raise StoreUnavailableError(f"{location}: timed out") from timeout
     except OSError as exc:
         raise StoreUnavailableError(f"{location}: {exc}") from exc

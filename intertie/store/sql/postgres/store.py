@@ -4,20 +4,22 @@ Several processes may share one database. Each commit locks the rows of its shar
 epochs, so only the current owner of a shard can write to it.
 """
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import asyncpg
 
-from intertie.ports import Claim, Row, ShardCommit, ShardHead, StoredEvent
+from intertie.ports import Claim, ShardCommit, ShardHead
+from intertie.store.commit import check_claims, claims_of, fenced_error
 from intertie.store.sql.archiving import Archiving
-from intertie.store.sql.commit import check_claims, claims_of, fenced_error
+from intertie.store.sql.base import SqlStore
 from intertie.store.sql.postgres.commit import apply
 from intertie.store.sql.postgres.connections import Connections, transaction
 from intertie.store.sql.postgres.errors import ClaimTakenError
 from intertie.store.sql.postgres.lock import DatabaseLock
 from intertie.store.sql.postgres.server import PostgresServer
+from intertie.store.sql.postgres.statements import ArrayStatements
 
-SCAN_PAGE_ROWS = 1000
 _ARCHIVING = """
 SELECT current_setting('archive_mode') <> 'off',
        coalesce(last_failed_time > coalesce(last_archived_time, '-infinity'), false),
@@ -25,7 +27,7 @@ SELECT current_setting('archive_mode') <> 'off',
 FROM pg_stat_archiver"""
 
 
-class PostgresStore:
+class PostgresStore(SqlStore[ArrayStatements]):
     """Implements `intertie.ports.Store` on PostgreSQL.
 
     A `commit` that is cancelled or raises StoreUnavailableError may still be applied. The next
@@ -73,58 +75,8 @@ class PostgresStore:
         async with transaction(connection, self._location):
             await apply(connection, self._statements, commits)
 
-    async def get(self, shard: int, kind: str, key: str) -> bytes | None:
-        """See `Store.get`."""
-        found = await self._connections.fetch(self._statements.get, shard, kind, key)
-        return found[0][0] if found else None
-
-    async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
-        """See `Store.scan`: by pages, so no snapshot is held while the caller works."""
-        sql, after = self._statements.scan(from_start=True), ""
-        while True:
-            page = await self._connections.fetch(sql, shard, kind, after, SCAN_PAGE_ROWS)
-            for found in page:
-                yield Row(*found)
-            if len(page) < SCAN_PAGE_ROWS:
-                return
-            sql, after = self._statements.scan(from_start=False), page[-1][2]
-
-    async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
-        """See `Store.count_rows`."""
-        found = await self._connections.fetch(self._statements.count_rows, *kinds, scope)
-        return int(found[0][0])
-
-    async def list_rows(
-        self,
-        kind: str,
-        scope: str,
-        *,
-        after: str = "",
-        before: str = "",
-        limit: int,
-        descending: bool = False,
-    ) -> Sequence[Row]:
-        """See `Store.list_rows`."""
-        sql = self._statements.list_rows(bounded=bool(before), descending=descending)
-        bounds = (after, before) if before else (after,)
-        found = await self._connections.fetch(sql, kind, scope, *bounds, limit)
-        return [Row(*row) for row in found]
-
-    async def events(
-        self, shard: int, after: int, *, limit: int, key: str | None = None
-    ) -> Sequence[StoredEvent]:
-        """See `Store.events`."""
-        fetch, statements = self._connections.fetch, self._statements
-        if key is None:
-            found = await fetch(statements.events, shard, after, limit)
-        else:
-            found = await fetch(statements.events_of_key, shard, key, after, limit)
-        return [StoredEvent(*event) for event in found]
-
-    async def last_seq(self, shard: int) -> int:
-        """See `Store.last_seq`."""
-        found = await self._connections.fetch(self._statements.read_head, shard)
-        return int(found[0][1]) if found else 0
+    async def _fetch(self, sql: str, *arguments: int | str) -> list[Any]:
+        return await self._connections.fetch(sql, *arguments)
 
     async def claims(self, names: Sequence[tuple[str, str]]) -> Mapping[tuple[str, str], Claim]:
         """See `Store.claims`."""
@@ -137,17 +89,7 @@ class PostgresStore:
         """See `Archived.archiving`."""
         return Archiving(*(await self._connections.fetch(_ARCHIVING))[0])
 
-    async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
-        """See `Store.purge_claims`: the oldest first."""
-        return await self._delete(self._statements.purge_claims, space, before_utc_ms, limit)
-
-    async def purge_events(self, shard: int, through: int, *, limit: int) -> int:
-        """See `Store.purge_events`."""
-        return await self._delete(self._statements.purge_events, shard, through, limit)
-
     async def _delete(self, sql: str, *arguments: int | str) -> int:
-        """Run a statement that deletes; how many rows there were."""
-
         async def delete(connection: asyncpg.Connection) -> int:
             done = await connection.execute(sql, *arguments)
             return int(done.rpartition(" ")[2])

@@ -1,4 +1,4 @@
-"""PostgreSQL restarted, cut off, failed over, out of connections: nothing acked is lost."""
+"""The PostgreSQL store under restarts, partitions, failovers and connection limits."""
 
 import asyncio
 import tempfile
@@ -19,7 +19,7 @@ from intertie.ports import (
     StoreUnavailableError,
 )
 from intertie.store.open import open_store
-from intertie.store.sql.migrations import MIGRATIONS
+from intertie.store.sql.migrations import FIRST_VERSION, MIGRATIONS
 from intertie.store.sql.postgres.errors import UnknownOutcomeError
 from intertie.store.sql.postgres.server import PostgresServer as Database
 from intertie.store.sql.postgres.store import PostgresStore
@@ -65,7 +65,7 @@ def _through(proxy: FaultProxy) -> PostgresStore:
     return PostgresStore(database, None)
 
 
-async def test_sessions_that_die_while_idle_cost_no_call(
+async def test_dead_idle_connections_are_replaced_without_errors(
     store: Store, postgres: PostgresServer
 ) -> None:
     await store.commit([_change(1)])
@@ -75,7 +75,7 @@ async def test_sessions_that_die_while_idle_cost_no_call(
     assert await store.get(0, "task", "t") == b"2"
 
 
-async def test_a_crashed_server_refuses_and_afterwards_has_every_ack(
+async def test_acknowledged_commits_survive_a_server_crash(
     store: Store, postgres: PostgresServer
 ) -> None:
     await store.commit([_change(1)])
@@ -89,7 +89,7 @@ async def test_a_crashed_server_refuses_and_afterwards_has_every_ack(
     await store.commit([_change(2, epoch=2)])
 
 
-async def test_a_commit_that_was_rolled_back_looks_the_same_to_its_caller(
+async def test_commit_interrupted_by_the_server_has_an_unknown_outcome(
     store: Store, postgres: PostgresServer
 ) -> None:
     postgres.sql(SLOW_COMMIT)
@@ -102,9 +102,7 @@ async def test_a_commit_that_was_rolled_back_looks_the_same_to_its_caller(
     assert await store.get(0, "task", "t") is None
 
 
-async def test_a_store_that_is_cut_off_goes_on_when_the_way_is_back(
-    store: Store, proxy: FaultProxy
-) -> None:
+async def test_store_recovers_after_a_partition(store: Store, proxy: FaultProxy) -> None:
     far = _through(proxy)
     assert (await far.acquire(0)).epoch == 2
     await proxy.disconnect()
@@ -116,7 +114,7 @@ async def test_a_store_that_is_cut_off_goes_on_when_the_way_is_back(
     await far.close()
 
 
-async def test_a_server_out_of_connections_is_unavailable_and_not_a_bug(
+async def test_connection_limit_is_reported_as_unavailable(
     store: Store, postgres: PostgresServer
 ) -> None:
     postgres.sql("DROP ROLE IF EXISTS app; CREATE ROLE app LOGIN CONNECTION LIMIT 0")
@@ -131,7 +129,7 @@ async def test_a_server_out_of_connections_is_unavailable_and_not_a_bug(
     postgres.sql("DROP OWNED BY app; DROP ROLE app")
 
 
-async def test_a_failover_loses_no_ack_and_needs_no_new_configuration() -> None:
+async def test_failover_keeps_acknowledged_commits_without_reconfiguration() -> None:
     with (
         running_postgres() as primary,
         tempfile.TemporaryDirectory(prefix="intertie-postgres-") as name,
@@ -154,7 +152,7 @@ async def test_a_failover_loses_no_ack_and_needs_no_new_configuration() -> None:
             standby.stop()
 
 
-async def test_an_owner_frozen_in_a_transaction_does_not_hold_its_shard_for_ever(
+async def test_idle_transaction_timeout_frees_the_shard_of_a_frozen_leader(
     store: Store, postgres_url: str
 ) -> None:
     database = Database(postgres_url)
@@ -168,7 +166,7 @@ async def test_an_owner_frozen_in_a_transaction_does_not_hold_its_shard_for_ever
     frozen.terminate()
 
 
-async def test_a_second_process_is_refused_and_told_who_is_there(
+async def test_second_process_is_refused_with_the_lock_holder(
     store: Store, postgres_url: str
 ) -> None:
     second = open_store(postgres_url)
@@ -180,7 +178,7 @@ async def test_a_second_process_is_refused_and_told_who_is_there(
     await second.close()
 
 
-async def test_the_lock_of_a_database_is_taken_anew_after_a_restart(
+async def test_database_lock_is_reacquired_after_a_restart(
     store: Store, postgres: PostgresServer, postgres_url: str
 ) -> None:
     postgres.stop()
@@ -193,25 +191,25 @@ async def test_the_lock_of_a_database_is_taken_anew_after_a_restart(
 
 
 async def test_synchronous_commit_is_never_weaker_than_on(postgres_url: str) -> None:
-    for weak, wanted in (("off", "on"), ("local", "on"), ("remote_apply", "remote_apply")):
+    for weak, expected in (("off", "on"), ("local", "on"), ("remote_apply", "remote_apply")):
         admin = await Database(postgres_url).connect()
         await admin.execute(f"ALTER DATABASE postgres SET synchronous_commit = {weak}")
         await admin.close()
         session = await Database(postgres_url).connect()
-        assert await session.fetchval("SHOW synchronous_commit") == wanted
+        assert await session.fetchval("SHOW synchronous_commit") == expected
         await session.execute("ALTER DATABASE postgres RESET synchronous_commit")
         await session.close()
 
 
-async def test_a_newer_schema_is_refused_by_name(postgres: PostgresServer, store: Store) -> None:
+async def test_newer_schema_is_refused(postgres: PostgresServer, store: Store) -> None:
     postgres.sql("UPDATE meta SET value = '99' WHERE name = 'schema_version'")
     with pytest.raises(IntertieError) as caught:
         open_store(postgres.url())
     assert caught.value.reason is Reason.STATE_DIR_NEWER
-    assert caught.value.metadata["newest_known"] == str(len(MIGRATIONS))
+    assert caught.value.metadata["newest_known"] == str(FIRST_VERSION + len(MIGRATIONS) - 1)
 
 
-def test_processes_that_start_at_once_migrate_once(postgres_url: str) -> None:
+def test_concurrent_migrations_succeed(postgres_url: str) -> None:
     databases = [Database(postgres_url) for _ in range(4)]
 
     async def migrate_all() -> None:
@@ -221,28 +219,28 @@ def test_processes_that_start_at_once_migrate_once(postgres_url: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "spoil",
+    "corrupt",
     [
         lambda url: url.replace("/postgres", "/nowhere"),
         lambda url: url + "?sslmode=whatever",
         lambda url: url.replace("intertie@", "nobody_known:secret@"),
     ],
 )
-def test_a_url_that_the_server_refuses_is_a_fault_of_the_configuration(
-    postgres: PostgresServer, spoil: Callable[[str], str]
+def test_rejected_url_is_a_configuration_error(
+    postgres: PostgresServer, corrupt: Callable[[str], str]
 ) -> None:
     with pytest.raises(IntertieError) as caught:
-        open_store(spoil(postgres.url()))
+        open_store(corrupt(postgres.url()))
     assert caught.value.reason is Reason.CONFIG_INVALID
     assert "secret" not in str(caught.value)
 
 
-def test_a_server_that_is_away_is_the_worlds_fault() -> None:
+def test_unreachable_server_is_reported_as_unavailable() -> None:
     with pytest.raises(StoreUnavailableError):
         open_store("postgresql://intertie@127.0.0.1:9/postgres")
 
 
-async def test_our_own_mistake_is_not_taken_for_an_outage(store: Store) -> None:
+async def test_invalid_input_is_not_reported_as_unavailable(store: Store) -> None:
     for wrong in (Put("k", "\ud800", b""), Put("k", "nul \x00", b"")):
         with pytest.raises((ValueError, Exception), match=r"surrogates|0x00") as caught:
             await store.commit([ShardCommit(0, 1, 0, [wrong])])
@@ -250,7 +248,7 @@ async def test_our_own_mistake_is_not_taken_for_an_outage(store: Store) -> None:
     await store.commit([ShardCommit(0, 1, 0, [Put("k", "fine", b"")])])
 
 
-async def test_commits_of_two_shards_in_either_order_do_not_end_in_a_deadlock(
+async def test_commits_with_opposite_shard_order_do_not_deadlock(
     store: Store,
 ) -> None:
     await store.acquire(1)
@@ -267,16 +265,24 @@ async def test_commits_of_two_shards_in_either_order_do_not_end_in_a_deadlock(
     assert len(await store.claims([("r", f"{n}") for n in range(60)])) == 60
 
 
-async def test_a_look_while_the_shard_is_held_does_not_wait(
-    store: Store, postgres_url: str
-) -> None:
+async def test_shard_lock_blocks_acquire_but_not_reads(store: Store, postgres_url: str) -> None:
     database = Database(postgres_url)
     holding = await database.connect()
     await holding.execute("BEGIN")
     await holding.fetch(database.statements.lock_for_append, [0])
     assert await store.last_seq(0) == 0
     bump = asyncio.create_task(store.acquire(0))
-    await consistently(lambda: not bump.done(), 0.2, what="the bump waits")
+    await consistently(lambda: not bump.done(), 0.2, what="acquire is blocked")
     await holding.execute("ROLLBACK")
     assert (await bump).epoch == 2
     await holding.close()
+
+
+async def test_database_of_intertie_0_1_is_refused(postgres: PostgresServer, store: Store) -> None:
+    postgres.sql("UPDATE meta SET value = '1' WHERE name = 'schema_version'")
+
+    with pytest.raises(IntertieError) as caught:
+        open_store(postgres.url())
+
+    assert caught.value.reason is Reason.STATE_DIR_OLDER
+    assert f"{postgres.port}/postgres" in caught.value.message

@@ -1,6 +1,6 @@
-"""What replicas rest on when they share a database: the same for PostgreSQL and its model.
+"""Guarantees that replicas need from a shared database, on PostgreSQL and on its model.
 
-The simulator draws its faults on the model, so the model has to do what PostgreSQL does.
+The simulator injects faults into the model, so the model must behave like PostgreSQL.
 """
 
 import asyncio
@@ -31,27 +31,27 @@ class Shared(Protocol):
     """A database and its clients."""
 
     async def client(self) -> Store:
-        """One more process that uses it."""
+        """Return the store of another process."""
         ...
 
-    def linger(self) -> None:
-        """From now on a COMMIT takes half a second."""
+    def slow_down_commits(self) -> None:
+        """Make every later COMMIT take half a second."""
         ...
 
     async def committing(self) -> None:
-        """Wait until a COMMIT runs."""
+        """Wait until a COMMIT is running."""
         ...
 
-    async def lose_answer(self) -> None:
-        """The connection of the first client breaks under what it waits for."""
+    async def lose_response(self) -> None:
+        """Break the first client's connection while it waits for a response."""
         ...
 
     def crash(self) -> None:
-        """The server dies and is there again, with what was flushed."""
+        """Crash and restart the server."""
         ...
 
     async def close(self) -> None:
-        """Let go of everything."""
+        """Release all resources."""
         ...
 
 
@@ -72,13 +72,13 @@ class _Postgres:
             Database(f"postgresql://intertie@{self._proxy.endpoint}/postgres"), None
         )
 
-    def linger(self) -> None:
+    def slow_down_commits(self) -> None:
         self._server.sql(SLOW_COMMIT)
 
     async def committing(self) -> None:
         await eventually(lambda: self._server.sql(COMMITTING), what="COMMIT running")
 
-    async def lose_answer(self) -> None:
+    async def lose_response(self) -> None:
         await self._proxy.disconnect()
 
     def crash(self) -> None:
@@ -96,13 +96,13 @@ class _Simulated:
     async def client(self) -> Store:
         return self._shared.open()
 
-    def linger(self) -> None:
+    def slow_down_commits(self) -> None:
         self._shared.database.state.commit_ms = 500.0
 
     async def committing(self) -> None:
         await self._shared.simulation.until(lambda: self._shared.database.is_committing)
 
-    async def lose_answer(self) -> None:
+    async def lose_response(self) -> None:
         database = self._shared.database
         database.state.unknown_rate = 1.0
         await self._shared.simulation.until(lambda: not database.is_committing)
@@ -113,7 +113,7 @@ class _Simulated:
         self._shared.database.promote_standby()
 
     async def close(self) -> None:
-        """It is only memory."""
+        """Do nothing; the model has no resources."""
 
 
 @pytest.fixture(params=["postgres", "simulated"])
@@ -128,7 +128,7 @@ async def shared(request: pytest.FixtureRequest) -> AsyncIterator[Shared]:
 
 @pytest.fixture
 async def owner(shared: Shared) -> AsyncIterator[Store]:
-    """The first client, which has shard 0."""
+    """The first client, which owns shard 0."""
     store = await shared.client()
     await store.acquire(0)
     yield store
@@ -150,14 +150,14 @@ async def tasks(store: Store) -> int:
     return len([row async for row in store.scan(0, "task")])
 
 
-async def test_the_next_owner_waits_for_a_commit_that_runs_and_then_sees_it(
+async def test_acquire_waits_for_a_running_commit_and_sees_it(
     shared: Shared, owner: Store, other: Store
 ) -> None:
-    shared.linger()
+    shared.slow_down_commits()
     commit = asyncio.create_task(owner.commit([change(1)]))
     await shared.committing()
     taking = asyncio.create_task(other.acquire(0))
-    await consistently(lambda: not taking.done(), 0.1, what="the bump waits")
+    await consistently(lambda: not taking.done(), 0.1, what="acquire is blocked")
     head = await taking
     await commit
     assert (head.epoch, head.last_seq, await tasks(other)) == (2, 1, 1)
@@ -165,20 +165,20 @@ async def test_the_next_owner_waits_for_a_commit_that_runs_and_then_sees_it(
         await owner.commit([change(2)])
 
 
-async def test_a_commit_that_was_not_answered_is_settled_when_the_shard_is_taken(
+async def test_acquire_resolves_a_commit_with_unknown_outcome(
     shared: Shared, owner: Store, other: Store
 ) -> None:
-    shared.linger()
+    shared.slow_down_commits()
     commit = asyncio.create_task(owner.commit([change(1)]))
     await shared.committing()
-    await shared.lose_answer()
+    await shared.lose_response()
     with pytest.raises(StoreUnavailableError):
         await commit
     shared_again = await other.acquire(0)
-    assert shared_again.last_seq == await tasks(other), "all of it, or nothing"
+    assert shared_again.last_seq == await tasks(other), "the commit must be atomic"
 
 
-async def test_a_server_that_crashed_has_every_commit_that_it_answered(
+async def test_acknowledged_commits_survive_a_crash(
     shared: Shared, owner: Store, other: Store
 ) -> None:
     await owner.commit([change(1)])

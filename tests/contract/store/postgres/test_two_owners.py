@@ -1,7 +1,7 @@
-"""Why an epoch is checked under a lock, in the transaction that writes: two owners of one shard.
+"""Why the epoch must be checked under a row lock, in the transaction that writes.
 
-A check in a statement of its own passes, the shard changes hands and is loaded, then the write of
-the old owner goes through and is acknowledged: the new owner never sees the task.
+Without the lock, the check can pass just before a new leader acquires and loads the shard. The old
+leader's write is then acknowledged, but the new leader never sees it.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ MOVE = "UPDATE shards SET last_seq = last_seq + 1 WHERE shard = 0"
 
 
 async def loaded(store: Store) -> tuple[int, list[str]]:
-    """What a new owner finds: it takes the shard, and only then reads."""
+    """Acquire the shard and read its tasks, as a new leader does."""
     head = await store.acquire(0)
     return head.epoch, [row.key async for row in store.scan(0, "task")]
 
@@ -29,7 +29,7 @@ async def epoch_of(connection: Any) -> int:
     return int(await connection.fetchval("SELECT epoch FROM shards WHERE shard = 0"))
 
 
-async def test_an_epoch_checked_in_a_statement_before_the_write_loses_an_acked_task(
+async def test_epoch_check_without_a_lock_loses_an_acknowledged_task(
     postgres_url: str,
 ) -> None:
     await open_store(postgres_url).close()
@@ -40,14 +40,14 @@ async def test_an_epoch_checked_in_a_statement_before_the_write_loses_an_acked_t
         assert await epoch_of(old_owner) == mine, "the plain check passes"
         epoch, found = await loaded(next_owner)
         await old_owner.execute(PUT)
-        await old_owner.execute(MOVE)  # and the client is told that its task is safe
-        assert (epoch, found) == (mine + 1, []), "the owner that serves now has never heard of it"
+        await old_owner.execute(MOVE)  # the client would now get an acknowledgement
+        assert (epoch, found) == (mine + 1, []), "the new leader does not see the task"
     finally:
         old_owner.terminate()
         await next_owner.close()
 
 
-async def test_an_epoch_checked_under_the_lock_of_its_row_loses_nothing(postgres_url: str) -> None:
+async def test_epoch_check_under_the_row_lock_loses_nothing(postgres_url: str) -> None:
     await open_store(postgres_url).close()
     old_owner = PostgresStore(Database(postgres_url), None)
     next_owner = PostgresStore(Database(postgres_url), None)
@@ -55,7 +55,7 @@ async def test_an_epoch_checked_under_the_lock_of_its_row_loses_nothing(postgres
     mine = (await old_owner.acquire(0)).epoch
     session = await database.connect()
     try:
-        # The very statements of a commit, stopped between its check and its write.
+        # Run the statements of a commit, and pause between the check and the write.
         await session.execute("BEGIN")
         ((_, epoch, _),) = await session.fetch(database.statements.lock_for_append, [0])
         assert epoch == mine

@@ -23,9 +23,10 @@ from intertie.etcd.port import (
     Unchanged,
     UnderLease,
     Write,
+    revision_of,
 )
+from intertie.ports import NS_PER_S
 
-NANO = 1_000_000_000
 OnChange = Callable[[Put | Delete], None]
 
 
@@ -87,7 +88,7 @@ class Keyspace:
     def grant(self, ttl_s: int, now_ns: int) -> Lease:
         """Create a lease."""
         lease, self._next_lease = self._next_lease, self._next_lease + 1
-        self._leases[lease] = _HeldLease(ttl_s, now_ns + ttl_s * NANO)
+        self._leases[lease] = _HeldLease(ttl_s, now_ns + ttl_s * NS_PER_S)
         return Lease(lease, ttl_s)
 
     def renew(self, lease: int, now_ns: int) -> Lease:
@@ -95,7 +96,7 @@ class Keyspace:
         held = self._leases.get(lease)
         if held is None:
             raise LeaseGoneError(lease)
-        held.expires_ns = now_ns + held.ttl_s * NANO
+        held.expires_ns = now_ns + held.ttl_s * NS_PER_S
         return Lease(lease, held.ttl_s)
 
     def revoke(self, lease: int) -> None:
@@ -166,11 +167,6 @@ class Keyspace:
         self._history.append(change)
         if self._notify is not None:
             self._notify(change)
-
-
-def revision_of(change: Put | Delete) -> int:
-    """Return the revision of a change."""
-    return change.entry.mod_revision if isinstance(change, Put) else change.revision
 
 
 def _is_under(change: Put | Delete, prefix: str) -> bool:

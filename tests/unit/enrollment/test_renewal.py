@@ -1,4 +1,4 @@
-"""Who issues its own certificate after a start with a wrong date is believed all the same."""
+"""Self-issued certificates stay valid for peers when the local clock is wrong."""
 
 from pathlib import Path
 from random import Random
@@ -11,7 +11,7 @@ from tests.support.pki import federation_pki
 DAY_S = 86_400
 
 
-async def test_a_certificate_that_was_renewed_by_a_clock_ahead_is_valid_for_peers_now(
+async def test_certificate_renewed_by_a_fast_clock_is_valid_for_peers(
     tmp_path: Path,
 ) -> None:
     clock, ahead = FakeClock(), FakeClock()
@@ -26,7 +26,7 @@ async def test_a_certificate_that_was_renewed_by_a_clock_ahead_is_valid_for_peer
     pki.check()(identity.current.cert_pem, clock.now())
 
 
-async def test_after_months_a_process_renews_its_certificate_and_again_once_its_clock_is_confirmed(
+async def test_expired_certificate_is_renewed_again_after_the_clock_is_confirmed(
     tmp_path: Path,
 ) -> None:
     clock = FakeClock()
@@ -34,12 +34,12 @@ async def test_after_months_a_process_renews_its_certificate_and_again_once_its_
     identity = IdentityDirectory(pki.directory("federation/r1"), pki.trust_domain)
     began_ms = identity.current.identity.not_before_ms
     clock.advance(90 * DAY_S)
-    holds: list[bool] = []
-    renewal = self_renewal(identity, pki.root, clock, Random(1), lambda: bool(holds))
+    confirmations: list[bool] = []
+    renewal = self_renewal(identity, pki.root, clock, Random(1), lambda: bool(confirmations))
     await renewal.renew()
     assert identity.current.identity.not_before_ms == began_ms
     assert not renewal.is_due
-    holds.append(True)
+    confirmations.append(True)
     assert renewal.is_due
     await renewal.renew()
     assert not renewal.is_due

@@ -1,4 +1,4 @@
-"""End a stream whose peer has stopped sending, even though the connection is still open.
+"""Timeouts that the server applies to unary calls without a deadline, and to idle streams.
 
 The kernel of a frozen process still acknowledges packets, so gRPC keepalive may not detect it.
 Peers send a message at every heartbeat, so an idle stream means that the peer has failed.
@@ -6,6 +6,7 @@ Peers send a message at every heartbeat, so an idle stream means that the peer h
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import TypeVar
 
 from intertie.errors import Reason, error
@@ -33,3 +34,19 @@ async def with_idle_timeout(
             text = f"{peer} sent nothing for {timeout_s:g} s."
             raise error(Reason.DEADLINE_EXCEEDED, text, remedy="Reconnect.") from None
         yield message
+
+
+@asynccontextmanager
+async def default_deadline(seconds: float) -> AsyncIterator[None]:
+    """Cancel the body after `seconds` and raise DEADLINE_EXCEEDED."""
+    try:
+        async with asyncio.timeout(seconds) as timeout:
+            yield
+    except TimeoutError as exc:
+        if not timeout.expired():
+            raise
+        raise error(
+            Reason.DEADLINE_EXCEEDED,
+            f"The call had no deadline and exceeded the server's default of {seconds:g} s.",
+            remedy="Set a longer deadline explicitly.",
+        ) from exc

@@ -1,4 +1,4 @@
-"""What callers of a pump get, and when: answers, order, callers that went away, room."""
+"""Replies of the commit loop: ordering, batching, cancellation and backpressure."""
 
 import asyncio
 
@@ -12,54 +12,54 @@ from tests.support.commit_loop import RunningBank
 from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 
-async def test_an_answer_means_that_the_change_is_stored_and_seen(bank: RunningBank) -> None:
+async def test_reply_follows_the_commit_and_the_view_update(bank: RunningBank) -> None:
     assert await bank.move(5) == 5
-    assert bank.seen() == 5
-    assert await bank.stored() == 5
+    assert bank.visible_balance() == 5
+    assert await bank.stored_balance() == 5
     assert bank.released == [Notice("", 5)]
     assert len(bank.logged) == 2
 
 
-async def test_a_refusal_of_the_core_is_raised_to_its_caller(bank: RunningBank) -> None:
+async def test_core_error_is_raised_to_the_caller(bank: RunningBank) -> None:
     with pytest.raises(IntertieError, match="amount") as refused:
         await bank.move(-5)
     assert refused.value.reason is Reason.INVALID_FIELD
 
 
-async def test_a_retry_is_answered_with_what_was_made(bank: RunningBank) -> None:
+async def test_retry_returns_the_first_result(bank: RunningBank) -> None:
     assert await bank.move(5, "m1") == 5
     assert await bank.move(5, "m1") == Replayed("m1 of 5")
     with pytest.raises(IntertieError) as refused:
         await bank.move(6, "m1")
     assert refused.value.reason is Reason.REQUEST_ID_REUSED
-    assert bank.seen() == 5
+    assert bank.visible_balance() == 5
 
 
-async def test_retries_at_the_same_time_make_one_change(bank: RunningBank) -> None:
-    answers = await asyncio.gather(*(bank.move(5, "m1") for _ in range(50)))
-    assert sorted(map(repr, answers)) == sorted(["5"] + [repr(Replayed("m1 of 5"))] * 49)
-    assert await bank.stored() == 5
+async def test_concurrent_retries_apply_once(bank: RunningBank) -> None:
+    replies = await asyncio.gather(*(bank.move(5, "m1") for _ in range(50)))
+    assert sorted(map(repr, replies)) == sorted(["5"] + [repr(Replayed("m1 of 5"))] * 49)
+    assert await bank.stored_balance() == 5
 
 
-async def test_what_is_submitted_together_shares_one_commit(bank: RunningBank) -> None:
+async def test_events_submitted_together_share_one_commit(bank: RunningBank) -> None:
     before = bank.store.commits
-    answers = await asyncio.gather(*(bank.move(1) for _ in range(200)))
-    assert answers == list(range(1, 201))
+    replies = await asyncio.gather(*(bank.move(1) for _ in range(200)))
+    assert replies == list(range(1, 201))
     assert bank.store.commits == before + 1
 
 
-async def test_nothing_leaves_while_the_commit_runs(bank: RunningBank) -> None:
+async def test_nothing_is_released_during_the_commit(bank: RunningBank) -> None:
     gate = bank.store.delay()
-    answer = bank.move(5)
+    reply = bank.move(5)
     await gate.reached()
-    await consistently(lambda: not answer.done() and not bank.released, 0.05)
-    assert bank.seen() == 0
+    await consistently(lambda: not reply.done() and not bank.released, 0.05)
+    assert bank.visible_balance() == 0
     gate.release()
-    assert await answer == 5
+    assert await reply == 5
     assert bank.released == [Notice("", 5)]
 
 
-async def test_what_comes_during_a_commit_shares_the_next_one(bank: RunningBank) -> None:
+async def test_events_during_a_commit_share_the_next_one(bank: RunningBank) -> None:
     before = bank.store.commits
     gate = bank.store.delay()
     first = bank.move(1)
@@ -70,41 +70,41 @@ async def test_what_comes_during_a_commit_shares_the_next_one(bank: RunningBank)
     assert bank.store.commits == before + 2
 
 
-async def test_a_caller_that_goes_away_leaves_its_change_and_the_pump_alone(
+async def test_cancelled_caller_does_not_cancel_its_change(
     bank: RunningBank,
 ) -> None:
     gate = bank.store.delay()
-    gone = asyncio.ensure_future(bank.pump.call(lambda t: Move(t, "ann", "bob", 5)))
+    gone = asyncio.ensure_future(bank.loop.call(lambda t: Move(t, "ann", "bob", 5)))
     await gate.reached()
     gone.cancel()
     with pytest.raises(asyncio.CancelledError):
         await gone
     gate.release()
     assert await bank.move(1) == 6
-    assert await bank.stored() == 6
+    assert await bank.stored_balance() == 6
 
 
-async def test_events_that_are_told_are_handled_without_an_answer(bank: RunningBank) -> None:
+async def test_posted_events_are_handled_without_a_reply(bank: RunningBank) -> None:
     for _ in range(10):
-        bank.pump.post(Move(0, "ann", "bob", 1))
-    await eventually(lambda: bank.seen() == 10)
-    assert await bank.stored() == 10
+        bank.loop.post(Move(0, "ann", "bob", 1))
+    await eventually(lambda: bank.visible_balance() == 10)
+    assert await bank.stored_balance() == 10
 
 
-async def test_whoever_tells_a_lot_waits_for_room(bank: RunningBank) -> None:
+async def test_wait_for_backlog_blocks_until_the_queue_drains(bank: RunningBank) -> None:
     gate = bank.store.delay()
     first = bank.move(1)
     await gate.reached()
     for _ in range(10):
-        bank.pump.post(Move(0, "ann", "bob", 1))
-    room = asyncio.ensure_future(bank.pump.wait_for_backlog(5))
-    await consistently(lambda: not room.done(), 0.05)
+        bank.loop.post(Move(0, "ann", "bob", 1))
+    drained = asyncio.ensure_future(bank.loop.wait_for_backlog(5))
+    await consistently(lambda: not drained.done(), 0.05)
     gate.release()
-    await asyncio.wait_for(room, WAIT_TIMEOUT_S)
+    await asyncio.wait_for(drained, WAIT_TIMEOUT_S)
     assert await first == 1
 
 
-async def test_callers_beyond_the_limit_are_told_to_come_back(
+async def test_callers_beyond_the_limit_are_rate_limited(
     bank: RunningBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pump_module, "MAX_WAITING", 3)

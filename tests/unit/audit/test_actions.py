@@ -1,4 +1,4 @@
-"""Every method that changes something is an act for the audit log, or has a reason not to be."""
+"""Every mutating method is audited or explicitly exempt."""
 
 import importlib
 import pkgutil
@@ -9,8 +9,8 @@ import intertie.api
 from intertie.audit.actions import AUDIT_RULES
 
 READS = ("Get", "List", "Read", "Stat", "Plan", "Check", "Explain", "Rehearse", "WhoAmI", "Export")
-NO_ACTS = {
-    "TaskService/CreateTask": "in the log of changes, with who did it",
+EXEMPT = {
+    "TaskService/CreateTask": "recorded in the change log",
     "TaskService/BatchCreateTasks": "likewise",
     "MeteringService/AddLogCheckpoint": "of the metering log, which is signed",
     "MeteringService/PushEntries": "likewise",
@@ -20,7 +20,7 @@ SECRETS = ("token", "csr_pem", "log_key_proof", "submitter_signature", "body", "
 
 
 def methods() -> dict[str, MethodDescriptor]:
-    """All unary methods of our own services."""
+    """Return all unary methods of Intertie's services."""
     found: dict[str, MethodDescriptor] = {}
     for module in pkgutil.walk_packages(intertie.api.__path__, "intertie.api."):
         if module.name.endswith("_service_pb2"):
@@ -31,17 +31,17 @@ def methods() -> dict[str, MethodDescriptor]:
     return {n: m for n, m in found.items() if not (m.client_streaming or m.server_streaming)}
 
 
-def test_every_unary_method_reads_or_is_an_act_or_says_why_not() -> None:
+def test_every_mutating_method_is_audited_or_exempt() -> None:
     changing = {name for name, m in methods().items() if not m.name.startswith(READS)}
-    apart = {name for name in changing if name.rpartition(".")[2] in NO_ACTS}
-    assert changing - apart == set(AUDIT_RULES)
-    assert len(apart) == len(NO_ACTS)
+    separate = {name for name in changing if name.rpartition(".")[2] in EXEMPT}
+    assert changing - separate == set(AUDIT_RULES)
+    assert len(separate) == len(EXEMPT)
 
 
-def test_acts_keep_fields_that_exist_and_no_secret() -> None:
-    for name, act in AUDIT_RULES.items():
+def test_audit_rules_record_existing_fields_and_no_secrets() -> None:
+    for name, action in AUDIT_RULES.items():
         request, answer = methods()[name].input_type, methods()[name].output_type
-        assert set(act.details) <= set(request.fields_by_name), name
-        assert not {act.subject, act.reason, *act.details} & set(SECRETS), name
+        assert set(action.details) <= set(request.fields_by_name), name
+        assert not {action.subject, action.reason, *action.details} & set(SECRETS), name
         known = {*request.fields_by_name, *answer.fields_by_name}
-        assert act.subject in known or act.subject == "name", f"{name}: {act.subject}"
+        assert action.subject in known or action.subject == "name", f"{name}: {action.subject}"

@@ -1,4 +1,4 @@
-"""Join strings: what they hold, and how clearly a damaged one is told."""
+"""Join strings: their content, and the errors for malformed ones."""
 
 import pytest
 from hypothesis import given
@@ -24,23 +24,23 @@ def make(purpose: Purpose = Purpose.REGION, region: str = "", request: str = "")
 
 
 @pytest.mark.parametrize("purpose", list(Purpose))
-def test_a_string_says_what_it_is_for_and_comes_back(purpose: Purpose) -> None:
-    made = make(purpose, region="suzhou-core" if purpose is Purpose.NODE else "")
-    assert parse_join_string(f" {made.reveal()}\n") == made
-    assert made.token_id.startswith(purpose)
+def test_join_string_round_trips_with_its_purpose(purpose: Purpose) -> None:
+    created = make(purpose, region="suzhou-core" if purpose is Purpose.NODE else "")
+    assert parse_join_string(f" {created.reveal()}\n") == created
+    assert created.token_id.startswith(purpose)
 
 
 def test_a_node_token_names_its_region() -> None:
     assert parse_join_string(make(Purpose.NODE, "eu-west-1").reveal()).region == "eu-west-1"
 
 
-def test_the_secret_is_in_the_string_alone() -> None:
-    made = make()
-    secret = made.reveal().split(".")[2]
-    assert secret not in repr(made)
-    assert secret not in hash_secret(made.secret)
-    assert secret_matches(made.secret, hash_secret(made.secret))
-    assert not secret_matches(b"x" * 32, hash_secret(made.secret))
+def test_secret_is_hidden_from_repr_and_hash() -> None:
+    created = make()
+    secret = created.reveal().split(".")[2]
+    assert secret not in repr(created)
+    assert secret not in hash_secret(created.secret)
+    assert secret_matches(created.secret, hash_secret(created.secret))
+    assert not secret_matches(b"x" * 32, hash_secret(created.secret))
 
 
 def test_the_same_request_gives_the_same_id_and_another_secret() -> None:
@@ -53,20 +53,20 @@ def test_the_same_request_gives_the_same_id_and_another_secret() -> None:
 @pytest.mark.parametrize(
     ("damage", "told"),
     [
-        (lambda text: "", "is no join string"),
-        (lambda text: "hello", "is no join string"),
+        (lambda text: "", "is not a join string"),
+        (lambda text: "hello", "is not a join string"),
         (lambda text: text.replace("intertie1", "intertie2"), "another version (intertie2)"),
-        (lambda text: text.rpartition(".")[0], "has 3 parts"),
-        (lambda text: text[:-3], "no SHA-256"),
+        (lambda text: text.rpartition(".")[0], "has 3 dot-separated parts"),
+        (lambda text: text[:-3], "SHA-256 pin"),
         (lambda text: text + "." + text, "characters"),
         (lambda text: text.replace("region-", "planet-"), "planet"),
         (lambda text: text.replace("region-", "../-"), "parts"),
-        (lambda text: text.replace("region-", "REGION-"), "token id"),
+        (lambda text: text.replace("region-", "REGION-"), "token ID"),
         (lambda text: ".".join([*text.split(".")[:2], "short", PIN]), "secret"),
         (lambda text: ".".join([*text.split(".")[:2], "ü" * 43, PIN]), "secret"),
     ],
 )
-def test_what_is_wrong_with_a_string_is_named(damage: object, told: str) -> None:
+def test_error_describes_the_malformed_part(damage: object, told: str) -> None:
     assert callable(damage)
     with pytest.raises(IntertieError) as caught:
         parse_join_string(damage(make().reveal()))
@@ -75,7 +75,7 @@ def test_what_is_wrong_with_a_string_is_named(damage: object, told: str) -> None
 
 
 @given(st.text(max_size=300))
-def test_whatever_is_no_join_string_is_refused_and_never_shown(text: str) -> None:
+def test_error_never_includes_the_secret(text: str) -> None:
     with pytest.raises(IntertieError) as caught:
         parse_join_string(f"intertie1.region-0123456789abcdef.{text}.{PIN}")
     assert len(text) < 20 or text not in caught.value.message

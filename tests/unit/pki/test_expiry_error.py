@@ -1,4 +1,4 @@
-"""Whose certificate has ended is told the command that gets another."""
+"""The error for an expired certificate includes the command that fixes it."""
 
 import pytest
 
@@ -22,24 +22,22 @@ from tests.support.pki import FederationPki
         ("federation/r1", "spiffe://intertie.example/federation/r1 --host HOST"),
     ],
 )
-def test_whose_certificate_has_ended_is_told_the_command_that_gets_another(
+def test_expiry_error_includes_the_command_for_the_role(
     pki: FederationPki, now: Now, who: str, command: str
 ) -> None:
     own = pki.identity(who)
     assert expiry_error(own, now) is None
-    told = expiry_error(own, changed(now, utc_ms=now.utc_ms + 2 * DAY_MS))
-    assert told is not None
-    assert told.reason is Reason.CERTIFICATE_EXPIRED
-    assert str(own.path) in told.message
-    assert command in told.remedy
-    assert f"intertie ca issue CA {own.path} spiffe://" in told.remedy
+    result = expiry_error(own, changed(now, utc_ms=now.utc_ms + 2 * DAY_MS))
+    assert result is not None
+    assert result.reason is Reason.CERTIFICATE_EXPIRED
+    assert str(own.path) in result.message
+    assert command in result.remedy
+    assert f"intertie ca issue CA {own.path} spiffe://" in result.remedy
 
 
-def test_the_end_of_a_regions_ca_is_told_before_that_of_what_it_issued(
-    pki: FederationPki, now: Now
-) -> None:
+def test_expired_region_ca_is_reported_before_the_leaf(pki: FederationPki, now: Now) -> None:
     later = changed(now, utc_ms=now.utc_ms + REGIONAL_CA_TTL_MS)
-    told = expiry_error(pki.identity("eu:scheduler"), later)
-    assert told is not None
-    assert told.message.startswith("The certificate of the CA of eu ended at ")
-    assert "intertie rejoin --endpoint HOST:PORT --dir DIR" in told.remedy
+    result = expiry_error(pki.identity("eu:scheduler"), later)
+    assert result is not None
+    assert result.message.startswith("The certificate of the CA of eu expired at ")
+    assert "intertie rejoin --endpoint HOST:PORT --dir DIR" in result.remedy

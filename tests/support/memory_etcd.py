@@ -9,7 +9,6 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
 
 from intertie.etcd.errors import EtcdUnavailableError, OutcomeUnknownError
-from intertie.etcd.model.keyspace import Keyspace
 from intertie.etcd.port import (
     Delete,
     Entry,
@@ -24,6 +23,7 @@ from intertie.etcd.port import (
     Write,
 )
 from intertie.ports import Clock
+from intertie.twin.replicas.keyspace import Keyspace
 
 
 @dataclass(frozen=True, eq=False, slots=True)

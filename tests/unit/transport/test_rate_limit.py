@@ -1,4 +1,4 @@
-"""The token bucket: never over the rate, never starving who keeps to it, never growing."""
+"""Rate limits per identity: the token bucket, the stream limit and eviction."""
 
 from typing import Any
 
@@ -9,12 +9,10 @@ from hypothesis import strategies as st
 from intertie.errors import IntertieError, Reason
 from intertie.pki.identity import ANONYMOUS, Identity
 from intertie.pki.spiffe import parse
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 from intertie.transport.call import Call
 from intertie.transport.layers import rate_limit
 from intertie.transport.layers.rate_limit import Limits, RateLimitLayer
-
-MS = 1_000_000
 
 
 def call(at_ms: int, name: str = "ann", *, streaming: bool = False) -> Call:
@@ -26,7 +24,13 @@ def call(at_ms: int, name: str = "ann", *, streaming: bool = False) -> Call:
     )
     context: Any = None
     return Call(
-        "/test.Echo/Say", streaming, context, None, Now(at_ms * MS, "boot", 0), identity, identity
+        "/test.Echo/Say",
+        streaming,
+        context,
+        None,
+        Now(at_ms * NS_PER_MS, "boot", 0),
+        identity,
+        identity,
     )
 
 
@@ -51,12 +55,12 @@ def test_no_window_admits_more_than_burst_and_rate_allow(gaps: list[int]) -> Non
             assert count <= 5 + (end - start) / 100 + 1e-6
 
 
-def test_who_keeps_to_the_rate_is_never_refused() -> None:
+def test_caller_within_the_rate_is_never_rejected() -> None:
     layer = RateLimitLayer(Limits(calls_per_s=10, burst=1))
     assert all(admitted(layer, at_ms) for at_ms in range(0, 100_000, 101))
 
 
-def test_the_told_wait_is_enough() -> None:
+def test_retry_delay_is_sufficient() -> None:
     layer = RateLimitLayer(Limits(calls_per_s=3, burst=1))
     layer.enter(call(0))
     with pytest.raises(IntertieError) as caught:
@@ -67,18 +71,18 @@ def test_the_told_wait_is_enough() -> None:
     assert admitted(layer, wait_ms)
 
 
-def test_places_of_streams_come_back() -> None:
+def test_closed_stream_frees_its_slot() -> None:
     layer = RateLimitLayer(Limits(streams=2))
     first, second = call(0, streaming=True), call(0, streaming=True)
     layer.enter(first)
     layer.enter(second)
-    with pytest.raises(IntertieError, match="2 streams open"):
+    with pytest.raises(IntertieError, match="2 open streams"):
         layer.enter(call(0, streaming=True))
     layer.leave(first, "OK")
     layer.enter(call(0, streaming=True))
 
 
-def test_quiet_identities_are_forgotten_and_streaming_ones_kept(
+def test_idle_buckets_are_evicted_and_streaming_ones_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(rate_limit, "MAX_BUCKETS", 3)
@@ -91,7 +95,7 @@ def test_quiet_identities_are_forgotten_and_streaming_ones_kept(
     layer.leave(stream, "OK")
 
 
-def test_unnamed_peers_are_counted_by_address() -> None:
+def test_anonymous_peers_are_limited_by_address() -> None:
     class Context:
         def __init__(self, peer: str) -> None:
             self._peer = peer

@@ -1,4 +1,4 @@
-"""What a mapper refuses, and how it names the field."""
+"""Mappers reject invalid values, and their errors name the field."""
 
 import pytest
 from google.protobuf.duration_pb2 import Duration
@@ -45,7 +45,7 @@ def test_zero_in_a_spec_means_the_default_of_the_field() -> None:
     assert spec.gang == Gang(nodes=1)
 
 
-def test_zero_on_a_link_is_zero_and_false_is_false() -> None:
+def test_zero_and_false_are_preserved_outside_specs() -> None:
     node = NodeCapability(
         cpu=1,
         memory=1,
@@ -62,8 +62,8 @@ def test_an_explicit_zero_duration_is_not_the_default() -> None:
     assert spec_from_pb(spec_to_pb(spec)).tolerance.move_after == 0
 
 
-def test_a_message_that_must_be_set_is_asked_for_by_name() -> None:
-    assert refused(task_spec_pb2.TaskSpec()) == ("run", "must be given")
+def test_missing_required_message_is_reported() -> None:
+    assert refused(task_spec_pb2.TaskSpec()) == ("run", "is required")
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_a_message_that_must_be_set_is_asked_for_by_name() -> None:
         (Duration(nanos=1), "whole milliseconds"),
     ],
 )
-def test_a_duration_that_is_none_is_refused_with_its_path(duration: Duration, text: str) -> None:
+def test_invalid_duration_is_rejected_with_its_path(duration: Duration, text: str) -> None:
     field, description = refused(
         task_spec_pb2.TaskSpec(run=task_spec_pb2.RunSpec(timeout=duration))
     )
@@ -84,7 +84,7 @@ def test_a_duration_that_is_none_is_refused_with_its_path(duration: Duration, te
     assert text in description
 
 
-def test_a_number_of_an_enum_that_is_unknown_is_refused_by_name() -> None:
+def test_unknown_enum_value_is_rejected_with_its_path() -> None:
     message = task_spec_pb2.TaskSpec(run=task_spec_pb2.RunSpec())
     message.tolerance.on_disconnect = 77  # type: ignore[assignment]  # what a newer peer may send
     field, description = refused(message)
@@ -92,8 +92,8 @@ def test_a_number_of_an_enum_that_is_unknown_is_refused_by_name() -> None:
     assert "77" in description
 
 
-def test_a_state_that_must_be_given_may_not_be_unspecified() -> None:
-    with pytest.raises(CallerError, match="after: must be given"):
+def test_required_enum_cannot_be_unspecified() -> None:
+    with pytest.raises(CallerError, match="after: is required"):
         event_from_pb(task_pb2.TaskEvent(task="t"))
 
 
@@ -104,7 +104,7 @@ def test_an_optional_state_that_is_unspecified_is_none() -> None:
     )
 
 
-def test_a_fault_inside_a_list_names_the_index() -> None:
+def test_error_inside_a_list_includes_the_index() -> None:
     variant = task_spec_pb2.Variant(when=task_spec_pb2.VariantCondition())
     message = task_spec_pb2.TaskSpec(
         run=task_spec_pb2.RunSpec(variants=[variant, task_spec_pb2.Variant()])
@@ -112,7 +112,7 @@ def test_a_fault_inside_a_list_names_the_index() -> None:
     assert refused(message)[0] == "run.variants[1].when"
 
 
-def test_money_that_the_model_refuses_is_named_by_the_models_path() -> None:
+def test_model_validation_error_uses_the_model_path() -> None:
     message = task_spec_pb2.TaskSpec(
         run=task_spec_pb2.RunSpec(),
         budget=task_spec_pb2.Budget(),
@@ -123,24 +123,24 @@ def test_money_that_the_model_refuses_is_named_by_the_models_path() -> None:
     assert "'euro'" in description
 
 
-def test_a_value_that_does_not_fit_into_its_message_is_named_by_the_models_path() -> None:
+def test_out_of_range_value_uses_the_model_path() -> None:
     spec = TaskSpec(run=RunSpec(files=(FileRef(path="a"), FileRef(path="b", mode=2**40))))
     with pytest.raises(CallerError) as caught:
         spec_to_pb(spec)
     assert caught.value.fields[0].field == "run.files[1].mode"
 
 
-def test_half_of_a_surrogate_pair_is_refused_on_the_way_out() -> None:
+def test_lone_surrogate_cannot_be_encoded() -> None:
     with pytest.raises(CallerError, match=r"run\.env"):
         spec_to_pb(TaskSpec(run=RunSpec(env={"A": "\ud800"})))
 
 
-def test_an_instant_out_of_range_is_refused_both_ways() -> None:
+def test_out_of_range_timestamp_is_rejected_in_both_directions() -> None:
     message = task_pb2.Task(name=f"projects/p1/tasks/{ID}", etag="1")
     message.create_time.seconds = 2**50
-    with pytest.raises(CallerError, match=r"created_ms: .* out of range for an instant"):
+    with pytest.raises(CallerError, match=r"created_ms: .* out of range for a timestamp"):
         task_from_pb(message)
-    with pytest.raises(CallerError, match=r"created_ms: .* out of range for an instant"):
+    with pytest.raises(CallerError, match=r"created_ms: .* out of range for a timestamp"):
         task_to_pb(Task(project="p1", id=ID, spec=None, created_ms=2**60))
 
 
@@ -152,22 +152,22 @@ def test_the_name_and_the_etag_of_a_task_are_checked(name: str, etag: str) -> No
 
 
 def test_an_envelope_without_a_known_message_is_refused() -> None:
-    with pytest.raises(CallerError, match="does not know"):
+    with pytest.raises(CallerError, match="unknown kind"):
         region_message_from_pb(session_pb2.RegionMessage())
 
 
-def test_the_path_of_a_fault_begins_where_the_caller_says() -> None:
+def test_error_path_starts_with_the_given_prefix() -> None:
     with pytest.raises(CallerError) as caught:
         spec_from_pb(task_spec_pb2.TaskSpec(), "requests[3].spec")
     assert caught.value.fields[0].field == "requests[3].spec.run"
 
 
-def test_a_pair_whose_declarations_differ_is_never_built() -> None:
+def test_mapper_rejects_mismatched_names() -> None:
     with pytest.raises(AssertionError, match="is paired with"):
         mapper(TaskSpec, task_pb2.Task)
 
 
-def test_a_pair_with_a_field_on_one_side_only_is_never_built() -> None:
+def test_mapper_rejects_unmatched_fields() -> None:
     class Weight(Value, frozen=True):
         name: str
         value: float
@@ -184,7 +184,7 @@ def test_a_pair_with_a_field_on_one_side_only_is_never_built() -> None:
 
 
 @pytest.mark.parametrize("ms", [-1, 10**18])
-def test_a_duration_that_no_message_can_hold_is_refused_on_the_way_out(ms: int) -> None:
+def test_out_of_range_duration_cannot_be_encoded(ms: int) -> None:
     with pytest.raises(CallerError) as caught:
         spec_to_pb(TaskSpec(run=RunSpec(timeout=ms)))
     assert caught.value.fields[0].field == "run.timeout"

@@ -1,4 +1,4 @@
-"""How a token is redeemed: once, for one key, in time, from where it may."""
+"""The rules for redeeming tokens, renewing certificates and deciding join requests."""
 
 from dataclasses import replace
 from typing import Any
@@ -73,7 +73,7 @@ def test_a_token_is_used_once_and_bound_to_its_key() -> None:
     assert why(used.token, key="k2") == "used"
 
 
-def test_the_same_key_may_come_again_for_ten_minutes() -> None:
+def test_same_key_can_replay_for_ten_minutes() -> None:
     used = use(token()).token
     at_ms = NOW_MS + MINUTE_MS
     assert use(used, now_ms=at_ms + REPLAY_MS).is_replay
@@ -81,32 +81,32 @@ def test_the_same_key_may_come_again_for_ten_minutes() -> None:
     assert why(used, now_ms=at_ms + REPLAY_MS + 1) == "used"
 
 
-def test_a_replay_is_answered_though_the_token_has_ended_since() -> None:
+def test_replay_succeeds_after_the_token_expired() -> None:
     late_ms = NOW_MS + HOUR_MS - 1
     used = use(token(), now_ms=late_ms).token
     assert use(used, now_ms=late_ms + MINUTE_MS).is_replay
     assert why(token(), now_ms=NOW_MS + HOUR_MS) == "expired"
 
 
-def test_a_guess_and_an_unknown_id_are_told_alike() -> None:
+def test_wrong_secret_and_unknown_id_give_the_same_error() -> None:
     assert why(None) == why(token(), secret=b"x" * 32) == "unknown"
-    assert why(token(revoked=True), secret=b"x" * 32) == "unknown", "nothing is told to a guess"
+    assert why(token(revoked=True), secret=b"x" * 32) == "unknown", "a wrong secret reveals nothing"
 
 
-def test_a_token_of_one_name_gives_no_other() -> None:
+def test_token_with_a_subject_rejects_other_names() -> None:
     assert why(token(), subject="spiffe://us.intertie.example/scheduler") == "name"
 
 
-def test_a_token_that_was_taken_back_is_good_for_nothing() -> None:
+def test_revoked_token_is_rejected() -> None:
     used = use(token()).token
     assert why(replace(used, revoked=True)) == "revoked"
 
 
-def test_a_node_token_counts_its_uses_and_minds_its_networks() -> None:
-    made = node_token(max_uses=2, networks=("10.0.0.0/24", "fd00::/8"))
-    assert why(made, subject=NODE, address="10.0.1.7") == "network"
-    assert why(made, subject=NODE, address="unix") == "network"
-    first = use(made, subject=NODE).token
+def test_node_token_limits_uses_and_networks() -> None:
+    created = node_token(max_uses=2, networks=("10.0.0.0/24", "fd00::/8"))
+    assert why(created, subject=NODE, address="10.0.1.7") == "network"
+    assert why(created, subject=NODE, address="unix") == "network"
+    first = use(created, subject=NODE).token
     second = use(first, key="k2", subject=NODE.replace("n1", "n2"), address="fd00::7").token
     assert second.uses == 2
     assert why(second, key="k3", subject=NODE.replace("n1", "n3")) == "used"
@@ -114,7 +114,7 @@ def test_a_node_token_counts_its_uses_and_minds_its_networks() -> None:
 
 
 @pytest.mark.parametrize(
-    ("made", "field"),
+    ("token_", "field"),
     [
         (token(expires_ms=NOW_MS), "ttl"),
         (token(expires_ms=NOW_MS + HOUR_MS + 1), "ttl"),
@@ -127,29 +127,29 @@ def test_a_node_token_counts_its_uses_and_minds_its_networks() -> None:
         (replace(node_token(max_uses=2), subject=NODE), "max_uses"),
     ],
 )
-def test_a_token_that_nobody_may_make_is_refused_by_field(made: Token, field: str) -> None:
+def test_invalid_new_token_is_rejected_by_field(token_: Token, field: str) -> None:
     with pytest.raises(IntertieError) as caught:
-        check_new(made)
+        check_new(token_)
     assert caught.value.fields[0].field == field
 
 
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.integers(0, 30 * MINUTE_MS)), max_size=12))
-def test_no_history_gives_a_token_to_more_keys_than_it_has_uses(
+def test_token_never_exceeds_its_uses(
     history: list[tuple[str, int]],
 ) -> None:
-    made, fresh, now_ms = node_token(max_uses=2), 0, NOW_MS
+    created, fresh, now_ms = node_token(max_uses=2), 0, NOW_MS
     for key, passed_ms in history:
         now_ms += passed_ms
         try:
-            used = use(made, key=key, subject=NODE + key, now_ms=now_ms)
+            used = use(created, key=key, subject=NODE + key, now_ms=now_ms)
         except IntertieError:
             continue
-        made, fresh = used.token, fresh + (not used.is_replay)
-        assert fresh == made.uses <= 2
-        assert now_ms < made.expires_ms + REPLAY_MS
+        created, fresh = used.token, fresh + (not used.is_replay)
+        assert fresh == created.uses <= 2
+        assert now_ms < created.expires_ms + REPLAY_MS
 
 
-# --- names and renewals --------------------------------------------------------------------------
+# Names and renewals
 
 
 LATER_MS = NOW_MS + MIN_RENEWAL_INTERVAL_MS
@@ -185,13 +185,13 @@ def test_one_key_per_name() -> None:
     [(EU, "intertie identity revoke"), (NODE, "intertie node revoke --serial a")],
     ids=["region", "node"],
 )
-def test_a_taken_name_names_the_command_that_frees_it(subject: str, command: str) -> None:
+def test_name_conflict_suggests_the_revoke_command(subject: str, command: str) -> None:
     with pytest.raises(IntertieError) as caught:
         check_free(issuance(subject=subject), subject, "k2", NOW_MS)
     assert f"({command})" in caught.value.remedy
 
 
-def test_a_name_is_free_when_its_certificate_ended_or_was_banned() -> None:
+def test_name_is_free_after_expiry_or_ban() -> None:
     check_free(issuance(), EU, "k2", NOW_MS + HOUR_MS)
     check_free(issuance(), EU, "k2", NOW_MS, is_banned=True)
 
@@ -212,12 +212,12 @@ def test_a_certificate_that_is_newer_than_its_record_renews() -> None:
     assert check_renewal(restored, caller("c", later_ms), "k4", LATER_MS) is None
 
 
-def test_a_renewal_whose_answer_was_lost_is_answered_again_for_its_key() -> None:
+def test_renewal_can_be_replayed_with_the_same_key() -> None:
     second = next_issuance(issuance(), issuance(serial="b", key_sha256="k2"))
     assert check_renewal(second, caller("a"), "k2", LATER_MS) == second
 
 
-def test_a_certificate_that_was_renewed_a_moment_ago_is_not_renewed_again() -> None:
+def test_renewal_is_rate_limited() -> None:
     second = next_issuance(issuance(), issuance(serial="b", key_sha256="k2"))
     with pytest.raises(IntertieError) as caught:
         check_renewal(second, caller("b"), "k3", LATER_MS - 1)
@@ -227,15 +227,15 @@ def test_a_certificate_that_was_renewed_a_moment_ago_is_not_renewed_again() -> N
         "the clock was set back"
     )
     assert check_renewal(issuance(), caller("a"), "k2", NOW_MS) is None, (
-        "the first one may come at once"
+        "the first renewal is not limited"
     )
 
 
-# --- requests, hosts, guesses --------------------------------------------------------------------
+# Join requests, hosts and throttling
 
 
 def test_a_request_is_decided_once() -> None:
-    asked = JoinRequest(
+    request = JoinRequest(
         id="region-1",
         region="eu",
         subject=EU,
@@ -245,7 +245,7 @@ def test_a_request_is_decided_once() -> None:
         jurisdiction="DE",
     )
     told = {"decider": "root", "reason": "known", "now_ms": NOW_MS}
-    approved = apply_decision(asked, JoinState.APPROVED, **told)  # type: ignore[arg-type]  # as above
+    approved = apply_decision(request, JoinState.APPROVED, **told)  # type: ignore[arg-type]  # as above
     assert approved is not None
     assert approved.state is JoinState.APPROVED
     assert apply_decision(approved, JoinState.APPROVED, **told) is None  # type: ignore[arg-type]  # same
@@ -269,43 +269,43 @@ def test_a_request_is_decided_once() -> None:
         "a" * 64,
     ],
 )
-def test_a_region_may_not_reach_into_the_federations_names(host: str) -> None:
+def test_invalid_or_federation_hosts_are_rejected(host: str) -> None:
     with pytest.raises(IntertieError):
         check_hosts([host], "intertie.example")
 
 
-def test_names_and_addresses_of_its_own_are_fine() -> None:
+def test_own_hosts_are_accepted_up_to_the_limit() -> None:
     check_hosts(["gpu.corp.internal", "10.1.2.3", "fd00::1", "localhost"], "intertie.example")
     with pytest.raises(IntertieError):
         check_hosts(["a"] * 17, "intertie.example")
 
 
-def test_guessing_is_slowed_down_by_address_for_a_minute() -> None:
-    guesses, clock = JoinThrottle(), FakeClock()
+def test_throttle_blocks_an_address_for_a_minute() -> None:
+    throttle, clock = JoinThrottle(), FakeClock()
     for _ in range(MAX_FAILURES):
-        guesses.check("10.0.0.1", clock.now())
-        guesses.record_failure("10.0.0.1", clock.now())
-    guesses.check("10.0.0.2", clock.now())
+        throttle.check("10.0.0.1", clock.now())
+        throttle.record_failure("10.0.0.1", clock.now())
+    throttle.check("10.0.0.2", clock.now())
     with pytest.raises(IntertieError) as caught:
-        guesses.check("10.0.0.1", clock.now())
+        throttle.check("10.0.0.1", clock.now())
     assert caught.value.reason is Reason.RATE_LIMITED
     assert 0 < (caught.value.retry_after_ms or 0) <= 60_001
     clock.advance_ns(60 * 10**9)
-    guesses.check("10.0.0.1", clock.now())
+    throttle.check("10.0.0.1", clock.now())
 
 
-def test_of_ten_thousand_guesses_in_an_hour_few_are_looked_at_and_little_is_kept() -> None:
-    guesses, clock = JoinThrottle(), FakeClock()
-    looked_at = 0
+def test_throttle_bounds_attempts_and_memory() -> None:
+    throttle, clock = JoinThrottle(), FakeClock()
+    checked = 0
     for number in range(10_000):
         try:
-            guesses.check("10.0.0.1", clock.now())
+            throttle.check("10.0.0.1", clock.now())
         except IntertieError:
             pass
         else:
-            looked_at += 1
-            assert guesses.record_failure("10.0.0.1", clock.now()) <= MAX_FAILURES
-        guesses.record_failure(f"10.{number >> 8}.{number & 255}.9", clock.now())
+            checked += 1
+            assert throttle.record_failure("10.0.0.1", clock.now()) <= MAX_FAILURES
+        throttle.record_failure(f"10.{number >> 8}.{number & 255}.9", clock.now())
         clock.advance_ns(360_000_000)
-    assert looked_at <= 61 * MAX_FAILURES
-    assert len(guesses._failures) <= MAX_ADDRESSES
+    assert checked <= 61 * MAX_FAILURES
+    assert len(throttle._failures) <= MAX_ADDRESSES

@@ -1,4 +1,4 @@
-"""What the audit trail does while its log cannot be written, and with what strangers send."""
+"""The audit trail during a store outage, and for replayed calls."""
 
 from typing import Any
 
@@ -14,14 +14,14 @@ from intertie.transport.call import Call
 
 
 class Log:
-    """An audit log whose store may be away."""
+    """A fake audit log that can be made unavailable."""
 
     def __init__(self) -> None:
-        self.is_away = False
+        self.is_unavailable = False
         self.entries: list[AuditEntry] = []
 
     async def append(self, entry: AuditEntry) -> int:
-        if self.is_away:
+        if self.is_unavailable:
             raise StoreUnavailableError("away")
         self.entries.append(entry)
         return len(self.entries)
@@ -35,18 +35,18 @@ def log() -> Any:
     return Log()
 
 
-async def test_what_could_not_be_written_is_written_when_the_store_is_back(log: Any) -> None:
+async def test_buffered_entries_are_written_after_an_outage(log: Any) -> None:
     trail = AuditTrail(log, SystemClock())
     outcome = AuditEntry(kind=Kind.OUTCOME, at_ms=1, of=1, outcome="OK")
     trail.append_later(outcome)
-    log.is_away = True
+    log.is_unavailable = True
     await trail._flush()
-    log.is_away = False
+    log.is_unavailable = False
     await trail._flush()
     assert log.entries == [outcome]
 
 
-async def test_an_answer_that_is_given_again_is_one_act(log: Any) -> None:
+async def test_replayed_call_is_recorded_once(log: Any) -> None:
     trail = AuditTrail(log, SystemClock())
     method = "/intertie.api.federation.v1.EnrollmentService/RenewCertificate"
     context: Any = None

@@ -1,1 +1,0 @@
-"""etcd's rules without a server: for tests, and for the simulator."""

@@ -1,0 +1,31 @@
+"""The idle timeout of streams."""
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from intertie.errors import IntertieError, Reason
+from intertie.transport.layers.timeouts import with_idle_timeout
+
+
+async def stream_of(*values: int) -> AsyncIterator[int]:
+    for value in values:
+        yield value
+
+
+async def forever() -> AsyncIterator[int]:
+    yield 1
+    await asyncio.Event().wait()
+
+
+async def test_timely_messages_pass_through() -> None:
+    assert [value async for value in with_idle_timeout(stream_of(0, 0, 0), 5.0, "eu")] == [0, 0, 0]
+
+
+async def test_idle_timeout_ends_the_stream_and_names_the_peer() -> None:
+    stream = with_idle_timeout(forever(), 0.05, "eu")
+    assert await anext(stream) == 1
+    with pytest.raises(IntertieError, match=r"eu sent nothing for 0\.05 s") as caught:
+        await anext(stream)
+    assert caught.value.reason is Reason.DEADLINE_EXCEEDED
