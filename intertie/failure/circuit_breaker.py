@@ -78,7 +78,7 @@ class CircuitBreaker:
         """Open or close the breaker based on the members that are unreachable now.
 
         Args:
-            lease_over: Lease expiry time of each unreachable member, on the boot clock.
+            lease_expiries: Lease expiry time of each unreachable member, on the boot clock.
             members: Total number of members, including unreachable ones.
             now_ns: Current time on the boot clock.
         """

@@ -7,17 +7,21 @@ from intertie.model.states import FailureClass
 _BY_CLASS: Mapping[FailureClass | None, str] = {
     None: "find out why the listed nodes or regions were lost, or allow more attempts "
     "(tolerance.max_attempts)",
-    FailureClass.OOM_DEVICE: "request devices with more memory (resources.accelerators.memory), or reduce the batch size",
+    FailureClass.OOM_DEVICE: "request devices with more memory (resources.accelerators.memory), "
+    "or reduce the batch size",
     FailureClass.OOM_HOST: "request more memory (resources.memory)",
     FailureClass.IO: "request more disk (resources.disk), or write less data",
-    FailureClass.ENVIRONMENT: "check the task's files and data, and the programs that it needs on the node",
-    FailureClass.COMMUNICATION: "check the network between the nodes, or exclude this region (placement.never)",
+    FailureClass.ENVIRONMENT: "check the task's files and data, and the programs that it needs on "
+    "the node",
+    FailureClass.COMMUNICATION: "check the network between the nodes, or exclude this region "
+    "(placement.never)",
     FailureClass.HARDWARE: "ask the operators to check the listed nodes, or request other devices",
     FailureClass.HANG: "find out where the task hangs, and set a time limit (run.timeout)",
     FailureClass.USER: "fix the program",
     FailureClass.TIME_LIMIT: "allow more time (run.timeout, tolerance.deadline)",
     FailureClass.BUDGET: "raise the budget (budget.total)",
-    FailureClass.UNKNOWN: "check the logs of the task and of the listed nodes to see what stopped it",
+    FailureClass.UNKNOWN: "check the logs of the task and of the listed nodes to see what stopped "
+    "it",
 }
 
 

@@ -56,7 +56,7 @@ class RegionHello(Value, frozen=True, kw_only=True):
 
 
 class LeaseRenew(Value, frozen=True, kw_only=True):
-    """Requests a lease. LeaseGrant echoes `seq`, so the lease can count from the time of sending."""
+    """Requests a lease. LeaseGrant echoes `seq`, so the lease counts from the time of sending."""
 
     seq: int
 
@@ -408,7 +408,7 @@ class Beacons(Value, frozen=True, kw_only=True):
 
 
 class BanList(Value, frozen=True, kw_only=True):
-    """Banned identities and certificates that the region must reject. Replaces the previous list."""
+    """Identities and certificates that the region must reject. Replaces the previous list."""
 
     ids: tuple[str, ...] = ()
     serials: tuple[str, ...] = ()

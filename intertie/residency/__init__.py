@@ -35,7 +35,7 @@ def decide(policy: Policy, constraints: Constraints, path: str, on: str = "") ->
 
     Args:
         policy: The current policy, or `EMPTY_POLICY` if none was set.
-        want: The task's constraints, from `constraints_of(spec)`.
+        constraints: The task's constraints, from `constraints_of(spec)`.
         path: Jurisdiction path of the location.
         on: Today as `YYYY-MM-DD` (see `day_of`). If empty, expiry dates are ignored.
     """

@@ -217,7 +217,7 @@ class Auditor:
         self._below.clear()
 
     def _check_duplicates(self) -> None:
-        """Compare 64-bit digests of record IDs. For 10^6 records, a false match has odds of 10^-7."""
+        """Compare 64-bit digests of rids. With 10^6 records, a false match has odds of 10^-7."""
         digests = array("Q", bytes(self._digests))
         ordered = sorted(digests)
         duplicates = {a for a, b in pairwise(ordered) if a == b}

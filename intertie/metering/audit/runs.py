@@ -26,7 +26,7 @@ class _Placement:
     beyond: set[int] | None = None
 
     def add(self, interval: int) -> bool:
-        """Record an interval. Return False if it was already seen, for example for another meter."""
+        """Record an interval. Return False if it was already seen, such as for another meter."""
         if interval == self.upto + 1:
             self.upto = interval
             while self.beyond and self.upto + 1 in self.beyond:

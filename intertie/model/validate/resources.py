@@ -106,7 +106,7 @@ def _check_variant_can_match(
         if when and requested and not set(when) & set(requested):
             violations.contradiction(
                 f"{field}.when.{name}",
-                f"{', '.join(when)} conflicts with the requested resources ({', '.join(requested)})",
+                f"{', '.join(when)} conflicts with its resources ({', '.join(requested)})",
             )
     if variant.when.vendor and resources.accelerators.count == 0:
         violations.contradiction(

@@ -28,8 +28,8 @@ def check_task(spec: TaskSpec, violations: Violations) -> None:
         violations.add(
             "project",
             (
-                f"{spec.project[:80]!r} is not a valid project ID: use a-z, 0-9 and -, starting with "
-                "a letter"
+                f"{spec.project[:80]!r} is not a valid project ID: use a-z, 0-9 and -, "
+                "starting with a letter"
             ),
         )
     if not 0 <= spec.array <= limits.MAX_ARRAY:

@@ -43,7 +43,7 @@ def audited(builder: LogBuilder, **options: Any) -> list[tuple[ErrorCode, int | 
 
 def test_a_complete_run_over_two_placements_passes(builder: LogBuilder) -> None:
     builder.append(*(builder.usage(n) for n in (1, 2)))
-    moved = {"run": "1-1.1", "node": "n8"}
+    moved: dict[str, Any] = {"run": "1-1.1", "node": "n8"}
     later = NOON + 10 * MINUTE
     builder.append(builder.usage(1, start=later, **moved))
     builder.append(builder.usage(1, start=later, meter="cpu.used_core_ms", **moved))
