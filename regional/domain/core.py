@@ -233,7 +233,7 @@ class RegionCore:
 
     # --- dispatch --------------------------------------------------------------------------------
 
-    def _dispatch(self, event: RegionEvent) -> None:  # noqa: C901, PLR0912 - one case per event
+    def _dispatch(self, event: RegionEvent) -> None:  # noqa: C901 - one case per event
         match event:
             case NodeMessage():
                 self._on_node_message(event)
@@ -274,7 +274,7 @@ class RegionCore:
             case _:
                 self._on_operator_request(event)
 
-    def _on_operator_request(self, request: OperatorRequest) -> None:  # noqa: C901 - as above
+    def _on_operator_request(self, request: OperatorRequest) -> None:
         match request:
             case CreateNative():
                 self._operator.create_native(request)
@@ -366,7 +366,7 @@ class RegionCore:
         )
         self._scheduling.tick()
 
-    def _load(self, row: LoadedRow) -> None:  # noqa: C901 - one case per kind of row
+    def _load(self, row: LoadedRow) -> None:
         match value := row.value:
             case RegionRun() if row.kind == RUN:
                 assert row.key == value.key, "a run is stored under its key"

@@ -1,8 +1,8 @@
-"""A region's core without any shell: events in, the list of instructions out."""
+"""Test harness for the region's core, with scripted nodes and a scripted federation."""
 
 import itertools
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -11,6 +11,7 @@ from intertie.model.agent_session import (
     AgentRun,
     AgentRunUpdate,
     CheckpointOffer,
+    FromAgent,
     Heartbeat,
     StartRun,
     UsageSample,
@@ -20,7 +21,7 @@ from intertie.model.pool import Device, NodeCapability, Summary
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, RunState
 from intertie.model.token import Epoch
-from intertie.ports import Now
+from intertie.ports import NS_PER_MS, Now
 from intertie.runtime.effects import Erase, Record, Reserve, Tick, Write
 from intertie.runtime.runtime import LoadedRow
 from regional.domain.core import RegionCore
@@ -32,13 +33,13 @@ from regional.domain.events import (
     NodeConnected,
     NodeDisconnected,
     NodeMessage,
+    RegionEvent,
     RenewalSent,
 )
 from regional.domain.rows import PENDING, RUN, UNFENCED
 from regional.domain.runs.run import RegionRun
 from regional.domain.settings import Site, Timing
 
-MS = 1_000_000
 START_NS, START_MS = 10**12, 1_800_000_000_000
 SITE = Site(region="eu", jurisdiction="DE/DE-HE/fra1", incarnation="r1", max_queue=100)
 TIMING = Timing(agent_lease_ms=6_000, kill_ms=2_000, unknown_after_ms=3_000)
@@ -50,19 +51,19 @@ M = TypeVar("M")
 
 @dataclass
 class Region:
-    """The core, its rows, and a clock that tests move."""
+    """A core with its stored rows and a manual clock. Methods return the external effects."""
 
     core: RegionCore
     now_ns: int = START_NS
     rows: dict[tuple[str, str], object] = field(default_factory=dict)
-    links: dict[str, int] = field(default_factory=dict)
-    link: int = 0
+    sessions: dict[str, int] = field(default_factory=dict)
+    session_id: int = 0
     seen_ns: int = START_NS
-    _told: list[object] = field(default_factory=list)
-    facts: list[Any] = field(default_factory=list)
+    _timer_effects: list[object] = field(default_factory=list)
+    facts: list[Mapping[str, object]] = field(default_factory=list)
     base_ms: int = 0
     clock_off_ms: int = 0
-    _numbers: Any = field(default_factory=lambda: itertools.count(1))
+    _numbers: Iterator[int] = field(default_factory=lambda: itertools.count(1))
 
     @property
     def now(self) -> Now:
@@ -70,22 +71,22 @@ class Region:
 
     @property
     def true_ms(self) -> int:
-        """UTC, whatever the region's clock says."""
-        return START_MS + self.base_ms + (self.now_ns - START_NS) // MS
+        """The true UTC time, without the error of the region's clock."""
+        return START_MS + self.base_ms + (self.now_ns - START_NS) // NS_PER_MS
 
-    def do(self, event: object) -> list[object]:
-        """Handle one event; keep what is durable, return the rest in order."""
-        self._told += self._ticks()
+    def handle(self, event: RegionEvent) -> list[object]:
+        """Handle one event. The effects of timers that fired earlier come with the next `Tick`."""
+        self._timer_effects += self._ticks()
         self.seen_ns = self.now_ns
-        out = self.keep(self.core.handle(event, self.now))
+        out = self._commit(self.core.handle(event, self.now))
         if not isinstance(event, Tick):
             return out
-        told, self._told = self._told, []
-        return _one_summary(told + out)
+        earlier, self._timer_effects = self._timer_effects, []
+        return _newest_summary_only(earlier + out)
 
-    def keep(self, effects: Sequence[object]) -> list[object]:
-        """Keep what is durable; the rest in order."""
-        outward = []
+    def _commit(self, effects: Sequence[object]) -> list[object]:
+        """Apply the durable effects and return the others."""
+        external: list[object] = []
         for effect in effects:
             match effect:
                 case Write(kind=kind, key=key, value=value):
@@ -93,51 +94,52 @@ class Region:
                 case Erase(kind=kind, key=key):
                     self.rows.pop((kind, key), None)
                 case Record(value=fact):
+                    assert isinstance(fact, Mapping)
                     self.facts.append(fact)
                 case Reserve():
                     pass
                 case _:
-                    outward.append(effect)
-        return outward
+                    external.append(effect)
+        return external
 
     def _ticks(self) -> list[object]:
-        """The ticks that were due since the last event, each when it was due."""
-        until, outward = self.now_ns, []
+        """Fire the timers that became due since the last event, each at its own time."""
+        until, external = self.now_ns, []
         while (due := self.core.deadline) is not None and max(due, self.seen_ns) < until:
             self.now_ns = self.seen_ns = max(due, self.seen_ns)
             effects = self.core.handle(Tick(), self.now)
-            outward += self.keep(effects)
+            external += self._commit(effects)
             if self.core.deadline == due:
                 break
         self.now_ns = until
-        return outward
+        return external
 
-    def pass_ms(self, ms: int) -> None:
-        self.now_ns += ms * MS
+    def advance_ms(self, ms: int) -> None:
+        self.now_ns += ms * NS_PER_MS
 
     def restart(self, *, site: Site = SITE, timing: Timing = TIMING) -> None:
-        """A new process on the same rows; links are gone."""
+        """Restart the scheduler on the same rows. All sessions end."""
         loaded = [LoadedRow(kind, key, value) for (kind, key), value in self.rows.items()]
         self.core = RegionCore(loaded, self.now, site=site, timing=timing)
-        self.links.clear()
-        self.link = 0
+        self.sessions.clear()
+        self.session_id = 0
 
     # --- the federation --------------------------------------------------------------------------
 
-    def attach_upward(self, lease_ms: int = 20_000) -> list[object]:
-        self.link = next(self._numbers)
-        out = self.do(FederationConnected(session_id=self.link, replica="fed-1"))
+    def connect_federation(self, lease_ms: int = 20_000) -> list[object]:
+        self.session_id = next(self._numbers)
+        out = self.handle(FederationConnected(session_id=self.session_id, replica="fed-1"))
         if lease_ms:
             out += self.renew(lease_ms)
         return out
 
     def renew(self, lease_ms: int = 20_000) -> list[object]:
         seq = next(self._numbers)
-        self.do(RenewalSent(seq=seq, sent_ns=self.now_ns))
-        return self.said(LeaseGrant(seq=seq, lease_ms=lease_ms))
+        self.handle(RenewalSent(seq=seq, sent_ns=self.now_ns))
+        return self.from_federation(LeaseGrant(seq=seq, lease_ms=lease_ms))
 
-    def said(self, message: FromFederation) -> list[object]:
-        return self.do(FederationMessage(session_id=self.link, message=message))
+    def from_federation(self, message: FromFederation) -> list[object]:
+        return self.handle(FederationMessage(session_id=self.session_id, message=message))
 
     def assign(
         self,
@@ -149,8 +151,8 @@ class Region:
         budget_ms: int = 0,
         **changes: Any,
     ) -> tuple[str, list[object]]:
-        task = task or name(next(self._numbers))
-        fields = {
+        task = task or task_name(next(self._numbers))
+        fields: dict[str, Any] = {
             "task": task,
             "epoch": epoch,
             "shard": 3,
@@ -166,13 +168,13 @@ class Region:
             **changes,
         }
         event = Assigned(
-            session_id=self.link,
+            session_id=self.session_id,
             assignment=Assignment(**fields),
             spec=spec,
             budget_ms=budget_ms,
             grant_sha256="a" * 64,
         )
-        return task, self.do(event)
+        return task, self.handle(event)
 
     # --- nodes -----------------------------------------------------------------------------------
 
@@ -186,9 +188,9 @@ class Region:
         machine: str = "m1",
         runs: Sequence[StartRun] = (),
         state: RunState = RunState.RUNNING,
-        lacks_order: bool = False,
+        needs_start_command: bool = False,
     ) -> list[object]:
-        link = self.links[node] = next(self._numbers)
+        session_id = self.sessions[node] = next(self._numbers)
         hello = AgentHello(
             node=node,
             incarnation="a1",
@@ -200,42 +202,44 @@ class Region:
             protocol_max=1,
             capability=capability,
             runs=tuple(
-                AgentRun(task=o.task, token=o.token, state=state, needs_start_command=lacks_order)
+                AgentRun(
+                    task=o.task, token=o.token, state=state, needs_start_command=needs_start_command
+                )
                 for o in runs
             ),
             supervisor_incarnation=supervisor,
         )
-        return self.do(NodeConnected(session_id=link, hello=hello))
+        return self.handle(NodeConnected(session_id=session_id, hello=hello))
 
     def detach(self, node: str = "n1") -> list[object]:
-        return self.do(NodeDisconnected(session_id=self.links.pop(node), node=node))
+        return self.handle(NodeDisconnected(session_id=self.sessions.pop(node), node=node))
 
-    def says(self, node: str, message: Any) -> list[object]:
-        return self.do(NodeMessage(session_id=self.links[node], node=node, message=message))
+    def from_node(self, node: str, message: FromAgent) -> list[object]:
+        return self.handle(NodeMessage(session_id=self.sessions[node], node=node, message=message))
 
     def heartbeat(self, node: str = "n1") -> list[object]:
-        return self.says(node, Heartbeat(seq=next(self._numbers)))
+        return self.from_node(node, Heartbeat(seq=next(self._numbers)))
 
-    def runs_on(self, node: str, order: StartRun) -> list[object]:
-        """The node says that it runs."""
+    def report_running(self, node: str, start: StartRun) -> list[object]:
+        """Report from a node that a run has started."""
         out = []
         for state in (RunState.STARTING, RunState.RUNNING):
             update = AgentRunUpdate(
-                task=order.task, token=order.token, state=state, started_ms=self.now.utc_ms
+                task=start.task, token=start.token, state=state, started_ms=self.now.utc_ms
             )
-            out += self.says(node, update)
+            out += self.from_node(node, update)
         return out
 
     def sample(
-        self, node: str, order: StartRun, interval: int, ms: int = 1_000, *, final: bool = False
+        self, node: str, start: StartRun, interval: int, ms: int = 1_000, *, final: bool = False
     ) -> list[object]:
-        """A node reports an interval that has just passed."""
-        self.pass_ms(ms)
-        return self.says(
+        """Advance the clock and report the interval as a usage sample."""
+        self.advance_ms(ms)
+        return self.from_node(
             node,
             UsageSample(
-                task=order.task,
-                token=order.token,
+                task=start.task,
+                token=start.token,
                 interval=interval,
                 start_ms=self.now.utc_ms - ms,
                 end_ms=self.now.utc_ms,
@@ -246,24 +250,24 @@ class Region:
             ),
         )
 
-    def ends(self, node: str, order: StartRun, **seen: Any) -> list[object]:
-        """The node says that it ended; exit code 0 if nothing else is said."""
-        fields = {"exit_code": 0, "boot_ms": 1_000, **seen}
+    def report_ended(self, node: str, start: StartRun, **changes: Any) -> list[object]:
+        """Report from a node that a run has ended, by default with exit code 0."""
+        fields: dict[str, Any] = {"exit_code": 0, "boot_ms": 1_000, **changes}
         update = AgentRunUpdate(
-            task=order.task,
-            token=order.token,
+            task=start.task,
+            token=start.token,
             state=RunState.ENDED,
             ended_ms=self.now.utc_ms,
             **fields,
         )
-        return self.says(node, update)
+        return self.from_node(node, update)
 
-    def checkpoint(self, node: str, order: StartRun, step: int, at_ms: int = 0) -> list[object]:
-        return self.says(
+    def checkpoint(self, node: str, start: StartRun, step: int, at_ms: int = 0) -> list[object]:
+        return self.from_node(
             node,
             CheckpointOffer(
-                task=order.task,
-                token=order.token,
+                task=start.task,
+                token=start.token,
                 step=step,
                 manifest="ab" * 32,
                 size=10,
@@ -271,73 +275,89 @@ class Region:
             ),
         )
 
-    # --- what tests ask --------------------------------------------------------------------------
+    # --- stored state ----------------------------------------------------------------------------
 
     def run(self, task: str) -> RegionRun:
-        """The committed run of a task: live or closed."""
-        found = [
+        """Return the newest stored run of a task, open or closed."""
+        result = [
             value
             for (kind, _), value in self.rows.items()
             if kind != UNFENCED and isinstance(value, RegionRun) and value.task == task
         ]
-        return max(found, key=lambda run: run.token)
+        return max(result, key=lambda run: run.token)
+
+    def row(self, of_type: type[M], kind: str, key: str) -> M:
+        """Return a stored row, checking its type."""
+        value = self.rows[kind, key]
+        assert isinstance(value, of_type)
+        return value
+
+    def rows_of(self, of_type: type[M], *kinds: str) -> list[M]:
+        """Return all stored rows of these kinds."""
+        return [self.row(of_type, kind, key) for kind, key in self.rows if kind in kinds]
 
     def live(self) -> list[RegionRun]:
-        return [v for (kind, _), v in self.rows.items() if kind == RUN and isinstance(v, RegionRun)]
+        return self.rows_of(RegionRun, RUN)
 
     def records(self, kind: str) -> list[dict[str, Any]]:
-        """Pending usage of one kind."""
-        bodies = [v for (k, _), v in self.rows.items() if k == PENDING]
-        parsed = [json.loads(body) for body in bodies if isinstance(body, bytes)]
+        """Return the pending usage records of one kind."""
+        bodies = self.rows_of(bytes, PENDING)
+        parsed = [json.loads(body) for body in bodies]
         return [body for body in parsed if body["kind"] == kind]
 
 
-def _one_summary(out: Sequence[object]) -> list[object]:
-    """What was told since, with the newest summary only: one replaces the other."""
-    all_of = [e for e in out if isinstance(e, ToFederation) and isinstance(e.message, Summary)]
-    return [effect for effect in out if effect not in all_of[:-1]]
+def _newest_summary_only(out: Sequence[object]) -> list[object]:
+    """Drop all summaries except the newest."""
+    summaries = [e for e in out if isinstance(e, ToFederation) and isinstance(e.message, Summary)]
+    return [effect for effect in out if effect not in summaries[:-1]]
 
 
-def name(n: int) -> str:
+def task_name(n: int) -> str:
     return f"projects/vision/tasks/03-01890000-0000-7000-8000-{n:012x}"
 
 
-class Ask:
-    """Picks messages out of instruction lists."""
+def new_region() -> Region:
+    """Return an empty region without any sessions."""
+    return Region(RegionCore([], Now(START_NS, "boot", START_MS), site=SITE, timing=TIMING))
 
-    @staticmethod
-    def sent(out: Sequence[object], of_type: type[M], node: str = "") -> list[M]:
-        """Messages of one type, to nodes or the federation."""
-        return [
-            effect.message
-            for effect in out
-            if isinstance(effect, ToNode | ToFederation)
-            and isinstance(effect.message, of_type)
-            and (not node or (isinstance(effect, ToNode) and effect.node == node))
-        ]
 
-    @staticmethod
-    def kinds(out: Sequence[object]) -> list[str]:
-        """The types of messages, in order."""
-        return [
-            type(effect.message).__name__
-            for effect in out
-            if isinstance(effect, ToNode | ToFederation)
-        ]
+def sent(out: Sequence[object], of_type: type[M], node: str = "") -> list[M]:
+    """Return the messages of one type, optionally only those sent to one node."""
+    return [
+        effect.message
+        for effect in out
+        if isinstance(effect, ToNode | ToFederation)
+        and isinstance(effect.message, of_type)
+        and (not node or (isinstance(effect, ToNode) and effect.node == node))
+    ]
 
-    @staticmethod
-    def devices(count: int, memory: int = 16 << 30) -> tuple[Device, ...]:
-        return tuple(
-            Device(index=i, uuid=f"u{i}", vendor="nvidia", model="a100", memory=memory)
-            for i in range(count)
-        )
 
-    @staticmethod
-    def moving(**changes: Any) -> TaskSpec:
-        tolerance = Tolerance(on_disconnect=OnDisconnect.MOVE)
-        return TaskSpec(run=RunSpec(command=("train",)), tolerance=tolerance, **changes)
+def message_types(out: Sequence[object]) -> list[str]:
+    """Return the type names of the sent messages, in order."""
+    return [type(e.message).__name__ for e in out if isinstance(e, ToNode | ToFederation)]
 
-    @staticmethod
-    def on_devices(count: int) -> TaskSpec:
-        resources = Resources(accelerators=Accelerators(count=count))
-        return TaskSpec(run=RunSpec(command=("train",)), resources=resources)
+
+def present(value: M | None) -> M:
+    """Assert that an optional value is set, and return it."""
+    assert value is not None
+    return value
+
+
+def gpus(count: int, memory: int = 16 << 30) -> tuple[Device, ...]:
+    """Return identical devices."""
+    return tuple(
+        Device(index=i, uuid=f"u{i}", vendor="nvidia", model="a100", memory=memory)
+        for i in range(count)
+    )
+
+
+def move_spec() -> TaskSpec:
+    """Return a task with `on_disconnect: move`."""
+    tolerance = Tolerance(on_disconnect=OnDisconnect.MOVE)
+    return TaskSpec(run=RunSpec(command=("train",)), tolerance=tolerance)
+
+
+def gpu_spec(count: int) -> TaskSpec:
+    """Return a task that needs devices."""
+    resources = Resources(accelerators=Accelerators(count=count))
+    return TaskSpec(run=RunSpec(command=("train",)), resources=resources)

@@ -40,7 +40,7 @@ def is_open(hours: Sequence[Hours], utc_ms: int) -> bool:
 
 
 def open_ms(hours: Sequence[Hours], utc_ms: int) -> int:
-    """Return how long lending stays open: 0 if it is closed, -1 if it stays open for over a week."""
+    """Return how long lending stays open: 0 if it is closed, -1 if for more than a week."""
     if not is_open(hours, utc_ms):
         return 0
     change = next_change_ms(hours, utc_ms)

@@ -88,7 +88,7 @@ class RunReconciler:
             self.completion.on_ended(run, update)
             return
         placement = run.placement
-        state = RunState.STOPPING if run.stop is not None else update.state
+        state: RunState = RunState.STOPPING if run.stop is not None else update.state
         if state not in RUN_TRANSITIONS[run.state]:
             state = run.state
         just_started = bool(update.started_ms) and not placement.started_ms

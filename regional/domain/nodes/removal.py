@@ -106,7 +106,7 @@ class NodeRemoval:
         return True
 
     def clear_after_restore(self, node_id: str) -> None:
-        """Drop a restored removal: the node got work after the backup, so it had come back clean."""
+        """Drop a restored removal of a node that got work after the backup, so was readmitted."""
         if self._rows.pop(node_id, None) is None:
             return
         self.effects.emit(Erase(SHARD, REMOVED, node_id))

@@ -49,7 +49,7 @@ class RestoreStatus:
         return self.marker is not None and self.marker.is_replayed
 
     def is_held(self, run: RegionRun) -> bool:
-        """Return whether a run may be neither started nor abandoned, because its state is unknown."""
+        """Return whether a run must be neither started nor abandoned yet."""
         return run.restore.in_doubt or (
             self.marker is not None and not (run.native or run.restore.is_end_logged)
         )

@@ -40,8 +40,8 @@ def adjustment_error(
         return invalid(
             "quantity",
             (
-                f"{quantity} raises {meter} to {after} for {run.key}, but its grant allows {cap} (the "
-                "requested resources times the duration of the run)"
+                f"{quantity} raises {meter} to {after} for {run.key}, but its grant allows {cap} "
+                "(the requested resources times the duration of the run)"
             ),
             remedy=f"Add at most {max(0, cap - run.billing.billed.get(meter, 0))}.",
         )
@@ -49,7 +49,7 @@ def adjustment_error(
 
 
 def apply_adjustment(run: RegionRun, meter: str, quantity: int) -> RegionRun:
-    """Return the run with its billed total adjusted, or the same object if the meter is not billed."""
+    """Return the run with its total adjusted, or the same object if the meter is not billed."""
     if not _is_billed(run, meter):
         return run
     after = run.billing.billed.get(meter, 0) + quantity

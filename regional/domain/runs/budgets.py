@@ -66,8 +66,8 @@ class BudgetTimers:
         return StopRequest(
             outcome=Outcome.PREEMPTED,
             failure_class=FailureClass.BUDGET,
-            reason=f"the {format_millis(run.billing.budget_ms)} of run time reserved from budget.total "
-            "are running out",
+            reason=f"the {format_millis(run.billing.budget_ms)} of run time reserved "
+            "from budget.total are running out",
             cause="federation",
             notice_ms=max(self._lead_ms(run), self._default_grace_ms),
         )

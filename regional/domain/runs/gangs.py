@@ -76,7 +76,7 @@ def inventory_entry(ranks: Sequence[RegionRun]) -> InventoryEntry:
 
 
 def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
-    """Return the full state of a run. Its result is that of the first rank that failed by itself."""
+    """Return the full state of a run. The first rank that failed by itself decides the result."""
     assert [run.rank for run in ranks] == list(range(len(ranks))), "all ranks, in order"
     head, state = ranks[0], gang_state(ranks)
     assert state is not RunState.ENDED or all(run.result.outcome for run in ranks), (

@@ -44,7 +44,7 @@ class PlanApplier:
                     assert_never(decision)
 
     def _place(self, run: RegionRun, targets: Sequence[RankPlacement]) -> None:
-        """Place all ranks in one commit, or reject the run if residency forbids any of the nodes."""
+        """Place all ranks in one commit, or reject the run if residency forbids a node."""
         ranks = self.runs.ranks(run)
         assert len(ranks) == len(targets) == run.resources.nodes, "each rank needs one node"
         nodes = [self.pool.nodes[target.node] for target in targets]

@@ -62,7 +62,7 @@ class PlaceRun(Value, frozen=True):
 
 
 class GangBlocked(Value, frozen=True):
-    """A gang must wait: `eligible` nodes are large enough for a rank, but only `free` have space."""
+    """A gang must wait: `eligible` nodes could take a rank, but only `free` have space now."""
 
     run_key: str
     free: int

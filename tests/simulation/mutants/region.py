@@ -2,21 +2,31 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
-_DOWN = "regional.domain.nodes.controller:Downward"
-
 MUTANTS = (
     Mutant(
         "renew_lease_with_abandoned_run",
         "A node gets no new lease until the runs abandoned at its last expiry are dead",
         ("I2a", "I2b"),
-        (Cut("regional.domain.nodes.controller:Downward._renew", "if not left:", "if True:"),),
+        (
+            Cut(
+                "regional.domain.nodes.controller:NodeController.on_heartbeat",
+                "if not abandoned:",
+                "if True:",
+            ),
+        ),
     ),
     Mutant(
         "start_force_fenced_run",
         "A guest run starts only with a lease, which arrives after any cancellation of "
         "superseded runs",
         ("I2a",),
-        (Cut("regional.domain.session:Upward.may_begin", "self.lease_left_ms() > 0", "True"),),
+        (
+            Cut(
+                "regional.domain.session:FederationSession.may_start",
+                "self.lease_left_ms() > 0",
+                "True",
+            ),
+        ),
     ),
     Mutant(
         "accept_stale_leader",
@@ -24,8 +34,8 @@ MUTANTS = (
         ("L2",),
         (
             Cut(
-                "regional.domain.failures.owner:KnownOwner.admits",
-                "newest is not None and newest.is_after(said)",
+                "regional.domain.session:FederationSession._accept_leader",
+                "newest is not None and newest.is_after(leader)",
                 "False",
             ),
         ),
@@ -36,8 +46,8 @@ MUTANTS = (
         ("I2a", "I6"),
         (
             Cut(
-                "regional.domain.restore.reconciler:Restored.judged",
-                "self._core.doubts.begin()",
+                "regional.domain.restore.reconciler:RestoreReconciler.on_resync_done",
+                "self.in_doubt.start()",
                 "pass",
             ),
         ),
@@ -48,8 +58,8 @@ MUTANTS = (
         ("I2a", "I3", "I8", "OWN", "L3"),
         (
             Cut(
-                f"{_DOWN}.run_of",
-                "run.node == node.id and run.token == token",
+                "regional.domain.runs.store:RunStore.find_on_node",
+                "run.node == node_id and run.token == token",
                 "run.token.epoch == token.epoch",
             ),
         ),
@@ -60,9 +70,9 @@ MUTANTS = (
         ("I2a", "I6"),
         (
             Cut(
-                f"{_DOWN}.lease_over_ns",
-                "self._core.leases.over_ns(self._granted_ns(node_id))",
-                "self._granted_ns(node_id) + self._core.timing.agent_lease_over_ms * MS // 2",
+                "regional.domain.nodes.leases:NodeLeases.expiry_ns",
+                "max(granted_ns + self.timing.agent_lease_over_ms * NS_PER_MS, self._old_expiry_ns)",
+                "granted_ns + self.timing.agent_lease_over_ms * NS_PER_MS // 2",
             ),
         ),
     ),
@@ -72,9 +82,9 @@ MUTANTS = (
         ("I2a", "I6", "OWN"),
         (
             Cut(
-                f"{_DOWN}.tick",
-                "[r for r in held.runs.values() if r.is_move]",
-                "list(held.runs.values())",
+                "regional.domain.nodes.monitor:NodeMonitor.tick",
+                "[run for run in self.pool.runs_on(node_id) if run.is_move]",
+                "self.pool.runs_on(node_id)",
             ),
         ),
     ),
@@ -84,9 +94,9 @@ MUTANTS = (
         ("I6",),
         (
             Cut(
-                "regional.domain.nodes.fencing:Fencing.keep",
-                "held.keep(run)\n    self._core.emit(Write(SHARD, UNFENCED, _row(run), run))",
-                "pass",
+                "regional.domain.nodes.fencing:Fencing.add_unfenced",
+                "allocation.add_unfenced(run)",
+                "return",
             ),
         ),
     ),
@@ -96,9 +106,9 @@ MUTANTS = (
         ("I2a", "I2b"),
         (
             Cut(
-                f"{_DOWN}._lease_ms",
-                "return min(self._core.timing.agent_lease_ms, self._core.upward.lease_left_ms())",
-                "return self._core.timing.agent_lease_ms",
+                "regional.domain.runs.controller:RunController.node_lease_ms",
+                "min(self.timing.agent_lease_ms, self.session.lease_left_ms())",
+                "self.timing.agent_lease_ms",
             ),
         ),
     ),
@@ -108,13 +118,13 @@ MUTANTS = (
         ("OWN", "I10"),
         (
             Cut(
-                "regional.domain.scheduler.loop:Scheduling.place",
-                "best(left, shape, demand.excluded)",
-                "best(left, shape, ())",
+                "regional.domain.scheduler.best_fit:BestFitScheduler.schedule",
+                "request, group.excluded)",
+                "request, ())",
             ),
             Cut(
-                "regional.domain.runs.run:placed",
-                "assert node not in run.excluded",
+                "regional.domain.runs.lifecycle:place",
+                "assert node not in run.attempts.excluded",
                 "assert True",
             ),
         ),
@@ -126,11 +136,11 @@ MUTANTS = (
         (
             Cut(
                 "regional.domain.nodes.pool:Node.is_schedulable",
-                "self.owes or self.quarantined or ",
+                "self.pending_ends or self.quarantined or ",
                 "",
             ),
             Cut(
-                "regional.domain.nodes.quarantine:Quarantine._mark",
+                "regional.domain.nodes.quarantine:Quarantine._update_node",
                 "not (node.quarantined and node.is_schedulable)",
                 "node",
             ),
@@ -142,11 +152,15 @@ MUTANTS = (
         ("I6", "OWN"),
         (
             Cut(
-                f"{_DOWN}.start",
-                "in zip(ranks, places, rulings, strict=True):",
-                "in tuple(zip(ranks, places, rulings, strict=True))[:2]:",
+                "regional.domain.scheduler.apply:PlanApplier._place",
+                "in enumerate(ranks):",
+                "in enumerate(ranks[:2]):",
             ),
-            Cut(f"{_DOWN}._send_start", "self.send(run.node", "run.node and self.send(run.node"),
+            Cut(
+                "regional.domain.runs.controller:RunController.send_start",
+                "self.pool.send(run.node",
+                "run.node and self.pool.send(run.node",
+            ),
         ),
     ),
     Mutant(
@@ -155,8 +169,8 @@ MUTANTS = (
         ("OWN", "I8"),
         (
             Cut(
-                "regional.domain.runs.progress:Progress.sampled",
-                "if sample.interval == run.intervals + 1 and run.is_live:",
+                "regional.domain.runs.progress:RunProgress.on_sample",
+                "if sample.interval == run.placement.intervals + 1 and run.is_live:",
                 "if run.is_live:",
             ),
         ),
@@ -167,8 +181,8 @@ MUTANTS = (
         ("I13", "L2"),
         (
             Cut(
-                "regional.domain.runs.progress:Progress.sampled",
-                "self._take(run, sample, node)",
+                "regional.domain.runs.progress:RunProgress.on_sample",
+                "self._meter(run, sample, node)",
                 "pass",
             ),
         ),
@@ -179,8 +193,8 @@ MUTANTS = (
         ("I6", "OWN"),
         (
             Cut(
-                "regional.domain.nodes.pool:Held._count",
-                "self.cpu += sign * run.shape.cpu",
+                "regional.domain.nodes.pool:NodeAllocation._count",
+                "self.cpu += sign * resources.cpu",
                 "pass",
             ),
         ),
@@ -191,8 +205,8 @@ MUTANTS = (
         ("I14",),
         (
             Cut(
-                "regional.domain.core:RegionCore.change",
-                "self.emit(Record(SHARD, key, after.project, fact))",
+                "regional.domain.runs.store:RunStore.save",
+                "self.effects.emit(Record(SHARD, key, after.project, _audit_fact(after)))",
                 "pass",
             ),
         ),
@@ -203,9 +217,9 @@ MUTANTS = (
         ("I8",),
         (
             Cut(
-                "regional.domain.runs.completion:Ends._finish",
-                "core.change(before, after, [usage.run_end_body(after, core.site.region)])",
-                "core.change(before, after)",
+                "regional.domain.runs.controller:RunController.finish",
+                "[usage.run_end_body(after, self.region)]",
+                "[] if after.node else [usage.run_end_body(after, self.region)]",
             ),
         ),
     ),
@@ -215,9 +229,9 @@ MUTANTS = (
         ("L2",),
         (
             Cut(
-                "regional.domain.scheduler.unschedulable:Stranded.tick",
-                "for line, keys in waiting.items():",
-                "for line, keys in ():",
+                "regional.domain.scheduler.unschedulable:UnschedulableRuns.tick",
+                "[group for group in classes if not group.is_native]",
+                "()",
             ),
         ),
     ),
@@ -227,8 +241,8 @@ MUTANTS = (
         ("I9",),
         (
             Cut(
-                "regional.domain.admission.lending:Lender._ask_to_go",
-                "placed = {run.key: run for run in self._guests()}",
+                "regional.domain.admission.lending:Lender._stop_excess_guests",
+                "placed = {run.key: run for run in self._guest_runs()}",
                 "return 0",
             ),
         ),
@@ -244,14 +258,14 @@ MUTANTS = (
                 "True",
             ),
             Cut(
-                "regional.domain.admission.residency:Residence.ruling",
-                "return decide(self.policy, asked, place, self._today())",
-                "return decide(NONE, want(Residency()), place, self._today())",
+                "regional.domain.admission.residency:ResidencyPolicy.check",
+                "decide(self.policy, constraints,",
+                "decide(EMPTY_POLICY, build_constraints(Residency()),",
             ),
             Cut(
-                "regional.domain.admission.residency:Residence.offers",
-                "return decide(self.policy, want(bounds), ",
-                "return decide(NONE, want(Residency()), ",
+                "regional.domain.admission.residency:ResidencyPolicy.check_offer",
+                "self.policy, build_constraints(bounds),",
+                "EMPTY_POLICY, build_constraints(Residency()),",
             ),
             Cut(
                 "edge_agent.domain.commands:CommandHandler._accept",
@@ -266,8 +280,8 @@ MUTANTS = (
         ("L3",),
         (
             Cut(
-                "regional.domain.admission.assignments:Assignments.closed",
-                "self._core.close(run)",
+                "regional.domain.admission.assignments:Assignments.on_run_closed",
+                "self.runs.close(run)",
                 "pass",
             ),
         ),
@@ -278,9 +292,9 @@ MUTANTS = (
         ("I11",),
         (
             Cut(
-                "regional.domain.scheduler.queue:Pass.__init__",
-                "(d.precedence, *line[0], i, d)",
-                "(0, *line[0], i, d)",
+                "regional.domain.scheduler.best_fit:_QueueCursor.__iter__",
+                "(group.priority, runs[0],",
+                "(0, runs[0],",
             ),
         ),
     ),

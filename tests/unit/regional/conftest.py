@@ -1,41 +1,21 @@
-"""A region's core without any shell: events in, the list of instructions out."""
-
-from collections.abc import Callable
+"""Fixtures for tests of the region's core."""
 
 import pytest
 
 from intertie.model.spec import RunSpec, TaskSpec
-from intertie.ports import Now
-from regional.domain.core import RegionCore
-from tests.support.regional import SITE, START_MS, START_NS, TIMING, Ask, Region
+from tests.support.regional import Region, new_region
 
 
 @pytest.fixture
-def ask() -> Ask:
-    return Ask()
+def region() -> Region:
+    """A region without any sessions."""
+    return new_region()
 
 
 @pytest.fixture
-def make_region() -> Callable[[], Region]:
-    """Makes regions without links."""
-
-    def make() -> Region:
-        now = Now(START_NS, "boot", START_MS)
-        return Region(RegionCore([], now, site=SITE, timing=TIMING))
-
-    return make
-
-
-@pytest.fixture
-def region(make_region: Callable[[], Region]) -> Region:
-    """A region without links."""
-    return make_region()
-
-
-@pytest.fixture
-def linked(region: Region) -> Region:
-    """A region with a lease and one node."""
-    region.attach_upward()
+def connected(region: Region) -> Region:
+    """A region with a federation lease and one node, n1."""
+    region.connect_federation()
     region.attach("n1")
     return region
 

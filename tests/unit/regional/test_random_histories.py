@@ -1,8 +1,6 @@
-"""Whatever happens, in whatever order: what holds after each event of a random history."""
+"""The region's invariants are checked after every event of a random history."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -16,8 +14,13 @@ from intertie.model.token import Epoch, Token
 from intertie.runtime.effects import Tick
 from regional.domain.effects import ToNode
 from regional.domain.events import EvictRun, FederationDisconnected, RemoveNode
+from regional.domain.runs.run import RegionRun
 from regional.domain.runs.usage import billing_limits
-from tests.support.regional import Ask, Region
+from tests.support.regional import (
+    Region,
+    gpus,
+    new_region,
+)
 
 GIB = 1 << 30
 BIG = 1 << 50
@@ -27,9 +30,9 @@ FIRST = Epoch(1, 0)
 
 @dataclass
 class Agent:
-    """What a node really has, by the orders that reached it."""
+    """The actual state of a node, based on the commands that it has received."""
 
-    held: dict[tuple[str, Token], StartRun] = field(default_factory=dict)
+    runs: dict[tuple[str, Token], StartRun] = field(default_factory=dict)
     intervals: dict[tuple[str, Token], int] = field(default_factory=dict)
     ended: dict[tuple[str, Token], int] = field(default_factory=dict)
     supervisor: int = 1
@@ -38,8 +41,8 @@ class Agent:
 class History:
     """Applies random steps to a region and its scripted nodes, and checks after each."""
 
-    def __init__(self, region: Region, ask: Ask, draw: Any) -> None:
-        self.region, self.ask, self.draw = region, ask, draw
+    def __init__(self, region: Region, data: st.DataObject) -> None:
+        self.region, self.draw = region, data.draw
         self.agents = {node: Agent() for node in NODES}
         self.tokens: dict[str, Token] = {}
         self.closed: dict[str, Epoch] = {}
@@ -57,27 +60,27 @@ class History:
             "remove": self.remove,
             "time": self.time,
             "restart": self.restart,
-            "relink": self.relink,
+            "reconnect": self.reconnect,
         }
 
     def step(self) -> None:
         self.steps[self.draw(st.sampled_from(sorted(self.steps)))]()
         self.check()
 
-    def take(self, out: list[object]) -> None:
-        """Let what was sent reach the nodes."""
+    def deliver(self, out: list[object]) -> None:
+        """Deliver the region's messages to the nodes."""
         for effect in out:
-            if not isinstance(effect, ToNode) or effect.node not in self.region.links:
+            if not isinstance(effect, ToNode) or effect.node not in self.region.sessions:
                 continue
             agent, message = self.agents[effect.node], effect.message
             match message:
                 case StartRun():
-                    agent.held.setdefault((message.task, message.token), message)
+                    agent.runs.setdefault((message.task, message.token), message)
                     self.check_devices(agent)
-                case StopRun() if (message.task, message.token) in agent.held:
+                case StopRun() if (message.task, message.token) in agent.runs:
                     self.finish(effect.node, (message.task, message.token), 15)
                 case AckRun():
-                    agent.held.pop((message.task, message.token), None)
+                    agent.runs.pop((message.task, message.token), None)
 
     # --- steps -----------------------------------------------------------------------------------
 
@@ -93,21 +96,21 @@ class History:
             ),
             tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE if moves else OnDisconnect.STAY),
         )
-        again = self.tasks and self.draw(st.integers(0, 3)) == 0
-        task = self.draw(st.sampled_from(self.tasks)) if again else ""
+        is_repeat = self.tasks and self.draw(st.integers(0, 3)) == 0
+        task = self.draw(st.sampled_from(self.tasks)) if is_repeat else ""
         epoch = Epoch(1, self.draw(st.integers(1, 3)))
         if task in self.closed and epoch <= self.closed[task]:
-            return  # a federation that closed an epoch has its end on disk and never repeats it
+            return  # The federation never assigns an epoch is_repeat after closing it.
         budget_ms = self.draw(st.sampled_from([700, 3_000, 0]))
         task, out = self.region.assign(spec, task, epoch=epoch, budget_ms=budget_ms)
         self.tasks.append(task)
-        self.take(out)
+        self.deliver(out)
 
     def attach(self) -> None:
         node = self.draw(st.sampled_from(NODES))
         agent = self.agents[node]
-        live = [order for key, order in agent.held.items() if key not in agent.ended]
-        self.take(
+        live = [start for key, start in agent.runs.items() if key not in agent.ended]
+        self.deliver(
             self.region.attach(
                 node,
                 supervisor=f"k{agent.supervisor}",
@@ -116,41 +119,41 @@ class History:
             )
         )
 
-    def capability(self) -> Any:
+    def capability(self) -> NodeCapability:
         return NodeCapability(
             cpu=4_000,
             memory=8 * GIB,
             disk=64 * GIB,
             architecture="x86_64",
-            devices=self.ask.devices(2),
+            devices=gpus(2),
         )
 
     def detach(self) -> None:
         node = self.draw(st.sampled_from(NODES))
-        if node in self.region.links:
-            self.take(self.region.detach(node))
+        if node in self.region.sessions:
+            self.deliver(self.region.detach(node))
 
     def crash(self) -> None:
-        """The supervisor dies: link and runs with it."""
+        """Kill the supervisor, which also ends the session and the runs."""
         node = self.draw(st.sampled_from(NODES))
         self.agents[node] = Agent(supervisor=self.agents[node].supervisor + 1)
-        if node in self.region.links:
-            self.take(self.region.detach(node))
+        if node in self.region.sessions:
+            self.deliver(self.region.detach(node))
 
     def pick(self) -> tuple[str, tuple[str, Token]] | None:
-        found = [
+        candidates = [
             (node, key)
-            for node in self.region.links
-            for key in self.agents[node].held
+            for node in self.region.sessions
+            for key in self.agents[node].runs
             if key not in self.agents[node].ended
         ]
-        return self.draw(st.sampled_from(found)) if found else None
+        return self.draw(st.sampled_from(candidates)) if candidates else None
 
     def progress(self) -> None:
         picked = self.pick()
         if picked is not None:
             node, key = picked
-            self.take(self.region.runs_on(node, self.agents[node].held[key]))
+            self.deliver(self.region.report_running(node, self.agents[node].runs[key]))
 
     def sample(self) -> None:
         picked = self.pick()
@@ -159,10 +162,10 @@ class History:
         node, key = picked
         agent = self.agents[node]
         interval = agent.intervals.get(key, 0) + 1
-        out = self.region.sample(node, agent.held[key], interval)
+        out = self.region.sample(node, agent.runs[key], interval)
         if out:
             agent.intervals[key] = interval
-        self.take(out)
+        self.deliver(out)
 
     def end(self) -> None:
         picked = self.pick()
@@ -171,15 +174,15 @@ class History:
             self.finish(node, key, self.draw(st.sampled_from([0, 1, 9, 10])))
 
     def finish(self, node: str, key: tuple[str, Token], status: int) -> None:
-        """The last sample, then the end; told by the present link only."""
+        """End a run. If the node is connected, report the last sample and then the end."""
         agent = self.agents[node]
-        order = agent.held[key]
+        start = agent.runs[key]
         agent.ended[key] = status
-        if node not in self.region.links:
+        if node not in self.region.sessions:
             return
         interval = agent.intervals.get(key, 0) + 1
         agent.intervals[key] = interval
-        self.take(self.region.sample(node, order, interval, final=True))
+        self.deliver(self.region.sample(node, start, interval, final=True))
         known = {
             9: {"unkillable": "1"},
             10: {"unkillable": "1", "lost": "1"},
@@ -189,10 +192,10 @@ class History:
         exit_code = status if status < 9 else None
         claim_ms = self.draw(st.sampled_from([0, 1_000, 30_000, BIG]))
         signal = 9 * (status >= 9)
-        self.take(
-            self.region.ends(
+        self.deliver(
+            self.region.report_ended(
                 node,
-                order,
+                start,
                 exit_code=exit_code,
                 signal=signal,
                 evidence=evidence,
@@ -204,7 +207,9 @@ class History:
         if self.tasks:
             task = self.draw(st.sampled_from(self.tasks))
             epoch = Epoch(1, self.draw(st.integers(1, 3)))
-            self.take(self.region.said(CancelRun(task=task, epoch=epoch, reason="enough")))
+            self.deliver(
+                self.region.from_federation(CancelRun(task=task, epoch=epoch, reason="enough"))
+            )
 
     def evict(self) -> None:
         if self.tasks:
@@ -212,41 +217,41 @@ class History:
             event = EvictRun(
                 correlation_id=9, task=task, reason="p", request_id="e", request_digest="d"
             )
-            self.take(self.region.do(event))
+            self.deliver(self.region.handle(event))
 
     def remove(self) -> None:
-        """An operator says that a node is dead, which need not be true."""
+        """Declare a node dead, even if it is not."""
         node = self.draw(st.sampled_from(NODES))
         event = RemoveNode(
             correlation_id=8, node=node, reason="p", request_id="r", request_digest="d"
         )
-        self.take(self.region.do(event))
+        self.deliver(self.region.handle(event))
 
     def time(self) -> None:
-        self.region.pass_ms(self.draw(st.sampled_from([100, 2_000, 8_000])))
-        for node in list(self.region.links):
-            self.take(self.region.heartbeat(node))
+        self.region.advance_ms(self.draw(st.sampled_from([100, 2_000, 8_000])))
+        for node in list(self.region.sessions):
+            self.deliver(self.region.heartbeat(node))
         if self.draw(st.booleans()):
-            self.take(self.region.renew())
-        self.take(self.region.do(Tick()))
+            self.deliver(self.region.renew())
+        self.deliver(self.region.handle(Tick()))
 
     def restart(self) -> None:
         self.region.restart()
-        self.region.attach_upward()
+        self.region.connect_federation()
 
-    def relink(self) -> None:
-        self.region.do(FederationDisconnected(session_id=self.region.link))
-        out = self.region.attach_upward()
-        self.take(out)
+    def reconnect(self) -> None:
+        self.region.handle(FederationDisconnected(session_id=self.region.session_id))
+        out = self.region.connect_federation()
+        self.deliver(out)
         for run in list(self.region.core.runs.values()):
             if not run.is_live:
                 self.closed[run.task] = max(self.closed.get(run.task, FIRST), run.token.epoch)
-                self.take(self.region.said(RunClosed(task=run.task, token=run.token)))
+                self.deliver(self.region.from_federation(RunClosed(task=run.task, token=run.token)))
 
-    # --- what holds ------------------------------------------------------------------------------
+    # --- invariants ---
 
     def check(self) -> None:
-        self.check_room()
+        self.check_allocations()
         ends = [(r["task"], r["run"].partition(".")[0]) for r in self.region.records("run_end")]
         assert len(ends) == len(set(ends)), "one run_end per run"
         for run in self.runs():
@@ -255,36 +260,32 @@ class History:
             self.tokens[run.key] = run.token
             name = (run.task.rpartition("/")[2], str(run.token.epoch))
             assert (name in ends) == (run.state is RunState.ENDED), "an end has its record"
-            assert 0 <= run.lost_ms <= run.run_ms <= self.longest_ms(run)
-            assert not (run.node and run.node in run.excluded and run.is_live), "I10"
+            assert 0 <= run.billing.lost_ms <= run.run_ms <= self.max_run_ms(run)
+            assert not (run.node and run.node in run.attempts.excluded and run.is_live), "I10"
         self.check_usage()
 
     def check_devices(self, agent: Agent) -> None:
-        """No order gives a device to a run while another one really has it (I6)."""
-        live = [order for key, order in agent.held.items() if key not in agent.ended]
-        devices = [index for order in live for index in order.devices]
-        assert len(devices) == len(set(devices)), "a device is given twice"
+        """Check that no two live runs have the same device (I6)."""
+        live = [start for key, start in agent.runs.items() if key not in agent.ended]
+        devices = [index for start in live for index in start.devices]
+        assert len(devices) == len(set(devices)), "a device is allocated twice"
 
-    def longest_ms(self, run: Any) -> float:
-        """No run has run longer than the time since it was queued, whatever its nodes claim."""
+    def max_run_ms(self, run: RegionRun) -> float:
+        """Return the upper bound on run time: the time since the run was queued, plus margins."""
         timing = self.region.core.timing
-        passed_ms = self.region.now.utc_ms - run.queued_ms
-        longest: float = passed_ms * (1 + 2 * timing.drift) + run.placements * timing.delta_ms
+        passed_ms = self.region.now.utc_ms - run.request.queued_ms
+        longest: float = passed_ms * (1 + 2 * timing.drift) + run.attempts.count * timing.delta_ms
         return longest
 
-    def runs(self) -> list[Any]:
-        return [v for (kind, _), v in self.region.rows.items() if kind in ("run", "done")]
+    def runs(self) -> list[RegionRun]:
+        return self.region.rows_of(RegionRun, "run", "done")
 
-    def check_room(self) -> None:
+    def check_allocations(self) -> None:
         for node in self.region.core.pool.nodes.values():
             live = [r for r in self.region.live() if r.node == node.id and r.is_live]
             assert {r.key for r in live} == set(node.allocation.runs)
-            unfenced = [
-                v
-                for (kind, _), v in self.region.rows.items()
-                if kind == "unfenced" and v.node == node.id
-            ]
-            assert {r.placement for r in unfenced} == set(node.allocation.unfenced)
+            unfenced = [r for r in self.region.rows_of(RegionRun, "unfenced") if r.node == node.id]
+            assert {r.placement_id for r in unfenced} == set(node.allocation.unfenced)
             live += unfenced
             capability = node.hello.capability
             assert sum(r.resources.cpu for r in live) == node.allocation.cpu <= capability.cpu
@@ -298,9 +299,8 @@ class History:
         )
 
     def check_usage(self) -> None:
-        """Usage is complete whenever the last sample came before the end of each placement.
-
-        Never is more billed than was granted, over all placements of an epoch.
+        """Check that usage has no gaps, and that billing stays within the grant over all
+        placements.
         """
         for run in self.runs():
             name = (run.task.rpartition("/")[2], str(run.token.epoch))
@@ -311,9 +311,11 @@ class History:
                     for r in self.region.records("usage")
                     if (r["task"], r["run"].partition(".")[0]) == name and r["meter"] == meter
                 )
-                assert billed == run.billed.get(meter, 0) <= cap
+                assert billed == run.billing.billed.get(meter, 0) <= cap
         for end in self.region.records("run_end"):
-            assert end["useful_ms"] + end["lost_ms"] == end["boot_ms"], "run time is told apart"
+            assert end["useful_ms"] + end["lost_ms"] == end["boot_ms"], (
+                "useful and lost time add up"
+            )
             assert end["reclaimed_ms"] <= end["lost_ms"]
             usage = [
                 r
@@ -332,14 +334,12 @@ class History:
 @settings(
     max_examples=150,
     deadline=None,
-    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+    suppress_health_check=[HealthCheck.too_slow],
 )
 @given(data=st.data(), length=st.integers(5, 45))
-def test_what_must_hold_holds_after_every_event_of_any_history(
-    make_region: Callable[[], Region], ask: Ask, data: Any, length: Any
-) -> None:
-    history = History(make_region(), ask, data.draw)
-    history.region.attach_upward()
+def test_invariants_hold_after_every_event(data: st.DataObject, length: int) -> None:
+    history = History(new_region(), data)
+    history.region.connect_federation()
     history.attach()
     for _ in range(length):
         history.step()

@@ -1,4 +1,4 @@
-"""What a task says of interruptions counts in the region: who goes first, and with what notice."""
+"""A task's interruption settings decide which guest is stopped first, and with how much notice."""
 
 from itertools import count
 from typing import Any
@@ -11,10 +11,14 @@ from intertie.model.spec import CheckpointSpec, TaskSpec, Tolerance
 from intertie.runtime.effects import Tick
 from intertie.values import changed
 from regional.domain.events import CreateReclaim, EvictRun, SetLending
-from tests.support.regional import Ask, Region
+from tests.support.regional import (
+    Region,
+    present,
+    sent,
+)
 
 NUMBERS = count(1)
-SAVING = CheckpointSpec(interval=300_000, write_time=90_000, size=1 << 30)
+SLOW_CHECKPOINT = CheckpointSpec(interval=300_000, write_time=90_000, size=1 << 30)
 
 
 def lend(region: Region, **policy: Any) -> list[object]:
@@ -25,7 +29,7 @@ def lend(region: Region, **policy: Any) -> list[object]:
         request_id=f"l{next(NUMBERS)}",
         request_digest="d",
     )
-    return list(region.do(event))
+    return region.handle(event)
 
 
 def reclaim(region: Region, cpu: int) -> list[object]:
@@ -35,67 +39,63 @@ def reclaim(region: Region, cpu: int) -> list[object]:
         quantity=Quantity(cpu=cpu),
         deadline_ms=30_000,
         for_ms=0,
-        reason="ours",
+        reason="native work",
         request_id=f"c{next(NUMBERS)}",
         request_digest="d",
     )
-    return list(region.do(event))
+    return region.handle(event)
 
 
-def started(region: Region, ask: Ask, spec: TaskSpec) -> StartRun:
+def started(region: Region, spec: TaskSpec) -> StartRun:
     _, out = region.assign(spec)
-    (order,) = ask.sent(out, StartRun)
-    return order  # type: ignore[no-any-return] # ask is untyped
+    (start,) = sent(out, StartRun)
+    return start
 
 
-def test_guests_that_may_be_interrupted_go_before_those_that_lose_less(
-    linked: Region, ask: Ask, spec: TaskSpec
+def test_interruptible_guests_are_stopped_first(connected: Region, spec: TaskSpec) -> None:
+    connected.advance_ms(120_000)
+    connected.connect_federation(lease_ms=10_000_000)
+    connected.heartbeat()
+    connected.handle(Tick())
+    interruptible = changed(spec, tolerance=Tolerance(interruptible=True))
+    starts = [started(connected, interruptible)]
+    connected.report_running("n1", starts[0])
+    connected.advance_ms(60_000)
+    starts.append(started(connected, spec))
+    connected.report_running("n1", starts[1])
+    out = reclaim(connected, 3_000)
+    assert [stop.task for stop in sent(out, StopRun)] == [starts[0].task]
+
+
+def test_task_is_rejected_if_its_checkpoint_takes_longer_than_the_notice(
+    connected: Region, spec: TaskSpec
 ) -> None:
-    linked.pass_ms(120_000)
-    linked.attach_upward(lease_ms=10_000_000)
-    linked.heartbeat()
-    linked.do(Tick())
-    may = changed(spec, tolerance=Tolerance(interruptible=True))
-    orders = [started(linked, ask, may)]
-    linked.runs_on("n1", orders[0])
-    linked.pass_ms(60_000)
-    orders.append(started(linked, ask, spec))
-    linked.runs_on("n1", orders[1])
-    out = reclaim(linked, 3_000)
-    assert [stop.task for stop in ask.sent(out, StopRun)] == [orders[0].task]
-
-
-def test_an_owner_that_gives_less_notice_than_a_checkpoint_takes_gets_no_such_guest(
-    linked: Region, ask: Ask, spec: TaskSpec
-) -> None:
-    lend(linked, notice=30_000)
-    _, out = linked.assign(changed(spec, checkpoint=SAVING))
-    (ack,) = ask.sent(out, AssignAck)
+    lend(connected, notice=30_000)
+    _, out = connected.assign(changed(spec, checkpoint=SLOW_CHECKPOINT))
+    (ack,) = sent(out, AssignAck)
     assert (ack.accepted, ack.reason) == (False, "NOT_LENT")
     assert ack.message == ("the region gives notice of 30s, and writing a checkpoint takes 1m30s")
-    lend(linked, notice=120_000)
-    _, out = linked.assign(changed(spec, checkpoint=SAVING))
-    assert [ack.accepted for ack in ask.sent(out, AssignAck)] == [True]
+    lend(connected, notice=120_000)
+    _, out = connected.assign(changed(spec, checkpoint=SLOW_CHECKPOINT))
+    assert [ack.accepted for ack in sent(out, AssignAck)] == [True]
 
 
-def test_the_summary_tells_how_much_notice_the_owner_gives(linked: Region, ask: Ask) -> None:
-    out = lend(linked, share=500, notice=45_000)
-    linked.pass_ms(60_000)
-    linked.heartbeat()
-    out += linked.do(Tick())
-    assert [s.lending.notice_ms for s in ask.sent(out, Summary)][-1] == 45_000
+def test_summary_includes_the_notice(connected: Region) -> None:
+    out = lend(connected, share=500, notice=45_000)
+    connected.advance_ms(60_000)
+    connected.heartbeat()
+    out += connected.handle(Tick())
+    assert [present(s.lending).notice_ms for s in sent(out, Summary)][-1] == 45_000
 
 
-def test_what_is_evicted_gets_the_time_that_its_checkpoint_takes(
-    linked: Region, ask: Ask, spec: TaskSpec
-) -> None:
-    order = started(linked, ask, changed(spec, checkpoint=SAVING))
+def test_evicted_run_gets_time_to_write_a_checkpoint(connected: Region, spec: TaskSpec) -> None:
+    start = started(connected, changed(spec, checkpoint=SLOW_CHECKPOINT))
     evict = EvictRun(
-        correlation_id=1, task=order.task, reason="upkeep", request_id="e1", request_digest="d"
+        correlation_id=1, task=start.task, reason="upkeep", request_id="e1", request_digest="d"
     )
-    (stop,) = ask.sent(linked.do(evict), StopRun)
+    (stop,) = sent(connected.handle(evict), StopRun)
     assert stop.notice_ms == 90_000
-    other = started(linked, ask, changed(spec, checkpoint=SAVING))
+    other = started(connected, changed(spec, checkpoint=SLOW_CHECKPOINT))
     cancel = CancelRun(task=other.task, epoch=other.token.epoch, reason="enough")
-    (stop,) = ask.sent(linked.said(cancel), StopRun)
-    assert stop.notice_ms == 10_000, "nobody needs what is cancelled"
+    (stop,) = sent(connected.from_federation(cancel), StopRun)
+    assert stop.notice_ms == 10_000, "a cancelled run needs no checkpoint"

@@ -1,11 +1,14 @@
-"""An assignment that is sent again and no longer verifies: what stands is what is answered."""
+"""A repeated assignment that now fails verification gets its original answer."""
 
 from intertie.model.agent_session import StartRun
 from intertie.model.federation_session import AssignAck, Assignment
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.token import Epoch
 from regional.domain.events import AssignRefused
-from tests.support.regional import Ask, Region
+from tests.support.regional import (
+    Region,
+    sent,
+)
 
 PLAIN = TaskSpec(run=RunSpec(command=("true",)))
 
@@ -27,20 +30,23 @@ def assignment(task: str) -> Assignment:
     )
 
 
-def refused(link: int, task: str) -> AssignRefused:
+def refused(session_id: int, task: str) -> AssignRefused:
     return AssignRefused(
-        session_id=link, assignment=assignment(task), reason="GRANT_INVALID", message="it is over"
+        session_id=session_id,
+        assignment=assignment(task),
+        reason="GRANT_INVALID",
+        message="it is over",
     )
 
 
-def test_a_live_run_is_not_refused_because_its_grant_is_over(linked: Region, ask: Ask) -> None:
-    task, out = linked.assign(PLAIN)
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    out = linked.do(refused(linked.link, task))
-    assert [ack.accepted for ack in ask.sent(out, AssignAck)] == [True]
+def test_live_run_is_not_rejected_when_its_grant_has_expired(connected: Region) -> None:
+    task, out = connected.assign(PLAIN)
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    out = connected.handle(refused(connected.session_id, task))
+    assert [ack.accepted for ack in sent(out, AssignAck)] == [True]
 
 
-def test_a_refusal_that_belongs_to_an_old_link_is_not_sent(linked: Region, ask: Ask) -> None:
+def test_rejection_for_a_replaced_session_is_not_sent(connected: Region) -> None:
     task = "projects/vision/tasks/03-01890000-0000-7000-8000-000000000001"
-    assert not ask.sent(linked.do(refused(linked.link - 99, task)), AssignAck)
+    assert not sent(connected.handle(refused(connected.session_id - 99, task)), AssignAck)

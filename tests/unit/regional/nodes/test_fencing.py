@@ -1,6 +1,4 @@
-"""What a placement held stays taken until somebody says that it is dead (safety.md, C3)."""
-
-from typing import Any
+"""An abandoned placement keeps its resources until it is confirmed dead (docs/safety.md, C3)."""
 
 import pytest
 
@@ -10,13 +8,13 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.runtime.effects import Tick
 from intertie.values import changed
-from tests.support.regional import Ask, Region
+from tests.support.regional import Region, gpu_spec, gpus, move_spec, sent
 
-GAVE_UP = {"unkillable": "1", "lost": "1"}
-LEASE_OVER_MS = 8_000
+KILL_FAILED = {"unkillable": "1", "lost": "1"}
+LEASE_EXPIRY_MS = 8_000
 
 
-def _kept(region: Region) -> list[str]:
+def _unfenced(region: Region) -> list[str]:
     return [key for kind, key in region.rows if kind == "unfenced"]
 
 
@@ -26,210 +24,202 @@ def _free(region: Region, node: str = "n1") -> int:
 
 
 @pytest.fixture
-def silent(linked: Region, ask: Ask) -> tuple[Any, StartRun]:
-    """A `move` run whose node was silent until its lease was over; it runs elsewhere now."""
-    _, out = linked.assign(ask.moving())
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    linked.attach("n2")
-    linked.detach("n1")
-    linked.pass_ms(LEASE_OVER_MS)
-    linked.renew()
-    assert len(ask.sent(linked.do(Tick()), StartRun, "n2")) == 1
-    return linked, order
+def unreachable(connected: Region) -> tuple[Region, StartRun]:
+    """A `move` run that was rescheduled after the lease of its unreachable node expired."""
+    _, out = connected.assign(move_spec())
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    connected.attach("n2")
+    connected.detach("n1")
+    connected.advance_ms(LEASE_EXPIRY_MS)
+    connected.renew()
+    assert len(sent(connected.handle(Tick()), StartRun, "n2")) == 1
+    return connected, start
 
 
-def test_a_move_run_that_its_node_gave_up_killing_goes_on_elsewhere_and_keeps_what_it_held(
-    linked: Region, ask: Ask
+def test_unkillable_move_run_is_rescheduled_and_keeps_its_resources(connected: Region) -> None:
+    task, out = connected.assign(move_spec())
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    before = _free(connected)
+    connected.attach("n2")
+    out = connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    assert len(sent(out, StartRun, "n2")) == 1, "the run is rescheduled"
+    assert connected.run(task).attempts.excluded == ("n1",)
+    assert _free(connected) == before
+    assert len(connected.core.pool.nodes["n1"].allocation.unfenced) == 1
+
+
+def test_lease_is_withheld_until_the_abandoned_run_has_ended(
+    unreachable: tuple[Region, StartRun],
 ) -> None:
-    task, out = linked.assign(ask.moving())
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    before = _free(linked)
-    linked.attach("n2")
-    out = linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    assert len(ask.sent(out, StartRun, "n2")) == 1, "the run itself goes on"
-    assert linked.run(task).attempts.excluded == ("n1",)
-    assert _free(linked) == before
-    assert len(linked.core.pool.nodes["n1"].allocation.unfenced) == 1
-
-
-def test_no_lease_lets_live_again_what_was_given_up_when_the_last_one_ended(
-    silent: tuple[Any, StartRun], ask: Ask
-) -> None:
-    region, order = silent
-    region.attach("n1", runs=[order])
+    region, start = unreachable
+    region.attach("n1", runs=[start])
     out = region.heartbeat("n1")
-    assert not ask.sent(out, AgentLease, "n1"), "the order to stop may have been lost"
-    assert [stop.token for stop in ask.sent(out, StopRun, "n1")] == [order.token]
-    region.ends("n1", order, signal=15, exit_code=None, evidence={"stopped": "1"})
-    assert len(ask.sent(region.heartbeat("n1"), AgentLease, "n1")) == 1
+    assert not sent(out, AgentLease, "n1"), "the stop command may have been lost"
+    assert [stop.token for stop in sent(out, StopRun, "n1")] == [start.token]
+    region.report_ended("n1", start, signal=15, exit_code=None, evidence={"stopped": "1"})
+    assert len(sent(region.heartbeat("n1"), AgentLease, "n1")) == 1
 
 
-def test_what_its_node_cannot_kill_holds_up_no_lease_of_the_others(
-    silent: tuple[Any, StartRun], ask: Ask
-) -> None:
-    region, order = silent
-    region.attach("n1", runs=[order])
+def test_unkillable_run_does_not_block_the_lease(unreachable: tuple[Region, StartRun]) -> None:
+    region, start = unreachable
+    region.attach("n1", runs=[start])
     stuck = AgentRunUpdate(
-        task=order.task,
-        token=order.token,
+        task=start.task,
+        token=start.token,
         state=RunState.STOPPING,
         evidence={"unkillable": "1"},
     )
-    region.says("n1", stuck)
-    assert len(ask.sent(region.heartbeat("n1"), AgentLease, "n1")) == 1
-    assert _kept(region), "what it holds stays taken"
+    region.from_node("n1", stuck)
+    assert len(sent(region.heartbeat("n1"), AgentLease, "n1")) == 1
+    assert _unfenced(region), "its resources stay allocated"
 
 
-def test_a_run_that_was_slow_to_die_and_is_dead_holds_nothing(
-    linked: Region, ask: Ask, spec: TaskSpec
-) -> None:
-    (order,) = ask.sent(linked.assign(spec)[1], StartRun)
-    linked.runs_on("n1", order)
+def test_slowly_killed_run_frees_its_resources(connected: Region, spec: TaskSpec) -> None:
+    (start,) = sent(connected.assign(spec)[1], StartRun)
+    connected.report_running("n1", start)
     stopping = AgentRunUpdate(
-        task=order.task,
-        token=order.token,
+        task=start.task,
+        token=start.token,
         state=RunState.RUNNING,
         evidence={"unkillable": "1"},
     )
-    linked.says("n1", stopping)
-    assert linked.run(order.task).placement.unkillable
-    linked.ends("n1", order, exit_code=None, signal=9, evidence={"unkillable": "1"})
-    assert _kept(linked) == []
-    assert _free(linked) == 4_000
+    connected.from_node("n1", stopping)
+    assert connected.run(start.task).placement.unkillable
+    connected.report_ended("n1", start, exit_code=None, signal=9, evidence={"unkillable": "1"})
+    assert _unfenced(connected) == []
+    assert _free(connected) == 4_000
 
 
-def test_no_restart_of_the_region_forgets_an_unfenced_claim(linked: Region, ask: Ask) -> None:
-    (order,) = ask.sent(linked.assign(ask.moving())[1], StartRun)
-    linked.runs_on("n1", order)
-    linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    before = _free(linked)
-    linked.restart()
-    linked.attach_upward()
-    out = linked.attach("n1")
-    assert ask.sent(out, StopRun) == [], "that the node has forgotten it would prove nothing"
-    assert _free(linked) == before < 4_000
+def test_unfenced_placement_survives_a_restart(connected: Region) -> None:
+    (start,) = sent(connected.assign(move_spec())[1], StartRun)
+    connected.report_running("n1", start)
+    connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    before = _free(connected)
+    connected.restart()
+    connected.connect_federation()
+    out = connected.attach("n1")
+    assert sent(out, StopRun) == [], "an unkillable run is not probed"
+    assert _free(connected) == before < 4_000
 
 
-def test_a_stay_run_that_its_node_gave_up_killing_starts_nowhere_else_until_it_is_dead(
-    linked: Region, ask: Ask, spec: TaskSpec
+def test_unkillable_stay_run_is_not_rescheduled_until_dead(
+    connected: Region, spec: TaskSpec
 ) -> None:
-    task, out = linked.assign(spec)
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    linked.attach("n2")
-    for _ in range(2):  # the node says it again on each new link
-        out = linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-        assert ask.sent(out, StartRun) == []
-        assert ask.sent(out, AckRun) == [], "or the node would forget it"
-    run = linked.run(task)
+    task, out = connected.assign(spec)
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    connected.attach("n2")
+    for _ in range(2):  # The node repeats the report on each new session.
+        out = connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+        assert sent(out, StartRun) == []
+        assert sent(out, AckRun) == [], "the node must keep its record"
+    run = connected.run(task)
     assert run.is_live
-    assert "until it is known to be dead" in run.message
-    out = linked.ends("n1", order, exit_code=None, signal=9, evidence={"unkillable": "1"})
-    assert ask.sent(out, AckRun)
-    assert not linked.run(task).is_live
+    assert "until it is confirmed dead" in run.message
+    out = connected.report_ended(
+        "n1", start, exit_code=None, signal=9, evidence={"unkillable": "1"}
+    )
+    assert sent(out, AckRun)
+    assert not connected.run(task).is_live
 
 
 @pytest.mark.parametrize("boot", ["b1", "b2"])
-def test_only_another_boot_proves_that_a_stay_run_which_could_not_be_killed_is_dead(
-    linked: Region, ask: Ask, spec: TaskSpec, boot: str
+def test_only_a_reboot_proves_an_unkillable_stay_run_dead(
+    connected: Region, spec: TaskSpec, boot: str
 ) -> None:
-    task, out = linked.assign(spec)
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    linked.attach("n2")
-    linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    out = linked.attach("n1", supervisor="k2", boot=boot)
-    assert [start.token > order.token for start in ask.sent(out, StartRun)] == [True] * (
-        boot == "b2"
-    )
-    assert linked.run(task).placement.unkillable is (boot == "b1")
+    task, out = connected.assign(spec)
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    connected.attach("n2")
+    connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    out = connected.attach("n1", supervisor="k2", boot=boot)
+    assert [retry.token > start.token for retry in sent(out, StartRun)] == [True] * (boot == "b2")
+    assert connected.run(task).placement.unkillable is (boot == "b1")
 
 
-def test_a_cancelled_run_that_could_not_be_killed_ends_for_nobody_starts_it_again(
-    linked: Region, ask: Ask, spec: TaskSpec
+def test_cancelled_unkillable_run_ends_and_stays_unfenced(
+    connected: Region, spec: TaskSpec
 ) -> None:
-    task, out = linked.assign(spec)
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    linked.said(CancelRun(task=task, epoch=order.token.epoch, reason="enough"))
-    linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    assert not linked.run(task).is_live
-    assert len(_kept(linked)) == 1
+    task, out = connected.assign(spec)
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    connected.from_federation(CancelRun(task=task, epoch=start.token.epoch, reason="enough"))
+    connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    assert not connected.run(task).is_live
+    assert len(_unfenced(connected)) == 1
 
 
-def test_another_supervisor_is_no_proof_after_a_failed_kill_but_another_boot_is(
-    linked: Region, ask: Ask
+def test_only_a_reboot_releases_an_unkillable_placement(connected: Region) -> None:
+    (start,) = sent(connected.assign(move_spec())[1], StartRun)
+    connected.report_running("n1", start)
+    connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    connected.attach("n1", supervisor="k2")
+    assert len(_unfenced(connected)) == 1
+    connected.attach("n1", supervisor="k3", boot="b2")
+    assert _unfenced(connected) == []
+    assert _free(connected) == 4_000
+
+
+def test_late_end_report_releases_the_placement(connected: Region) -> None:
+    (start,) = sent(connected.assign(move_spec())[1], StartRun)
+    connected.report_running("n1", start)
+    connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    connected.report_ended("n1", start, exit_code=None, signal=9)
+    assert _unfenced(connected) == []
+
+
+def test_placement_stays_unfenced_until_the_node_reports_its_end(
+    unreachable: tuple[Region, StartRun],
 ) -> None:
-    (order,) = ask.sent(linked.assign(ask.moving())[1], StartRun)
-    linked.runs_on("n1", order)
-    linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    linked.attach("n1", supervisor="k2")
-    assert len(_kept(linked)) == 1
-    linked.attach("n1", supervisor="k3", boot="b2")
-    assert _kept(linked) == []
-    assert _free(linked) == 4_000
-
-
-def test_a_death_that_is_reported_late_ends_the_claim(linked: Region, ask: Ask) -> None:
-    (order,) = ask.sent(linked.assign(ask.moving())[1], StartRun)
-    linked.runs_on("n1", order)
-    linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    linked.ends("n1", order, exit_code=None, signal=9)
-    assert _kept(linked) == []
-
-
-def test_a_silent_node_keeps_its_claim_until_it_says_that_the_run_is_dead(
-    silent: tuple[Any, StartRun], ask: Ask
-) -> None:
-    region, order = silent
-    assert len(_kept(region)) == 1
-    (stop,) = ask.sent(region.attach("n1", runs=[order]), StopRun, "n1")
+    region, start = unreachable
+    assert len(_unfenced(region)) == 1
+    (stop,) = sent(region.attach("n1", runs=[start]), StopRun, "n1")
     assert stop.outcome is Outcome.SUPERSEDED
     assert _free(region) < 4_000
-    region.ends("n1", order, exit_code=None, signal=9)
+    region.report_ended("n1", start, exit_code=None, signal=9)
     assert _free(region) == 4_000
-    assert _kept(region) == []
+    assert _unfenced(region) == []
 
 
-def test_a_node_that_does_not_list_the_run_is_asked(silent: tuple[Any, StartRun], ask: Ask) -> None:
-    region, order = silent
-    (stop,) = ask.sent(region.attach("n1"), StopRun, "n1")
-    assert (stop.task, stop.token) == (order.task, order.token)
+def test_unlisted_unfenced_placement_is_probed(unreachable: tuple[Region, StartRun]) -> None:
+    region, start = unreachable
+    (stop,) = sent(region.attach("n1"), StopRun, "n1")
+    assert (stop.task, stop.token) == (start.task, start.token)
     assert _free(region) < 4_000
-    region.ends("n1", order, exit_code=None, evidence={"lost": "1"})
+    region.report_ended("n1", start, exit_code=None, evidence={"lost": "1"})
     assert _free(region) == 4_000
 
 
-def test_a_node_whose_supervisor_began_anew_without_the_run_is_fenced(
-    silent: tuple[Any, StartRun],
+def test_supervisor_restart_releases_an_unlisted_placement(
+    unreachable: tuple[Region, StartRun],
 ) -> None:
-    region, _ = silent
+    region, _ = unreachable
     region.attach("n1", supervisor="k2")
     assert _free(region) == 4_000
-    assert _kept(region) == []
+    assert _unfenced(region) == []
 
 
-def test_a_silent_node_that_turns_out_to_have_given_up_stays_unfenced(
-    silent: tuple[Any, StartRun], ask: Ask
+def test_failed_kill_after_reconnect_keeps_the_placement_unfenced(
+    unreachable: tuple[Region, StartRun],
 ) -> None:
-    region, order = silent
-    region.attach("n1", supervisor="k2", runs=[order])
-    region.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
+    region, start = unreachable
+    region.attach("n1", supervisor="k2", runs=[start])
+    region.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
     region.attach("n1", supervisor="k3")
-    assert len(_kept(region)) == 1
+    assert len(_unfenced(region)) == 1
     assert _free(region) < 4_000
 
 
-def test_devices_of_an_unfenced_claim_are_given_to_nobody(linked: Region, ask: Ask) -> None:
-    capability = changed(linked.core.pool.nodes["n1"].hello.capability, devices=ask.devices(1))
-    linked.attach("n1", capability=capability)
-    spec = ask.on_devices(1)
-    (order,) = ask.sent(linked.assign(spec, retries=0)[1], StartRun)
-    linked.runs_on("n1", order)
-    linked.ends("n1", order, exit_code=None, signal=9, evidence=GAVE_UP)
-    assert linked.core.pool.nodes["n1"].free_devices() == []
-    task, out = linked.assign(spec)
-    assert ask.sent(out, StartRun) == []
-    assert linked.run(task).state is RunState.QUEUED
+def test_devices_of_an_unfenced_placement_are_not_allocated(connected: Region) -> None:
+    capability = changed(connected.core.pool.nodes["n1"].hello.capability, devices=gpus(1))
+    connected.attach("n1", capability=capability)
+    spec = gpu_spec(1)
+    (start,) = sent(connected.assign(spec, retries=0)[1], StartRun)
+    connected.report_running("n1", start)
+    connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    assert connected.core.pool.nodes["n1"].free_devices() == []
+    task, out = connected.assign(spec)
+    assert sent(out, StartRun) == []
+    assert connected.run(task).state is RunState.QUEUED

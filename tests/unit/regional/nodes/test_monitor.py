@@ -1,6 +1,4 @@
-"""A silent node says what happens next and when; so do its runs, up to whoever submitted them."""
-
-from typing import Any
+"""An unreachable node and its runs report what will happen next, and when."""
 
 import pytest
 
@@ -9,69 +7,63 @@ from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import WaitReason
 from intertie.runtime.effects import Tick
-from tests.support.regional import Ask, Region
+from tests.support.regional import Region, move_spec, present, sent
 
 
 @pytest.fixture
-def silent(linked: Region, ask: Ask) -> tuple[Any, str, StartRun]:
-    """A `move` run on a node that became UNKNOWN."""
-    task, out = linked.assign(ask.moving())
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    linked.heartbeat("n1")
-    linked.detach("n1")
-    return linked, task, order
+def unreachable(connected: Region) -> tuple[Region, str, StartRun]:
+    """A `move` run on a node that has just disconnected."""
+    task, out = connected.assign(move_spec())
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    connected.heartbeat("n1")
+    connected.detach("n1")
+    return connected, task, start
 
 
 def _tick(region: Region, ms: int) -> list[object]:
-    region.pass_ms(ms)
-    return list(region.do(Tick()))
+    region.advance_ms(ms)
+    return region.handle(Tick())
 
 
-def test_a_move_run_of_a_silent_node_tells_when_its_lease_ends(
-    silent: tuple[Any, str, StartRun], ask: Ask
-) -> None:
-    region, task, _ = silent
-    assert region.run(task).wait is None, "a short break is no news"
+def test_move_run_reports_when_the_lease_expires(unreachable: tuple[Region, str, StartRun]) -> None:
+    region, task, _ = unreachable
+    assert region.run(task).wait is None, "a short outage is not reported"
     out = _tick(region, 3_000)
-    (update,) = ask.sent(out, RunUpdate)
-    wait = update.wait
+    (update,) = sent(out, RunUpdate)
+    wait = present(update.wait)
     assert (wait.reason, "starts elsewhere" in wait.next) == (WaitReason.STALE, True)
     lease_ms = region.core.timing.agent_lease_over_ms
     assert wait.next_ms - region.now.utc_ms == lease_ms - 3_000
-    told, due_ms = region.core.monitor.next_action("n1")
-    assert told == "its lease ends: then 1 run goes elsewhere"
+    action, due_ms = region.core.monitor.next_action("n1")
+    assert action == "when its lease expires, 1 run is rescheduled"
     assert due_ms == wait.next_ms
 
 
-def test_a_run_that_stays_tells_that_only_a_word_moves_it(
-    linked: Region, ask: Ask, spec: TaskSpec
+def test_stay_run_reports_that_it_waits_for_an_attestation(
+    connected: Region, spec: TaskSpec
 ) -> None:
-    task, out = linked.assign(spec)
-    linked.runs_on("n1", ask.sent(out, StartRun)[0])
-    linked.detach("n1")
-    _tick(linked, 3_000)
-    wait = linked.run(task).wait
-    assert "vouches" in wait.next
+    task, out = connected.assign(spec)
+    connected.report_running("n1", sent(out, StartRun)[0])
+    connected.detach("n1")
+    _tick(connected, 3_000)
+    wait = present(connected.run(task).wait)
+    assert "attests" in wait.next
     assert wait.next_ms == 0
-    assert "1 run waits" in linked.core.monitor.next_action("n1")[0]
+    assert "1 run waits" in connected.core.monitor.next_action("n1")[0]
 
 
-def test_a_node_that_is_back_clears_what_was_told(
-    silent: tuple[Any, str, StartRun], ask: Ask
-) -> None:
-    region, task, order = silent
+def test_reconnect_clears_the_wait(unreachable: tuple[Region, str, StartRun]) -> None:
+    region, task, start = unreachable
     _tick(region, 3_000)
-    out = region.attach("n1", runs=[order])
-    assert ask.sent(out, RunUpdate)[-1].wait is None
+    out = region.attach("n1", runs=[start])
+    assert sent(out, RunUpdate)[-1].wait is None
     assert region.run(task).wait is None
     assert region.core.monitor.next_action("n1") == ("", 0)
 
 
-def test_a_run_that_went_elsewhere_waits_for_nothing(
-    silent: tuple[Any, str, StartRun], ask: Ask
-) -> None:
-    region, task, _ = silent
+def test_rescheduling_clears_the_wait(unreachable: tuple[Region, str, StartRun]) -> None:
+    region, task, _ = unreachable
     region.attach("n2")
     _tick(region, 3_000)
     region.renew()

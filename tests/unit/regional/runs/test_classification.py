@@ -1,4 +1,4 @@
-"""The table of ends: evidence in, outcome, class and blame out. Each row is one case."""
+"""Classification of a run's end from the agent's evidence."""
 
 import pytest
 
@@ -56,28 +56,28 @@ def _update(
         ),
     ],
 )
-def test_each_kind_of_evidence_has_its_meaning(
+def test_evidence_determines_outcome_class_and_cause(
     update: AgentRunUpdate, outcome: Outcome, failure: FailureClass | None, cause: str
 ) -> None:
-    found = classify(update, None, federation_was_down=False)
-    assert (found.outcome, found.failure_class, found.cause) == (outcome, failure, cause)
+    result = classify(update, None, federation_was_down=False)
+    assert (result.outcome, result.failure_class, result.cause) == (outcome, failure, cause)
 
 
-def test_a_lease_that_ended_is_the_federations_doing_only_when_it_was_away() -> None:
-    found = classify(_update(signal=9, evidence={"deadline": "1"}), None, federation_was_down=True)
-    assert (found.outcome, found.cause) == (Outcome.LOST, "federation")
+def test_lease_expiry_during_an_outage_is_attributed_to_the_federation() -> None:
+    result = classify(_update(signal=9, evidence={"deadline": "1"}), None, federation_was_down=True)
+    assert (result.outcome, result.cause) == (Outcome.LOST, "federation")
 
 
-def test_our_own_order_to_stop_explains_the_end_before_anything_else() -> None:
-    found = classify(
+def test_stop_request_takes_precedence_over_other_evidence() -> None:
+    result = classify(
         _update(signal=9, evidence={"oom": "1", "stopped": "power"}),
         STOP,
         federation_was_down=False,
     )
-    assert (found.outcome, found.cause, found.message) == (Outcome.EVICTED, "owner", "power")
+    assert (result.outcome, result.cause, result.message) == (Outcome.EVICTED, "owner", "power")
 
 
-def test_what_ended_well_by_itself_has_succeeded_though_it_was_to_stop() -> None:
+def test_clean_exit_during_a_stop_is_a_success() -> None:
     assert classify(_update(0), STOP, federation_was_down=False).outcome is Outcome.SUCCEEDED
     assert (
         classify(_update(0, evidence={"stopped": "1"}), STOP, federation_was_down=False).outcome
@@ -85,16 +85,16 @@ def test_what_ended_well_by_itself_has_succeeded_though_it_was_to_stop() -> None
     )
 
 
-def test_a_node_that_cannot_kill_is_at_fault_whatever_was_ordered() -> None:
-    found = classify(
+def test_failed_kill_is_a_hardware_failure_despite_a_stop_request() -> None:
+    result = classify(
         _update(signal=9, evidence={"unkillable": "1", "lost": "1"}),
         STOP,
         federation_was_down=False,
     )
-    assert found.failure_class is FailureClass.HARDWARE
+    assert result.failure_class is FailureClass.HARDWARE
 
 
-def test_a_missing_executable_is_named_in_words() -> None:
+def test_missing_executable_has_a_clear_message() -> None:
     assert (
         "does not exist"
         in classify(_update(evidence={"errno": "ENOENT"}), None, federation_was_down=False).message

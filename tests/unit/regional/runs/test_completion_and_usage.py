@@ -1,10 +1,10 @@
-"""How runs end, what is metered of them, and what of their time is lost."""
+"""How runs end, how they are metered, and how much of their time counts as lost."""
 
 from typing import Any
 
 import pytest
 
-from intertie.errors import Reason
+from intertie.errors import IntertieError, Reason
 from intertie.metering import records
 from intertie.metering.observation import with_tolerance
 from intertie.model.agent_session import (
@@ -23,24 +23,31 @@ from intertie.runtime.effects import Fail, Reply
 from intertie.values import changed
 from regional.domain.effects import UsagePending
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun
-from tests.support.regional import Ask, Region
+from regional.domain.runs.run import RegionRun
+from tests.support.regional import (
+    Region,
+    message_types,
+    move_spec,
+    present,
+    sent,
+)
 
 LONG_ENOUGH_MS = 10_000
-"""No node is believed more time than has passed."""
+"""Reported run time is limited to the time that has passed on the region's clock."""
 NATIVE = "projects/eu/tasks/03-01890000-0000-7000-8000-00000000ffff"
 
 
 @pytest.fixture
-def running(linked: Region, ask: Ask, spec: TaskSpec) -> tuple[Any, str, StartRun]:
-    """(region, task, order) of a run that runs."""
-    task, out = linked.assign(spec)
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    linked.pass_ms(LONG_ENOUGH_MS)
-    return linked, task, order
+def running(connected: Region, spec: TaskSpec) -> tuple[Region, str, StartRun]:
+    """The region, task and start command of a running run."""
+    task, out = connected.assign(spec)
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    connected.advance_ms(LONG_ENOUGH_MS)
+    return connected, task, start
 
 
-def _native(region: Region, spec: TaskSpec, correlation_id: int = 1) -> Any:
+def _native(region: Region, spec: TaskSpec, correlation_id: int = 1) -> list[object]:
     event = CreateNative(
         correlation_id=correlation_id,
         task=NATIVE,
@@ -49,50 +56,50 @@ def _native(region: Region, spec: TaskSpec, correlation_id: int = 1) -> Any:
         request_id="r1",
         request_digest="d",
     )
-    return region.do(event)
+    return region.handle(event)
 
 
 def test_an_end_is_written_with_its_record_and_then_acknowledged(
-    running: tuple[Any, str, StartRun], ask: Ask
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, task, order = running
-    region.sample("n1", order, 1, final=True)
-    out = region.ends("n1", order)
-    assert ask.kinds(out) == ["RunUpdate", "AckRun"]
+    region, task, start = running
+    region.sample("n1", start, 1, final=True)
+    out = region.report_ended("n1", start)
+    assert message_types(out) == ["RunUpdate", "AckRun"]
     assert any(isinstance(effect, UsagePending) for effect in out)
     (end,) = region.records("run_end")
     assert (end["outcome"], end["useful_ms"], end["complete"]) == ("SUCCEEDED", 1_000, True)
     assert end["task"] == task.rpartition("/")[2]
 
 
-def test_an_end_told_twice_is_acknowledged_and_recorded_once(
-    running: tuple[Any, str, StartRun], ask: Ask
+def test_repeated_end_is_acknowledged_and_recorded_once(
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, _, order = running
-    region.ends("n1", order)
-    out = region.ends("n1", order, exit_code=3)
-    assert [ack.token for ack in ask.sent(out, AckRun)] == [order.token]
+    region, _, start = running
+    region.report_ended("n1", start)
+    out = region.report_ended("n1", start, exit_code=3)
+    assert [ack.token for ack in sent(out, AckRun)] == [start.token]
     assert len(region.records("run_end")) == 1
 
 
-def test_samples_are_metered_once_and_in_order(
-    running: tuple[Any, str, StartRun], ask: Ask
-) -> None:
-    region, _, order = running
-    (ack,) = ask.sent(region.sample("n1", order, 1), AckUsage)
+def test_samples_are_metered_once_and_in_order(running: tuple[Region, str, StartRun]) -> None:
+    region, _, start = running
+    (ack,) = sent(region.sample("n1", start, 1), AckUsage)
     assert ack.interval == 1
     before = region.records("usage")
-    assert ask.sent(region.sample("n1", order, 1, ms=9_000), AckUsage)
+    assert sent(region.sample("n1", start, 1, ms=9_000), AckUsage)
     assert region.records("usage") == before
-    assert ask.sent(region.sample("n1", order, 3), AckUsage) == []
+    assert sent(region.sample("n1", start, 3), AckUsage) == []
     assert region.records("usage") == before
-    assert ask.sent(region.sample("n1", order, 2), AckUsage)
+    assert sent(region.sample("n1", start, 2), AckUsage)
     assert len(region.records("usage")) == 2 * len(before)
 
 
-def test_meters_count_what_was_held_by_the_boot_clock(running: tuple[Any, str, StartRun]) -> None:
-    region, _, order = running
-    region.sample("n1", order, 1, ms=2_000)
+def test_meters_count_allocated_resources_by_the_boot_clock(
+    running: tuple[Region, str, StartRun],
+) -> None:
+    region, _, start = running
+    region.sample("n1", start, 1, ms=2_000)
     quantities = {r["meter"]: r["quantity"] for r in region.records("usage")}
     assert quantities == {
         "cpu.held_core_ms": 2_000,
@@ -102,154 +109,154 @@ def test_meters_count_what_was_held_by_the_boot_clock(running: tuple[Any, str, S
     }
 
 
-def test_usage_without_its_last_sample_is_said_to_be_incomplete(
-    running: tuple[Any, str, StartRun],
+def test_usage_without_a_final_sample_is_incomplete(
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, _, order = running
-    region.sample("n1", order, 1)
-    region.ends("n1", order, boot_ms=5_000)
+    region, _, start = running
+    region.sample("n1", start, 1)
+    region.report_ended("n1", start, boot_ms=5_000)
     (end,) = region.records("run_end")
     assert end["complete"] is False
     assert end["useful_ms"] == 5_000
 
 
-def test_a_failure_loses_what_is_after_the_last_committed_checkpoint(
-    running: tuple[Any, str, StartRun], ask: Ask
+def test_failure_loses_the_time_after_the_last_checkpoint(
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, task, order = running
-    out = region.checkpoint("n1", order, step=7, at_ms=3_000)
-    (verdict,) = ask.sent(out, CheckpointVerdict)
+    region, task, start = running
+    out = region.checkpoint("n1", start, step=7, at_ms=3_000)
+    (verdict,) = sent(out, CheckpointVerdict)
     assert verdict.committed
-    region.ends("n1", order, exit_code=1, boot_ms=10_000)
+    region.report_ended("n1", start, exit_code=1, boot_ms=10_000)
     run = region.run(task)
-    assert (run.run_ms, run.lost_ms, run.reclaimed_ms) == (10_000, 7_000, 0)
+    assert (run.run_ms, run.billing.lost_ms, run.billing.reclaimed_ms) == (10_000, 7_000, 0)
     (end,) = region.records("run_end")
     assert (end["useful_ms"], end["lost_ms"], end["checkpoint"]) == (3_000, 7_000, "ab" * 32)
 
 
-def test_an_eviction_loses_time_that_the_owner_reclaimed(
-    running: tuple[Any, str, StartRun],
+def test_eviction_counts_lost_time_as_reclaimed(
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, task, order = running
-    region.checkpoint("n1", order, step=1, at_ms=4_000)
+    region, task, start = running
+    region.checkpoint("n1", start, step=1, at_ms=4_000)
     event = EvictRun(
         correlation_id=5, task=task, reason="power", request_id="e", request_digest="d"
     )
-    region.do(event)
-    region.ends("n1", order, exit_code=None, signal=15, boot_ms=6_000, evidence={"stopped": "x"})
+    region.handle(event)
+    region.report_ended(
+        "n1", start, exit_code=None, signal=15, boot_ms=6_000, evidence={"stopped": "x"}
+    )
     run = region.run(task)
-    assert (run.outcome, run.cause) == (Outcome.EVICTED, "owner")
-    assert (run.lost_ms, run.reclaimed_ms) == (2_000, 2_000)
+    assert (run.result.outcome, run.cause) == (Outcome.EVICTED, "owner")
+    assert (run.billing.lost_ms, run.billing.reclaimed_ms) == (2_000, 2_000)
 
 
-def test_a_cancel_by_the_submitter_loses_nothing(running: tuple[Any, str, StartRun]) -> None:
-    region, task, order = running
-    region.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
-    region.ends("n1", order, exit_code=None, signal=15, boot_ms=6_000, evidence={"stopped": "x"})
+def test_a_cancel_by_the_submitter_loses_nothing(running: tuple[Region, str, StartRun]) -> None:
+    region, task, start = running
+    region.from_federation(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
+    region.report_ended(
+        "n1", start, exit_code=None, signal=15, boot_ms=6_000, evidence={"stopped": "x"}
+    )
     run = region.run(task)
-    assert (run.outcome, run.lost_ms) == (Outcome.CANCELLED, 0)
+    assert (run.result.outcome, run.billing.lost_ms) == (Outcome.CANCELLED, 0)
 
 
-def test_a_run_that_succeeded_before_the_stop_reached_it_has_succeeded(
-    running: tuple[Any, str, StartRun],
+def test_success_before_the_stop_arrives_stays_a_success(
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, task, order = running
-    region.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
-    region.ends("n1", order)
-    assert region.run(task).outcome is Outcome.SUCCEEDED
+    region, task, start = running
+    region.from_federation(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
+    region.report_ended("n1", start)
+    assert region.run(task).result.outcome is Outcome.SUCCEEDED
 
 
-def test_time_of_a_placement_that_was_lost_counts_and_is_lost(linked: Region, ask: Ask) -> None:
-    task, out = linked.assign(ask.moving())
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    linked.sample("n1", order, 1, ms=4_000)
-    linked.checkpoint("n1", order, step=3, at_ms=1_500)
-    out = linked.attach("n2")
-    deadline = linked.ends(
-        "n1", order, exit_code=None, signal=9, boot_ms=4_000, evidence={"deadline": "1"}
+def test_time_of_a_lost_placement_counts_as_lost(connected: Region) -> None:
+    task, out = connected.assign(move_spec())
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    connected.sample("n1", start, 1, ms=4_000)
+    connected.checkpoint("n1", start, step=3, at_ms=1_500)
+    out = connected.attach("n2")
+    deadline = connected.report_ended(
+        "n1", start, exit_code=None, signal=9, boot_ms=4_000, evidence={"deadline": "1"}
     )
-    (again,) = ask.sent(deadline, StartRun)
-    assert again.checkpoint.step == 3
-    linked.runs_on(
-        "n1" if again.task in str(linked.core.pool.allocations["n1"].runs) else "n2", again
+    (retry,) = sent(deadline, StartRun)
+    assert present(retry.checkpoint).step == 3
+    connected.report_running(
+        "n1" if retry.task in str(connected.core.pool.allocations["n1"].runs) else "n2", retry
     )
-    node = linked.run(task).node
-    linked.sample(node, again, 1, ms=2_000, final=True)
-    linked.ends(node, again, boot_ms=2_000)
-    (end,) = linked.records("run_end")
+    node = connected.run(task).node
+    connected.sample(node, retry, 1, ms=2_000, final=True)
+    connected.report_ended(node, retry, boot_ms=2_000)
+    (end,) = connected.records("run_end")
     assert (end["useful_ms"], end["lost_ms"], end["run"]) == (3_500, 2_500, "1-1.2")
-    assert {r["run"] for r in linked.records("placement")} == {"1-1.1", "1-1.2"}
+    assert {r["run"] for r in connected.records("placement")} == {"1-1.1", "1-1.2"}
 
 
 def test_checkpoints_are_committed_by_compare_and_swap(
-    running: tuple[Any, str, StartRun], ask: Ask
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, task, order = running
-    region.checkpoint("n1", order, step=5)
-    (older,) = ask.sent(region.checkpoint("n1", order, step=4), CheckpointVerdict)
+    region, task, start = running
+    region.checkpoint("n1", start, step=5)
+    (older,) = sent(region.checkpoint("n1", start, step=4), CheckpointVerdict)
     assert older.committed
-    assert region.run(task).checkpoint.step == 5
-    stale = changed(order, token=Token(Epoch(1, 1), 9))
-    (refused,) = ask.sent(region.checkpoint("n1", stale, step=6), CheckpointVerdict)
+    assert present(region.run(task).checkpoint).step == 5
+    stale = changed(start, token=Token(Epoch(1, 1), 9))
+    (refused,) = sent(region.checkpoint("n1", stale, step=6), CheckpointVerdict)
     assert (refused.committed, refused.reason) == (False, "STALE_TOKEN")
-    region.ends("n1", order)
-    (late,) = ask.sent(region.checkpoint("n1", order, step=9), CheckpointVerdict)
+    region.report_ended("n1", start)
+    (late,) = sent(region.checkpoint("n1", start, step=9), CheckpointVerdict)
     assert late.reason == "STALE_TOKEN"
-    assert region.run(task).checkpoint.step == 5
+    assert present(region.run(task).checkpoint).step == 5
 
 
-UNKILLED = {"unkillable": "1", "lost": "1"}
+KILL_FAILED = {"unkillable": "1", "lost": "1"}
 
 
-def test_a_hardware_fault_sends_a_run_to_another_node_for_good(linked: Region, ask: Ask) -> None:
-    region = linked
-    task, out = region.assign(ask.moving())
-    (order,) = ask.sent(out, StartRun)
-    region.runs_on("n1", order)
+def test_hardware_failure_excludes_the_node_and_retries(connected: Region) -> None:
+    region = connected
+    task, out = region.assign(move_spec())
+    (start,) = sent(out, StartRun)
+    region.report_running("n1", start)
     region.attach("n2")
-    out = region.ends("n1", order, exit_code=None, signal=9, evidence=UNKILLED)
-    assert len(ask.sent(out, StartRun, "n2")) == 1
+    out = region.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    assert len(sent(out, StartRun, "n2")) == 1
     assert region.run(task).attempts.excluded == ("n1",)
-    (update, *_) = ask.sent(out, RunUpdate)
+    (update, *_) = sent(out, RunUpdate)
     assert (update.state, update.excluded) == (RunState.QUEUED, ("n1",))
 
 
 def test_a_report_of_an_earlier_state_changes_nothing(
-    running: tuple[Any, str, StartRun], ask: Ask
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, task, order = running
-    late = AgentRunUpdate(task=task, token=order.token, state=RunState.STARTING)
-    assert region.says("n1", late) == []
+    region, task, start = running
+    late = AgentRunUpdate(task=task, token=start.token, state=RunState.STARTING)
+    assert region.from_node("n1", late) == []
     assert region.run(task).state is RunState.RUNNING
 
 
-def test_a_run_that_a_node_failed_tells_upward_which_node_even_if_it_ends(
-    linked: Region, ask: Ask
-) -> None:
-    task, out = linked.assign(ask.moving(), retries=0)
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    out = linked.ends("n1", order, exit_code=None, signal=9, evidence=UNKILLED)
-    assert not linked.run(task).is_live
-    (update, *_) = ask.sent(out, RunUpdate)
+def test_ended_run_reports_the_excluded_node(connected: Region) -> None:
+    task, out = connected.assign(move_spec(), retries=0)
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    out = connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    assert not connected.run(task).is_live
+    (update, *_) = sent(out, RunUpdate)
     assert update.excluded == ("n1",)
 
 
-def test_usage_that_never_came_of_an_earlier_placement_is_not_forgotten(
-    linked: Region, ask: Ask
-) -> None:
-    _, out = linked.assign(ask.moving())
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    linked.attach("n2")
-    linked.sample("n1", order, 1)
-    out = linked.ends("n1", order, exit_code=None, signal=9, evidence=UNKILLED)
-    (again,) = ask.sent(out, StartRun, "n2")
-    linked.runs_on("n2", again)
-    linked.sample("n2", again, 1, final=True)
-    linked.ends("n2", again)
-    (end,) = linked.records("run_end")
+def test_missing_usage_of_an_earlier_placement_marks_the_end_incomplete(connected: Region) -> None:
+    _, out = connected.assign(move_spec())
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    connected.attach("n2")
+    connected.sample("n1", start, 1)
+    out = connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    (retry,) = sent(out, StartRun, "n2")
+    connected.report_running("n2", retry)
+    connected.sample("n2", retry, 1, final=True)
+    connected.report_ended("n2", retry)
+    (end,) = connected.records("run_end")
     assert end["complete"] is False
 
 
@@ -260,70 +267,66 @@ def _billed(region: Region, meter: str) -> list[int]:
     return [r["quantity"] for r in region.records("usage") if r["meter"] == meter]
 
 
-def test_what_earlier_placements_were_billed_counts_against_the_cap(
-    linked: Region, ask: Ask
-) -> None:
-    task, out = linked.assign(ask.moving(), budget_ms=30_000)
-    (order,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", order)
-    linked.sample("n1", order, 1, ms=2_000)
-    out = linked.ends("n1", order, exit_code=None, signal=9, evidence={"lost": "1"})
-    (again,) = ask.sent(out, StartRun)
-    linked.runs_on("n1", again)
-    linked.sample("n1", again, 1, ms=29_000)
-    assert _billed(linked, "cpu.held_core_ms") == [2_000, 28_000]
-    assert linked.run(task).billing.billed["cpu.held_core_ms"] == 30_000
+def test_earlier_placements_count_against_the_cap(connected: Region) -> None:
+    task, out = connected.assign(move_spec(), budget_ms=30_000)
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    connected.sample("n1", start, 1, ms=2_000)
+    out = connected.report_ended("n1", start, exit_code=None, signal=9, evidence={"lost": "1"})
+    (retry,) = sent(out, StartRun)
+    connected.report_running("n1", retry)
+    connected.sample("n1", retry, 1, ms=29_000)
+    assert _billed(connected, "cpu.held_core_ms") == [2_000, 28_000]
+    assert connected.run(task).billing.billed["cpu.held_core_ms"] == 30_000
 
 
-def test_the_owners_own_work_has_no_cap(linked: Region, ask: Ask, spec: TaskSpec) -> None:
-    (order,) = ask.sent(_native(linked, spec), StartRun)
-    linked.runs_on("n1", order)
-    assert ask.sent(linked.sample("n1", order, 1, ms=3_000_000), StopRun) == []
-    assert _billed(linked, "cpu.held_core_ms") == [3_000_000]
+def test_native_run_has_no_cap(connected: Region, spec: TaskSpec) -> None:
+    (start,) = sent(_native(connected, spec), StartRun)
+    connected.report_running("n1", start)
+    assert sent(connected.sample("n1", start, 1, ms=3_000_000), StopRun) == []
+    assert _billed(connected, "cpu.held_core_ms") == [3_000_000]
 
 
-# --- the owner's own work and orders -------------------------------------------------------------
+# --- native runs and operator requests ---
 
 
-def test_native_work_needs_no_federation_and_is_not_told_to_it(
-    region: Region, ask: Ask, spec: TaskSpec
-) -> None:
+def test_native_run_needs_no_federation_and_is_not_reported(region: Region, spec: TaskSpec) -> None:
     region.attach("n1")
     out = _native(region, spec)
     assert [type(e) for e in out if isinstance(e, Reply)] == [Reply]
-    (order,) = ask.sent(out, StartRun)
-    region.attach_upward()
-    region.runs_on("n1", order)
-    out = region.ends("n1", order)
-    assert ask.sent(out, RunUpdate) == []
+    (start,) = sent(out, StartRun)
+    region.connect_federation()
+    region.report_running("n1", start)
+    out = region.report_ended("n1", start)
+    assert sent(out, RunUpdate) == []
     assert region.core.runs.by_key == {}
     (end,) = region.records("run_end")
     assert (end["payer"], end["project"]) == ("eu", "eu")
     assert "grant_sha256" not in end
 
 
-def test_an_evicted_guest_returns_to_the_federation(
-    running: tuple[Any, str, StartRun], ask: Ask
-) -> None:
-    region, task, order = running
-    out = region.do(
+def test_an_evicted_guest_returns_to_the_federation(running: tuple[Region, str, StartRun]) -> None:
+    region, task, start = running
+    out = region.handle(
         EvictRun(correlation_id=5, task=task, reason="p", request_id="e", request_digest="d")
     )
-    (stop,) = ask.sent(out, StopRun)
+    (stop,) = sent(out, StopRun)
     assert stop.outcome is Outcome.EVICTED
-    out = region.ends("n1", order, exit_code=None, signal=15, evidence={"stopped": "x"})
-    assert ask.sent(out, StartRun) == []
-    assert ask.sent(out, RunUpdate)[0].outcome is Outcome.EVICTED
+    out = region.report_ended("n1", start, exit_code=None, signal=15, evidence={"stopped": "x"})
+    assert sent(out, StartRun) == []
+    assert sent(out, RunUpdate)[0].outcome is Outcome.EVICTED
 
 
-def test_evicting_what_does_not_run_is_not_found(linked: Region) -> None:
+def test_eviction_of_an_unknown_task_is_not_found(connected: Region) -> None:
     event = EvictRun(correlation_id=5, task=NATIVE, reason="p", request_id="e", request_digest="d")
-    (fail,) = [e for e in linked.do(event) if isinstance(e, Fail)]
+    (fail,) = [e for e in connected.handle(event) if isinstance(e, Fail)]
     assert fail.error.reason is Reason.NOT_FOUND
 
 
-def adjust(region: Region, body: Any, quantity: int, closed: Any = None) -> tuple[Any, Any]:
-    """The answer to a correction of a record: what it made, or the refusal."""
+def adjust(
+    region: Region, body: dict[str, Any], quantity: int, closed: RegionRun | None = None
+) -> tuple[object, IntertieError | None]:
+    """Adjust a usage record. Return the new record ID, or the error."""
     leaf = records.seal(body, seq=17, recorded_ms=1, salt="0" * 32)
     n = 1 + len(region.records("adjustment"))
     event = AdjustUsage(
@@ -337,89 +340,94 @@ def adjust(region: Region, body: Any, quantity: int, closed: Any = None) -> tupl
         request_id=f"a{n}",
         request_digest="d",
     )
-    out = region.do(event)
-    made = [e.value for e in out if isinstance(e, Reply)]
+    out = region.handle(event)
+    created = [e.value for e in out if isinstance(e, Reply)]
     refused = [e.error for e in out if isinstance(e, Fail)]
-    return made[0] if made else None, refused[0] if refused else None
+    return created[0] if created else None, refused[0] if refused else None
 
 
-def cpu_held(region: Region) -> Any:
+def cpu_held(region: Region) -> dict[str, Any]:
     return next(r for r in region.records("usage") if r["meter"] == "cpu.held_core_ms")
 
 
-def test_an_adjustment_cites_the_leaf_and_updates_what_is_billed(
-    running: tuple[Any, str, StartRun],
+def test_adjustment_cites_the_leaf_and_updates_the_billed_total(
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, _, order = running
-    region.sample("n1", order, 1)
+    region, _, start = running
+    region.sample("n1", start, 1)
     body = cpu_held(region)
-    made, _ = adjust(region, body, -500)
+    created, _ = adjust(region, body, -500)
     (adjustment,) = region.records("adjustment")
-    assert made == adjustment["rid"] == f"{body['rid']}/adj/1"
+    assert created == adjustment["rid"] == f"{body['rid']}/adj/1"
     assert (adjustment["quantity"], adjustment["adjusts"]["seq"]) == (-500, 17)
     (run,) = region.core.runs.values()
-    assert run.billed["cpu.held_core_ms"] == body["quantity"] - 500
+    assert run.billing.billed["cpu.held_core_ms"] == body["quantity"] - 500
 
 
-def test_an_adjustment_beyond_zero_or_the_cap_is_refused_by_field(
-    running: tuple[Any, str, StartRun],
+def test_adjustment_below_zero_or_above_the_cap_is_rejected(
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, _, order = running
-    region.sample("n1", order, 1)
+    region, _, start = running
+    region.sample("n1", start, 1)
     body = cpu_held(region)
     (run,) = region.core.runs.values()
-    room = with_tolerance(region.now.utc_ms - run.queued_ms) - body["quantity"]
+    headroom = with_tolerance(region.now.utc_ms - run.request.queued_ms) - body["quantity"]
     for quantity, what in (
         (-body["quantity"] - 1, "more than the"),
-        (room + 1, "its grant allows"),
+        (headroom + 1, "its grant allows"),
     ):
-        made, refused = adjust(region, body, quantity)
-        assert made is None
-        assert refused.reason is Reason.INVALID_FIELD
+        created, refused = adjust(region, body, quantity)
+        assert created is None
+        assert present(refused).reason is Reason.INVALID_FIELD
         assert what in str(refused)
     assert region.records("adjustment") == []
     assert adjust(region, body, -body["quantity"])[0]
-    made, refused = adjust(region, body, -1)
-    assert made is None
+    created, refused = adjust(region, body, -1)
+    assert created is None
     assert "leaves -1 of cpu.held_core_ms" in str(refused)
-    assert adjust(region, body, room)[0]
+    assert adjust(region, body, headroom)[0]
 
 
-def test_a_run_may_bill_again_what_was_taken_back(running: tuple[Any, str, StartRun]) -> None:
-    region, _, order = running
-    region.sample("n1", order, 1)
+def test_metering_continues_after_a_negative_adjustment(
+    running: tuple[Region, str, StartRun],
+) -> None:
+    region, _, start = running
+    region.sample("n1", start, 1)
     body = cpu_held(region)
     assert adjust(region, body, -body["quantity"])[0]
-    region.sample("n1", order, 2)
+    region.sample("n1", start, 2)
     (after,) = region.core.runs.values()
-    assert after.billed["cpu.held_core_ms"] == body["quantity"]
+    assert after.billing.billed["cpu.held_core_ms"] == body["quantity"]
 
 
-def test_usage_of_a_closed_run_is_corrected_in_its_row(running: tuple[Any, str, StartRun]) -> None:
-    region, _, order = running
-    region.sample("n1", order, 1)
+def test_adjustment_updates_the_row_of_a_closed_run(running: tuple[Region, str, StartRun]) -> None:
+    region, _, start = running
+    region.sample("n1", start, 1)
     body = cpu_held(region)
     (run,) = region.core.runs.values()
-    region.core.runs.clear()
-    region.core.by_task.clear()
-    assert adjust(region, body, -1)[1].reason is Reason.NOT_FOUND
+    del region.rows["run", run.key]
+    region.restart()
+    assert present(adjust(region, body, -1)[1]).reason is Reason.NOT_FOUND
     assert adjust(region, body, -7, closed=run)[0]
-    assert region.rows["done", run.key].billed["cpu.held_core_ms"] == body["quantity"] - 7
+    assert (
+        region.row(RegionRun, "done", run.key).billing.billed["cpu.held_core_ms"]
+        == body["quantity"] - 7
+    )
 
 
-def test_what_only_informs_is_corrected_without_touching_the_bill(
-    running: tuple[Any, str, StartRun],
+def test_adjustment_of_an_informational_meter_leaves_the_run_unchanged(
+    running: tuple[Region, str, StartRun],
 ) -> None:
-    region, _, order = running
-    region.sample("n1", order, 1)
+    region, _, start = running
+    region.sample("n1", start, 1)
     (before,) = region.core.runs.values()
     used = next(r for r in region.records("usage") if r["meter"] == "mem.used_mib_ms")
     assert adjust(region, used, 10**15)[0]
     assert list(region.core.runs.values()) == [before]
 
 
-def test_failure_classes_reach_the_federation(running: tuple[Any, str, StartRun], ask: Ask) -> None:
-    region, _, order = running
-    out = region.ends("n1", order, exit_code=None, signal=9, evidence={"oom": "1"})
-    (update,) = ask.sent(out, RunUpdate)
+def test_failure_classes_reach_the_federation(running: tuple[Region, str, StartRun]) -> None:
+    region, _, start = running
+    out = region.report_ended("n1", start, exit_code=None, signal=9, evidence={"oom": "1"})
+    (update,) = sent(out, RunUpdate)
     assert update.failure_class is FailureClass.OOM_HOST

@@ -1,4 +1,4 @@
-"""No node makes an end too large for the link of its region."""
+"""A node cannot make a run update too large for the federation session."""
 
 import pytest
 
@@ -16,13 +16,13 @@ END = AgentRunUpdate(task=TASK, token=Token(Epoch(1, 1), 1), state=RunState.ENDE
 
 
 @pytest.mark.parametrize("name", ["staging", "output", "residency", "errno"])
-def test_long_evidence_is_cut_before_it_is_kept(name: str) -> None:
+def test_long_evidence_is_truncated(name: str) -> None:
     update = changed(END, evidence={name: "x" * 3_000_000})
     assert len(classify(update, None, federation_was_down=False).message) < 3_000
 
 
 @pytest.mark.parametrize(("path", "pieces"), [("stdout", 1_001), ("other", 1)])
-def test_logs_that_no_agent_keeps_are_refused(path: str, pieces: int) -> None:
+def test_invalid_log_lists_are_rejected(path: str, pieces: int) -> None:
     logs = (StoredFile(path=path, sha256="a" * 64, size=1),) * pieces
     with pytest.raises(PeerError, match=r"run_update\.logs"):
         check_message(changed(END, logs=logs))

@@ -1,9 +1,8 @@
-"""Clocks that are off, and are set while runs live: an honest log verifies, to the millisecond."""
+"""The metering log verifies exactly, even if wall clocks are wrong and change during runs."""
 
 import json
 from collections.abc import Callable
 from itertools import pairwise
-from typing import Any
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -14,17 +13,23 @@ from intertie.metering.intervals import split_intervals
 from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.meters import HOUR_MS
 from intertie.model.pool import NodeCapability
-from tests.support.regional import Ask, Region
+from tests.support.regional import (
+    Region,
+    gpu_spec,
+    gpus,
+    new_region,
+    sent,
+)
 
 MINUTE_MS = 60_000
 OFF_MS = st.sampled_from([0, 0, -30_000, 30_000, -270_000, 270_000]) | st.integers(
     -270_000, 270_000
 )
-"""Any two clocks are less than 10 minutes apart, as operators.md asks."""
+"""Any two clocks differ by less than the 10 minutes that verifiers tolerate."""
 
 
 class Log:
-    """Records as the sequencer writes them: soon, by the region's own clock."""
+    """Seals pending records like the sequencer, using the region's clock."""
 
     def __init__(self, region: Region) -> None:
         self.region = region
@@ -33,24 +38,25 @@ class Log:
     def write(self) -> None:
         pending = sorted(key for key in self.region.rows if key[0] == "pending")
         for key in pending:
-            body = json.loads(self.region.rows.pop(key))
+            body = json.loads(self.region.row(bytes, *key))
+            del self.region.rows[key]
             at = {"seq": len(self.leaves), "recorded_ms": self.region.now.utc_ms}
             self.leaves.append(records.seal(body, salt="0" * 32, **at))
 
 
-def _run(region: Region, log: Log, order: StartRun, draw: Any) -> int:
-    """One run of an honest node, whose clock and the region's are set now and then."""
+def _run(region: Region, log: Log, start: StartRun, draw: Callable[..., int]) -> int:
+    """Execute one run on an honest node while both wall clocks change, and return its run time."""
     region.clock_off_ms = draw(OFF_MS)
-    region.runs_on("n1", order)
-    begun_ms = region.true_ms + draw(OFF_MS)
+    region.report_running("n1", start)
+    started_ms = region.true_ms + draw(OFF_MS)
     ran_ms: int = draw(st.integers(1, 4 * MINUTE_MS))
-    pieces = split_intervals(begun_ms, begun_ms + ran_ms)
+    pieces = split_intervals(started_ms, started_ms + ran_ms)
     for number, (start_ms, end_ms) in enumerate(pieces, 1):
-        region.pass_ms(end_ms - start_ms)
+        region.advance_ms(end_ms - start_ms)
         region.clock_off_ms = draw(OFF_MS)
         sample = UsageSample(
-            task=order.task,
-            token=order.token,
+            task=start.task,
+            token=start.token,
             interval=number,
             start_ms=start_ms,
             end_ms=end_ms,
@@ -59,36 +65,34 @@ def _run(region: Region, log: Log, order: StartRun, draw: Any) -> int:
             memory_peak=0,
             final=number == len(pieces),
         )
-        region.says("n1", sample)
+        region.from_node("n1", sample)
         log.write()
-    region.ends("n1", order, boot_ms=ran_ms)
+    region.report_ended("n1", start, boot_ms=ran_ms)
     log.write()
     return ran_ms
 
 
 @settings(
     max_examples=100,
-    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+    suppress_health_check=[HealthCheck.too_slow],
 )
 @given(data=st.data())
-def test_an_honest_log_holds_whatever_the_clocks_and_nothing_is_metered_twice(
-    make_region: Callable[[], Region], ask: Ask, data: Any
-) -> None:
-    region = make_region()
+def test_log_verifies_without_double_metering_under_any_clock_skew(data: st.DataObject) -> None:
+    region = new_region()
     region.base_ms = data.draw(st.integers(0, HOUR_MS), label="minutes to the hour")
     log, ran = Log(region), {}
     capability = NodeCapability(
-        cpu=4_000, memory=8 << 30, disk=64 << 30, architecture="x86_64", devices=ask.devices(1)
+        cpu=4_000, memory=8 << 30, disk=64 << 30, architecture="x86_64", devices=gpus(1)
     )
     for _ in range(data.draw(st.integers(1, 5), label="runs")):
         region.clock_off_ms = data.draw(OFF_MS)
         if data.draw(st.booleans(), label="the region restarts"):
             region.restart()
-        region.attach_upward()
+        region.connect_federation()
         region.attach("n1", capability=capability)
-        _, out = region.assign(ask.on_devices(1))
-        (order,) = ask.sent(out, StartRun)
-        ran[order.task.rpartition("/")[2]] = _run(region, log, order, data.draw)
+        _, out = region.assign(gpu_spec(1))
+        (start,) = sent(out, StartRun)
+        ran[start.task.rpartition("/")[2]] = _run(region, log, start, data.draw)
     auditor = Auditor("eu")
     for seq, leaf in enumerate(log.leaves):
         auditor.feed(seq, leaf)

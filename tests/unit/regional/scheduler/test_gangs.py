@@ -1,4 +1,4 @@
-"""Gangs: all ranks start together on different nodes, and what ends one ends the others."""
+"""All ranks of a gang start together on different nodes, and one failure stops them all."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -11,51 +11,53 @@ from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, WaitReason
 from intertie.model.token import Epoch
 from intertie.runtime.effects import Tick
-from tests.support.regional import Ask, Region
+from tests.support.regional import (
+    Region,
+    present,
+    sent,
+)
 
 GIB = 1 << 30
 SECOND = 1_000
 
 
 def gang(nodes: int, *, cpu: int = 3_000, move: bool = False, **changes: Any) -> TaskSpec:
-    """A task of so many nodes, of which each has room for one rank."""
-    how = OnDisconnect.MOVE if move else OnDisconnect.STAY
+    """Return a gang task. By default only one of its ranks fits on a node."""
+    on_disconnect = OnDisconnect.MOVE if move else OnDisconnect.STAY
     return TaskSpec(
         run=RunSpec(command=("train",)),
         resources=Resources(cpu=cpu, memory=GIB, disk=GIB),
         gang=Gang(nodes=nodes),
-        tolerance=Tolerance(on_disconnect=how),
+        tolerance=Tolerance(on_disconnect=on_disconnect),
         **changes,
     )
 
 
 @pytest.fixture
-def pool(region: Region) -> Any:
+def pool(region: Region) -> Region:
     """A region with a lease and three nodes of 4 cores."""
-    region.attach_upward()
+    region.connect_federation()
     for node in ("n1", "n2", "n3"):
         region.attach(node)
     return region
 
 
-def started(ask: Ask, out: Sequence[object]) -> dict[str, StartRun]:
-    """The orders to start, by node."""
-    return {
-        node: order for node in ("n1", "n2", "n3") for order in ask.sent(out, StartRun, node=node)
-    }
+def started(out: Sequence[object]) -> dict[str, StartRun]:
+    """Return the start commands, by node."""
+    return {node: start for node in ("n1", "n2", "n3") for start in sent(out, StartRun, node=node)}
 
 
-def told(ask: Ask, out: Sequence[object]) -> RunUpdate:
-    """The newest that the federation hears of a run."""
-    update: RunUpdate = ask.sent(out, RunUpdate)[-1]
+def last_update(out: Sequence[object]) -> RunUpdate:
+    """Return the last run update that was sent to the federation."""
+    update: RunUpdate = sent(out, RunUpdate)[-1]
     return update
 
 
-def test_ranks_start_together_under_one_token_and_know_where_to_meet(pool: Any, ask: Ask) -> None:
+def test_ranks_start_together_with_one_token_and_rendezvous_address(pool: Region) -> None:
     _, out = pool.assign(gang(2))
-    orders = started(ask, out)
-    assert len(orders) == 2
-    first, second = sorted(orders.values(), key=lambda order: order.rank)
+    starts = started(out)
+    assert len(starts) == 2
+    first, second = sorted(starts.values(), key=lambda start: start.rank)
     assert (first.rank, second.rank) == (0, 1)
     assert first.nodes == second.nodes == 2
     assert first.token == second.token
@@ -67,161 +69,153 @@ def test_ranks_start_together_under_one_token_and_know_where_to_meet(pool: Any, 
     assert second.execution.env["INTERTIE_NODES"] == "2"
 
 
-def test_the_run_runs_when_all_ranks_run_and_succeeds_when_all_succeed(pool: Any, ask: Ask) -> None:
+def test_the_run_runs_when_all_ranks_run_and_succeeds_when_all_succeed(pool: Region) -> None:
     task, out = pool.assign(gang(2))
-    (one, first), (other, second) = started(ask, out).items()
-    assert told(ask, pool.runs_on(one, first)).state is not RunState.RUNNING
-    assert told(ask, pool.runs_on(other, second)).state is RunState.RUNNING
-    assert told(ask, pool.ends(one, first)).state is RunState.RUNNING
-    end = told(ask, pool.ends(other, second))
+    (one, first), (other, second) = started(out).items()
+    assert last_update(pool.report_running(one, first)).state is not RunState.RUNNING
+    assert last_update(pool.report_running(other, second)).state is RunState.RUNNING
+    assert last_update(pool.report_ended(one, first)).state is RunState.RUNNING
+    end = last_update(pool.report_ended(other, second))
     assert (end.state, end.outcome) == (RunState.ENDED, Outcome.SUCCEEDED)
     assert end.task == task
     assert sorted(record["rank"] for record in pool.records("run_end")) == [0, 1]
 
 
-def test_a_gang_that_does_not_fit_holds_nothing_and_says_why_it_waits(pool: Any, ask: Ask) -> None:
+def test_blocked_gang_uses_no_nodes_and_reports_why(pool: Region) -> None:
     pool.assign(gang(2))
     task, out = pool.assign(gang(2))
-    assert not ask.sent(out, StartRun)
+    assert not sent(out, StartRun)
     assert not pool.run(task).node
-    wait = told(ask, out).wait
+    wait = last_update(out).wait
     assert wait is not None
     assert wait.reason is WaitReason.GANG_WAIT
-    assert wait.detail == "2 nodes are needed at once; 1 of 3 have room now"
+    assert wait.detail == "2 nodes are needed at once; 1 of 3 are available now"
 
 
-def test_when_the_last_gang_that_waited_is_cancelled_no_timer_is_left(pool: Any) -> None:
+def test_cancelling_the_last_blocked_gang_clears_the_timer(pool: Region) -> None:
     pool.assign(gang(2))
     task, _ = pool.assign(gang(2))
-    pool.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
+    pool.from_federation(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
     for _ in range(2):
-        pool.pass_ms(700_000)
-        pool.do(Tick())
+        pool.advance_ms(700_000)
+        pool.handle(Tick())
     assert pool.core.deadline is None or pool.core.deadline > pool.now_ns
 
 
-def test_a_gang_that_may_not_start_without_a_lease_keeps_no_node_from_others(
-    region: Region, ask: Ask
-) -> None:
-    region.attach_upward(lease_ms=2_000)  # too short to live on
+def test_gang_without_enough_lease_reserves_no_nodes(region: Region) -> None:
+    region.connect_federation(lease_ms=2_000)  # Too short for `move` runs.
     region.attach("n1")
     region.attach("n2")
     region.assign(gang(2, move=True))
     stay, out = region.assign(gang(1))
-    assert [order.task for order in ask.sent(out, StartRun)] == [stay]
+    assert [start.task for start in sent(out, StartRun)] == [stay]
 
 
-def test_two_gangs_of_more_than_half_of_the_nodes_run_one_after_the_other(
-    pool: Any, ask: Ask
-) -> None:
+def test_two_gangs_of_more_than_half_of_the_nodes_run_one_after_the_other(pool: Region) -> None:
     _, out = pool.assign(gang(2))
     second, _ = pool.assign(gang(2))
-    (one, first), (other, rank) = started(ask, out).items()
-    assert not started(ask, pool.ends(one, first)) or pool.run(second).node
-    pool.ends(other, rank)
+    (one, first), (other, rank) = started(out).items()
+    assert not started(pool.report_ended(one, first)) or pool.run(second).node
+    pool.report_ended(other, rank)
     assert {run.node for run in pool.live() if run.task == second} != {""}
 
 
-def test_when_one_rank_fails_the_others_are_stopped_and_it_is_to_blame(pool: Any, ask: Ask) -> None:
+def test_failed_rank_stops_the_others_and_determines_the_result(pool: Region) -> None:
     _, out = pool.assign(gang(3))
-    orders = started(ask, out)
-    for node, order in orders.items():
-        pool.runs_on(node, order)
-    failing = next(node for node, order in orders.items() if order.rank == 1)
-    out = pool.ends(failing, orders.pop(failing), exit_code=7)
-    assert told(ask, out).state is RunState.STOPPING
-    assert {effect.node for effect in out if hasattr(effect, "node")} >= set(orders)
-    assert {stop.notice_ms for stop in ask.sent(out, StopRun)} == {pool.core.timing.notice_ms}
-    for node, order in orders.items():
-        out = pool.ends(node, order, exit_code=None, signal=15, evidence={"stopped": "1"})
-    end = told(ask, out)
+    starts = started(out)
+    for node, start in starts.items():
+        pool.report_running(node, start)
+    failing = next(node for node, start in starts.items() if start.rank == 1)
+    out = pool.report_ended(failing, starts.pop(failing), exit_code=7)
+    assert last_update(out).state is RunState.STOPPING
+    assert {effect.node for effect in out if hasattr(effect, "node")} >= set(starts)
+    assert {stop.notice_ms for stop in sent(out, StopRun)} == {pool.core.timing.notice_ms}
+    for node, start in starts.items():
+        out = pool.report_ended(node, start, exit_code=None, signal=15, evidence={"stopped": "1"})
+    end = last_update(out)
     assert (end.outcome, end.failure_class) == (Outcome.FAILED, FailureClass.USER)
     assert end.exit_code == 7
     assert end.message == f"rank 1 on {failing}: it exited with code 7"
     assert [failure.node for failure in end.failures] == [failing]
 
 
-def test_a_lost_node_frees_the_others_before_the_gang_starts_anew(pool: Any, ask: Ask) -> None:
+def test_lost_node_stops_the_other_ranks_before_the_gang_restarts(pool: Region) -> None:
     task, out = pool.assign(gang(2, move=True))
-    orders = started(ask, out)
-    for node, order in orders.items():
-        pool.runs_on(node, order)
-    (gone, _), (left, order) = orders.items()
-    pool.detach(gone)
+    starts = started(out)
+    for node, start in starts.items():
+        pool.report_running(node, start)
+    (lost_node, _), (left, start) = starts.items()
+    pool.detach(lost_node)
     for _ in range(4):
-        pool.pass_ms(2_000)
-        for node in set(pool.links):
+        pool.advance_ms(2_000)
+        for node in set(pool.sessions):
             pool.heartbeat(node)
         out = pool.renew()
-    assert pool.core.runs.latest(task).state in (RunState.QUEUED, RunState.STOPPING)
-    out = pool.ends(left, order, exit_code=None, signal=15, evidence={"stopped": "1"})
-    again = started(ask, out)
-    assert set(again) == {"n1", "n2", "n3"} - {gone}
-    assert all(new.token > order.token for new in again.values())
-    assert len({new.token for new in again.values()}) == 1
+    assert present(pool.core.runs.latest(task)).state in (RunState.QUEUED, RunState.STOPPING)
+    out = pool.report_ended(left, start, exit_code=None, signal=15, evidence={"stopped": "1"})
+    retries = started(out)
+    assert set(retries) == {"n1", "n2", "n3"} - {lost_node}
+    assert all(new.token > start.token for new in retries.values())
+    assert len({new.token for new in retries.values()}) == 1
 
 
-def test_a_rank_that_gives_up_on_a_silent_one_is_not_to_blame(pool: Any, ask: Ask) -> None:
+def test_rank_that_fails_because_a_peer_is_unreachable_is_not_blamed(pool: Region) -> None:
     task, out = pool.assign(gang(2, move=True))
-    orders = started(ask, out)
-    for node, order in orders.items():
-        pool.runs_on(node, order)
-    (gone, _), (left, order) = orders.items()
-    pool.detach(gone)
-    pool.ends(left, order, exit_code=1)
-    run = pool.core.runs.latest(task)
+    starts = started(out)
+    for node, start in starts.items():
+        pool.report_running(node, start)
+    (lost_node, _), (left, start) = starts.items()
+    pool.detach(lost_node)
+    pool.report_ended(left, start, exit_code=1)
+    run = present(pool.core.runs.latest(task))
     assert {rank.state for rank in pool.core.runs.ranks(run)} == {
         RunState.QUEUED,
         RunState.STOPPING,
     }
-    assert not any(left in rank.excluded for rank in pool.core.runs.ranks(run))
+    assert not any(left in rank.attempts.excluded for rank in pool.core.runs.ranks(run))
 
 
-def test_a_gang_that_waits_can_be_cancelled(pool: Any, ask: Ask) -> None:
+def test_queued_gang_can_be_cancelled(pool: Region) -> None:
     pool.assign(gang(2))
     task, _ = pool.assign(gang(2))
-    out = pool.said(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
-    end = told(ask, out)
+    out = pool.from_federation(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
+    end = last_update(out)
     assert (end.task, end.state, end.outcome) == (task, RunState.ENDED, Outcome.CANCELLED)
 
 
-def test_each_rank_is_metered_by_itself(pool: Any, ask: Ask) -> None:
+def test_each_rank_is_metered_separately(pool: Region) -> None:
     _, out = pool.assign(gang(2))
-    for node, order in started(ask, out).items():
-        pool.runs_on(node, order)
-        pool.sample(node, order, 1, final=True)
+    for node, start in started(out).items():
+        pool.report_running(node, start)
+        pool.sample(node, start, 1, final=True)
     held = [r for r in pool.records("usage") if r["meter"] == "cpu.held_core_ms"]
     assert sorted((r["rank"], r["quantity"]) for r in held) == [(0, 3_000), (1, 3_000)]
 
 
-def test_small_runs_do_not_starve_a_gang(pool: Any, ask: Ask) -> None:
-    """What comes free is kept for the gang, though a small run that came later would fit."""
+def test_small_runs_do_not_starve_a_gang(pool: Region) -> None:
+    """Freed nodes are reserved for the gang, although a later small run would fit."""
     small = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(cpu=3_000, memory=GIB))
     running = [
-        (node, order)
-        for _ in range(3)
-        for node, order in started(ask, pool.assign(small)[1]).items()
+        (node, start) for _ in range(3) for node, start in started(pool.assign(small)[1]).items()
     ]
     waiting, _ = pool.assign(gang(2))
     pool.assign(small)
-    pool.ends(*running[0])
+    pool.report_ended(*running[0])
     assert not pool.run(waiting).node
-    pool.ends(*running[1])
+    pool.report_ended(*running[1])
     assert pool.run(waiting).node
 
 
-def test_a_gang_has_its_turn_for_a_time_only(pool: Any, ask: Ask) -> None:
+def test_gang_reservation_is_suspended_after_the_hold_time(pool: Region) -> None:
     small = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(cpu=3_000, memory=GIB))
     running = [
-        (node, order)
-        for _ in range(3)
-        for node, order in started(ask, pool.assign(small)[1]).items()
+        (node, start) for _ in range(3) for node, start in started(pool.assign(small)[1]).items()
     ]
     pool.assign(gang(2))
     later, _ = pool.assign(small)
-    pool.ends(*running[0])
+    pool.report_ended(*running[0])
     assert not pool.run(later).node
     pool.renew(2 * pool.core.timing.gang_hold_ms)
-    pool.pass_ms(pool.core.timing.gang_hold_ms + 1)
+    pool.advance_ms(pool.core.timing.gang_hold_ms + 1)
     pool.heartbeat(running[1][0])
     assert pool.run(later).node

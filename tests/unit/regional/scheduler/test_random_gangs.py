@@ -1,9 +1,4 @@
-"""Whatever gangs and small runs come, and in whatever order they end: none is placed in part, no
-node gives more than it has, and all of them run in the end.
-"""
-
-from collections.abc import Callable
-from typing import Any
+"""For any mix of gangs and small runs: no partial placement, oversubscription or starvation."""
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -11,7 +6,12 @@ from hypothesis import strategies as st
 from intertie.model.agent_session import StartRun
 from intertie.model.federation_session import RunClosed
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
-from tests.support.regional import Ask, Region
+from regional.domain.runs.run import RegionRun
+from tests.support.regional import (
+    Region,
+    new_region,
+    sent,
+)
 
 GIB = 1 << 30
 NODES = ("n1", "n2", "n3", "n4")
@@ -29,27 +29,27 @@ specs = st.builds(
 
 
 class Pool:
-    """A region and the orders that its nodes have."""
+    """A region and the start commands that its nodes have received."""
 
-    def __init__(self, region: Region, ask: Ask) -> None:
-        self.region, self.ask = region, ask
+    def __init__(self, region: Region) -> None:
+        self.region = region
         self.running: list[tuple[str, StartRun]] = []
-        region.attach_upward()
+        region.connect_federation()
         for node in NODES:
             region.attach(node)
 
-    def take(self, out: list[object]) -> None:
+    def deliver(self, out: list[object]) -> None:
         for node in NODES:
-            self.running += [(node, order) for order in self.ask.sent(out, StartRun, node=node)]
+            self.running += [(node, start) for start in sent(out, StartRun, node=node)]
         self.check()
 
     def end(self, which: int) -> None:
-        node, order = self.running.pop(which % len(self.running))
-        self.take(self.region.ends(node, order))
-        self.take(self.region.said(RunClosed(task=order.task, token=order.token)))
+        node, start = self.running.pop(which % len(self.running))
+        self.deliver(self.region.report_ended(node, start))
+        self.deliver(self.region.from_federation(RunClosed(task=start.task, token=start.token)))
 
     def check(self) -> None:
-        placed: dict[str, list[Any]] = {}
+        placed: dict[str, list[RegionRun]] = {}
         taken = dict.fromkeys(NODES, 0)
         for run in self.region.live():
             if run.node and run.is_live:
@@ -58,25 +58,23 @@ class Pool:
         assert max(taken.values()) <= CPU
         for ranks in placed.values():
             nodes = {run.node for run in ranks}
-            assert nodes == {""} or len(nodes - {""}) == ranks[0].shape.nodes
+            assert nodes == {""} or len(nodes - {""}) == ranks[0].resources.nodes
             assert len({run.token for run in ranks}) == 1
 
 
 @settings(
     max_examples=150,
     deadline=None,
-    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+    suppress_health_check=[HealthCheck.too_slow],
 )
 @given(
     steps=st.lists(st.one_of(specs, st.integers(0, 99)), min_size=3, max_size=25),
 )
-def test_gangs_are_placed_as_a_whole_and_none_waits_for_ever(
-    make_region: Callable[[], Region], ask: Ask, steps: list[Any]
-) -> None:
-    pool = Pool(make_region(), ask)
+def test_gangs_are_placed_whole_and_all_eventually_run(steps: list[TaskSpec | int]) -> None:
+    pool = Pool(new_region())
     for step in steps:
         if isinstance(step, TaskSpec):
-            pool.take(pool.region.assign(step)[1])
+            pool.deliver(pool.region.assign(step)[1])
         elif pool.running:
             pool.end(step)
     while pool.running:

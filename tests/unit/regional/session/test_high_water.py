@@ -1,23 +1,26 @@
-"""A region keeps the newest mark of the federation, over its own restarts."""
+"""The region stores the federation's newest high-water mark."""
 
 from intertie.model.federation_session import HighWater, LeaseGrant
 from intertie.store.codec import decoder, encode
 from regional.domain.rows import HIGH_WATER
-from tests.support.regional import Region
+from tests.support.regional import (
+    Region,
+    present,
+)
 
 
-def _told(region: Region, generation: int, mark_ms: int) -> None:
+def _grant(region: Region, generation: int, mark_ms: int) -> None:
     mark = HighWater(generation=generation, mark_ms=mark_ms, proof="p")
-    region.said(LeaseGrant(seq=9, lease_ms=1_000, high_water=mark))
+    region.from_federation(LeaseGrant(seq=9, lease_ms=1_000, high_water=mark))
 
 
-def test_the_newest_mark_is_kept_and_a_newer_generation_counts_more(linked: Region) -> None:
-    _told(linked, 1, 500)
-    _told(linked, 1, 400)
-    assert linked.core.session.high_water.mark_ms == 500
-    _told(linked, 2, 100)
-    assert linked.rows[HIGH_WATER, "only"] == linked.core.session.high_water
-    linked.restart()
-    kept = linked.core.session.high_water
-    assert (kept.generation, kept.mark_ms, kept.proof) == (2, 100, "p")
-    assert decoder(HighWater)(encode(kept)) == kept
+def test_newest_mark_is_stored_and_generation_takes_precedence(connected: Region) -> None:
+    _grant(connected, 1, 500)
+    _grant(connected, 1, 400)
+    assert present(connected.core.session.high_water).mark_ms == 500
+    _grant(connected, 2, 100)
+    assert connected.rows[HIGH_WATER, "only"] == connected.core.session.high_water
+    connected.restart()
+    stored = present(connected.core.session.high_water)
+    assert (stored.generation, stored.mark_ms, stored.proof) == (2, 100, "p")
+    assert decoder(HighWater)(encode(stored)) == stored

@@ -1,4 +1,4 @@
-"""The words of an owner of the federation that another one followed count for nothing."""
+"""The region rejects sessions of a stale federation leader."""
 
 from intertie.model.federation_session import CancelRun, LeaseGrant
 from intertie.model.token import Epoch
@@ -7,59 +7,66 @@ from regional.domain.effects import Alarm, CloseFederationSession
 from regional.domain.events import FederationConnected, FederationMessage, RenewalSent
 from regional.domain.rows import LEADER
 from regional.domain.session import Leader
-from tests.support.regional import Ask, Region
+from tests.support.regional import (
+    Region,
+    move_spec,
+)
 
 
-def _dialled(region: Region, link: int, shard_epoch: int, generation: int = 1) -> list[object]:
+def _connect(
+    region: Region, session_id: int, shard_epoch: int, generation: int = 1
+) -> list[object]:
     up = FederationConnected(
-        session_id=link, replica=f"r{link}", generation=generation, shard_epoch=shard_epoch
+        session_id=session_id,
+        replica=f"r{session_id}",
+        generation=generation,
+        shard_epoch=shard_epoch,
     )
-    return region.do(up)  # type: ignore[no-any-return]  # of a test's region
+    return region.handle(up)
 
 
-def test_an_owner_that_was_followed_by_another_is_hung_up_on_with_an_alarm(region: Region) -> None:
-    _dialled(region, 901, shard_epoch=7)
-    alarm, hang_up = _dialled(region, 902, shard_epoch=6)
+def test_stale_leader_is_disconnected_with_an_alarm(region: Region) -> None:
+    _connect(region, 901, shard_epoch=7)
+    alarm, close = _connect(region, 902, shard_epoch=6)
     assert isinstance(alarm, Alarm)
     assert alarm.kind == "owner_replaced"
-    assert isinstance(hang_up, CloseFederationSession)
-    assert hang_up.session_id == 902
+    assert isinstance(close, CloseFederationSession)
+    assert close.session_id == 902
 
 
-def test_its_leases_assignments_and_cancels_change_nothing(region: Region, ask: Ask) -> None:
-    _dialled(region, 901, shard_epoch=7)
-    region.link = 901
-    region.assign(ask.moving())
+def test_messages_of_a_stale_leader_are_ignored(region: Region) -> None:
+    _connect(region, 901, shard_epoch=7)
+    region.session_id = 901
+    region.assign(move_spec())
     rows = dict(region.rows)
-    _dialled(region, 902, shard_epoch=6)
-    region.link = 902
-    region.do(RenewalSent(seq=5, sent_ns=region.now_ns))
-    region.do(FederationMessage(session_id=902, message=LeaseGrant(seq=5, lease_ms=60_000)))
-    region.assign(ask.moving())
+    _connect(region, 902, shard_epoch=6)
+    region.session_id = 902
+    region.handle(RenewalSent(seq=5, sent_ns=region.now_ns))
+    region.handle(FederationMessage(session_id=902, message=LeaseGrant(seq=5, lease_ms=60_000)))
+    region.assign(move_spec())
     (task,) = (run.task for run in region.core.runs.values())
     stop = CancelRun(task=task, epoch=Epoch(1, 1), reason="a newer run exists", superseded=True)
-    region.said(stop)
+    region.from_federation(stop)
     assert region.rows == rows
     assert region.core.session.lease_left_ms() == 0
 
 
-def test_the_newest_owner_is_remembered_over_a_restart(region: Region) -> None:
-    _dialled(region, 901, shard_epoch=7)
-    kept = region.rows[LEADER, "only"]
-    assert decoder(Leader)(encode(kept)) == kept
+def test_newest_leader_survives_a_restart(region: Region) -> None:
+    _connect(region, 901, shard_epoch=7)
+    stored = region.rows[LEADER, "only"]
+    assert decoder(Leader)(encode(stored)) == stored
     region.restart()
-    assert any(isinstance(e, CloseFederationSession) for e in _dialled(region, 902, shard_epoch=6))
+    assert any(isinstance(e, CloseFederationSession) for e in _connect(region, 902, shard_epoch=6))
 
 
-def test_a_new_generation_is_beyond_every_epoch_of_the_one_before(region: Region) -> None:
-    _dialled(region, 901, shard_epoch=7)
-    _dialled(region, 902, shard_epoch=1, generation=2)
+def test_new_generation_outranks_all_earlier_epochs(region: Region) -> None:
+    _connect(region, 901, shard_epoch=7)
+    _connect(region, 902, shard_epoch=1, generation=2)
     assert region.core.session.id == 902
-    assert any(isinstance(e, CloseFederationSession) for e in _dialled(region, 903, shard_epoch=8))
+    assert any(isinstance(e, CloseFederationSession) for e in _connect(region, 903, shard_epoch=8))
 
 
-def test_a_replica_that_says_no_epoch_is_taken_as_it_is(region: Region) -> None:
-    """As those of an earlier version."""
-    _dialled(region, 901, shard_epoch=7)
-    _dialled(region, 902, shard_epoch=0)
+def test_hello_without_an_epoch_is_accepted(region: Region) -> None:
+    _connect(region, 901, shard_epoch=7)
+    _connect(region, 902, shard_epoch=0)
     assert region.core.session.id == 902
