@@ -1,0 +1,1 @@
+"""FIXME: describe this package."""
