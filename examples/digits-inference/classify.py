@@ -1,7 +1,7 @@
 """Classify one shard of an image set: task i of N in an array takes images i, i + N, i + 2N, ...
 
-The model is the labelled image set itself: k nearest neighbours under a distance that forgives
-small distortions. An image never counts as its own neighbour: the accuracy is that of unseen ones.
+The classifier is k nearest neighbours over the labelled images, with a distance that tolerates
+small distortions. An image is never its own neighbour, so the accuracy is a leave-one-out estimate.
 """
 
 import argparse
@@ -19,7 +19,7 @@ PROGRESS_EVERY = 100
 
 
 def classify(images: np.ndarray, labels: np.ndarray, chosen: range) -> list[int]:
-    """Predicted label of each chosen image."""
+    """Return the predicted label of each chosen image."""
     moved = distortion.neighbourhoods(images)
     predictions = []
     for done, index in enumerate(chosen, start=1):
@@ -32,10 +32,10 @@ def classify(images: np.ndarray, labels: np.ndarray, chosen: range) -> list[int]
 
 
 def main() -> None:
-    """Take the shard from the environment, classify it, write the outputs."""
+    """Read the shard index from the environment, classify the shard and write the outputs."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--shards", type=int, default=4)
-    parser.add_argument("--limit", type=int, default=None, help="use only the first images")
+    parser.add_argument("--limit", type=int, default=None, help="use only the first LIMIT images")
     options = parser.parse_args()
     shard = int(os.environ.get("INTERTIE_ARRAY_INDEX", "0"))
     if not 0 <= shard < options.shards:
@@ -46,7 +46,7 @@ def main() -> None:
     labels = digits.target[: options.limit]
     chosen = range(shard, len(labels), options.shards)
     predictions = classify(images, labels, chosen)
-    right = sum(
+    correct = sum(
         predicted == labels[index] for index, predicted in zip(chosen, predictions, strict=True)
     )
 
@@ -56,9 +56,9 @@ def main() -> None:
         writer = csv.writer(file)
         writer.writerow(["image", "predicted", "label"])
         writer.writerows(zip(chosen, predictions, labels[list(chosen)].tolist(), strict=True))
-    metrics = {"shard": shard, "images": len(chosen), "accuracy": right / len(chosen)}
+    metrics = {"shard": shard, "images": len(chosen), "accuracy": correct / len(chosen)}
     (out / "metrics.json").write_text(json.dumps(metrics, indent=2) + "\n")
-    print(f"shard {shard}: {right} of {len(chosen)} right", flush=True)
+    print(f"shard {shard}: {correct} of {len(chosen)} correct", flush=True)
 
 
 if __name__ == "__main__":

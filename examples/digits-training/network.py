@@ -1,6 +1,6 @@
-"""A multilayer perceptron with momentum SGD in numpy. Pure: arrays in, arrays out, no files.
+"""A multilayer perceptron with momentum SGD in numpy.
 
-Parameters and momenta are one flat dictionary of arrays, so a checkpoint is that dictionary.
+Parameters and momenta are stored in one flat dictionary of arrays, which is also the checkpoint.
 """
 
 import numpy as np
@@ -14,7 +14,7 @@ LAYERS = ((SIDE * SIDE, HIDDEN), (HIDDEN, HIDDEN), (HIDDEN, CLASSES))
 
 
 def initial_state(seed: int) -> Arrays:
-    """He-initialised weights, zero biases, zero momenta."""
+    """Return He-initialised weights with zero biases and momenta."""
     random = np.random.default_rng(seed)
     state: Arrays = {}
     for i, (fan_in, fan_out) in enumerate(LAYERS):
@@ -26,7 +26,7 @@ def initial_state(seed: int) -> Arrays:
 
 
 def logits(state: Arrays, images: np.ndarray) -> list[np.ndarray]:
-    """Activations of every layer, inputs first, class scores last."""
+    """Return the activations of every layer, from the inputs to the class scores."""
     activations = [images]
     for i in range(len(LAYERS)):
         scores = activations[-1] @ state[f"w{i}"] + state[f"b{i}"]
@@ -35,7 +35,7 @@ def logits(state: Arrays, images: np.ndarray) -> list[np.ndarray]:
 
 
 def step(state: Arrays, images: np.ndarray, labels: np.ndarray, rate: float) -> float:
-    """One update in place on one batch; returns the batch's mean cross-entropy."""
+    """Update `state` in place with one batch and return its mean cross-entropy."""
     activations = logits(state, images)
     rows = np.arange(len(labels))
     shifted = activations[-1] - activations[-1].max(axis=1, keepdims=True)
@@ -59,7 +59,7 @@ def step(state: Arrays, images: np.ndarray, labels: np.ndarray, rate: float) -> 
 
 
 def augmented(images: np.ndarray, random: np.random.Generator) -> np.ndarray:
-    """The images moved by up to one pixel each way and with a little noise."""
+    """Return the images shifted by up to one pixel in each direction, with added noise."""
     squares = images.reshape(-1, SIDE, SIDE)
     padded = np.pad(squares, ((0, 0), (1, 1), (1, 1)))
     down, right = random.integers(0, 3, size=2)

@@ -1,7 +1,7 @@
 """Train a digit classifier that survives being stopped, killed and moved.
 
-Everything random is drawn from (seed, epoch), so a run that resumes from a checkpoint computes
-exactly what an uninterrupted one computes. Data: scikit-learn's bundled digits (see README.md).
+All randomness is seeded by (seed, epoch), so a resumed run computes exactly the same result as an
+uninterrupted one. The data is scikit-learn's bundled digits (see README.md).
 """
 
 import argparse
@@ -26,18 +26,18 @@ Split = tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]
 
 
 class StopNotice:
-    """SIGTERM means: checkpoint and exit. The flag is read at epoch boundaries."""
+    """Records SIGTERM. Training checks the flag after each epoch, then checkpoints and exits."""
 
     def __init__(self) -> None:
-        self.given = False
+        self.received = False
         signal.signal(signal.SIGTERM, self._note)
 
     def _note(self, *_: object) -> None:
-        self.given = True
+        self.received = True
 
 
 def load() -> Split:
-    """Training images and labels, then the held-out ones; pixels scaled to 0..1."""
+    """Return the training and test images and labels, with pixels scaled to 0..1."""
     digits = load_digits()
     order = np.random.default_rng(SEED).permutation(len(digits.target))
     images = (digits.data[order] / 16.0).astype(np.float32)
@@ -47,7 +47,7 @@ def load() -> Split:
 
 
 def accuracy(state: Arrays, images: np.ndarray, labels: np.ndarray) -> float:
-    """Share of the images whose best class is right."""
+    """Return the fraction of images that are classified correctly."""
     scores = network.logits(state, images)[-1]
     return float((scores.argmax(axis=1) == labels).mean())
 
@@ -55,7 +55,7 @@ def accuracy(state: Arrays, images: np.ndarray, labels: np.ndarray) -> float:
 def train_epoch(
     state: Arrays, images: np.ndarray, labels: np.ndarray, epoch: int, copies: int
 ) -> float:
-    """One pass over `copies` augmented versions of the training set; returns the mean loss."""
+    """Train on `copies` augmented copies of the training set and return the mean loss."""
     random = np.random.default_rng((SEED, epoch))
     rate = 0.04 / (1.0 + 0.1 * epoch)
     losses = []
@@ -83,15 +83,18 @@ def train(options: argparse.Namespace, data: Split, stop: StopNotice) -> Arrays:
         due_at = time.monotonic() + options.pace
         loss = train_epoch(state, images, labels, epoch, options.copies)
         epoch += 1
-        right = accuracy(state, test_images, test_labels)
-        print(f"epoch {epoch}/{options.epochs} loss {loss:.4f} accuracy {right:.4f}", flush=True)
+        test_accuracy = accuracy(state, test_images, test_labels)
+        print(
+            f"epoch {epoch}/{options.epochs} loss {loss:.4f} accuracy {test_accuracy:.4f}",
+            flush=True,
+        )
         due = time.monotonic() - saved_at >= options.checkpoint_every
-        if due or stop.given or epoch == options.epochs:
+        if due or stop.received or epoch == options.epochs:
             np.savez(checkpoint, epoch=epoch, **state)
             saved_at = time.monotonic()
             print(f"checkpoint at step {epoch}", flush=True)
-        if stop.given and epoch < options.epochs:
-            print("stop notice: exiting after the checkpoint", flush=True)
+        if stop.received and epoch < options.epochs:
+            print("received SIGTERM: exiting after the checkpoint", flush=True)
             sys.exit(STOPPED)
         time.sleep(max(0.0, due_at - time.monotonic()))
     return state
@@ -103,7 +106,7 @@ def main() -> None:
     parser.add_argument("--epochs", type=int, default=40)
     parser.add_argument("--copies", type=int, default=24, help="augmented copies per epoch")
     parser.add_argument(
-        "--pace", type=float, default=0.0, metavar="SECONDS", help="least time that an epoch takes"
+        "--pace", type=float, default=0.0, metavar="SECONDS", help="minimum duration of an epoch"
     )
     parser.add_argument("--checkpoint-every", type=float, default=1.0, metavar="SECONDS")
     options = parser.parse_args()

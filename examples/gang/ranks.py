@@ -1,7 +1,7 @@
-"""Averages arrays over the ranks of a gang, by TCP: the first adds up, the others send and wait.
+"""Average arrays across the ranks of a gang over TCP. Rank 0 sums and broadcasts the result.
 
-Where they meet is in MASTER_ADDR and MASTER_PORT. A rank that is gone breaks the connection, and
-the program ends with the error: Intertie then ends the other ranks. Without Intertie there is one.
+The ranks rendezvous at MASTER_ADDR and MASTER_PORT. If a rank dies, its connection breaks and the
+program fails; Intertie then stops the other ranks. Outside Intertie, there is a single rank.
 """
 
 import os
@@ -14,7 +14,7 @@ WAIT_TIMEOUT_S = 60.0
 
 
 class Ranks:
-    """All ranks, connected."""
+    """The connections between this rank and the others."""
 
     def __init__(self) -> None:
         self.rank = int(os.environ.get("INTERTIE_NODE_RANK", "0"))
@@ -22,41 +22,41 @@ class Ranks:
         self._others: list[socket.socket] = []
         if self.count == 1:
             return
-        place = os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"])
+        address = os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"])
         if self.rank:
-            self._others = [_dial(place)]
+            self._others = [_connect(address)]
             self._others[0].sendall(bytes([self.rank]))
             return
-        found = {}
-        with socket.create_server(place, backlog=self.count) as door:
-            door.settimeout(WAIT_TIMEOUT_S)
-            while len(found) < self.count - 1:
-                other, _ = door.accept()
-                found[_receive(other, 1)[0]] = other
-        self._others = [found[rank] for rank in sorted(found)]
+        connections = {}
+        with socket.create_server(address, backlog=self.count) as listener:
+            listener.settimeout(WAIT_TIMEOUT_S)
+            while len(connections) < self.count - 1:
+                other, _ = listener.accept()
+                connections[_receive(other, 1)[0]] = other
+        self._others = [connections[rank] for rank in sorted(connections)]
 
-    def mean(self, mine: np.ndarray) -> np.ndarray:
-        """The average of an array over all ranks; each rank gets the very same bits."""
+    def mean(self, local: np.ndarray) -> np.ndarray:
+        """Return the mean of an array across all ranks. Every rank gets identical bits."""
         if self.count == 1:
-            return mine
+            return local
         if self.rank:
-            self._others[0].sendall(mine.tobytes())
-            return _array(self._others[0], mine)
-        total = mine.copy()
-        for other in self._others:  # in the order of their ranks: sums of floats depend on it
-            total += _array(other, mine)
+            self._others[0].sendall(local.tobytes())
+            return _array(self._others[0], local)
+        total = local.copy()
+        for other in self._others:  # Use rank order, because floating-point sums depend on it.
+            total += _array(other, local)
         total /= self.count
         for other in self._others:
             other.sendall(total.tobytes())
         return total
 
 
-def _dial(place: tuple[str, int]) -> socket.socket:
-    """The first rank may start a little later than this one."""
+def _connect(address: tuple[str, int]) -> socket.socket:
+    """Connect to rank 0, retrying because it may start later than this rank."""
     give_up_at = time.monotonic() + WAIT_TIMEOUT_S
     while True:
         try:
-            return socket.create_connection(place, timeout=WAIT_TIMEOUT_S)
+            return socket.create_connection(address, timeout=WAIT_TIMEOUT_S)
         except OSError:
             if time.monotonic() > give_up_at:
                 raise
@@ -72,6 +72,6 @@ def _receive(other: socket.socket, size: int) -> bytes:
     while len(data) < size:
         part = other.recv(size - len(data))
         if not part:
-            raise ConnectionError("another rank is gone")
+            raise ConnectionError("another rank disconnected")
         data += part
     return bytes(data)

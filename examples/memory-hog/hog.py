@@ -1,7 +1,7 @@
-"""Ask for more and more memory, and use it, until the task's limit ends it.
+"""Allocate memory step by step until the task's memory limit kills the process.
 
-Blocks are filled with random bytes, so that no page can be shared, compressed or left untouched. If
-nothing stops it, it stops itself at the ceiling: a missing limit must not take the machine down.
+Blocks are filled with random bytes, so no page can be shared, compressed or left untouched. The
+program stops at a ceiling, so that a missing limit cannot take the machine down.
 """
 
 import argparse
@@ -13,7 +13,7 @@ MIB = 1 << 20
 
 
 def main() -> int:
-    """Grow step by step; 0 is never returned."""
+    """Allocate until killed. Return 3 if the ceiling is reached."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--step", type=int, default=6, metavar="MIB")
     parser.add_argument("--pause", type=float, default=0.15, metavar="SECONDS")

@@ -1,8 +1,7 @@
 """Solve -u_xx - u_yy = f on the unit square by Jacobi iteration; check the order of convergence.
 
-f is chosen so that u = sin(pi x) sin(pi y) is the exact solution. The five-point stencil is of
-second order: halving the grid width must divide the error by four. If it does not, the program
-exits with 1.
+f is chosen so that u = sin(pi x) sin(pi y) is the exact solution. The five-point stencil is
+second-order, so halving the grid width must divide the error by four. Otherwise the exit code is 1.
 """
 
 import argparse
@@ -16,14 +15,14 @@ from pathlib import Path
 
 import numpy as np
 
-CHECK_EVERY = 500  # iterations between two looks at the residual
-TOLERANCE = 1e-7  # of the residual, relative to that of u = 0
+CHECK_EVERY = 500  # Iterations between residual checks.
+TOLERANCE = 1e-7  # Target residual, relative to the residual of u = 0.
 ORDER_BOUNDS = (1.9, 2.1)
 
 
 @dataclass(frozen=True)
 class Solution:
-    """What one grid gave: cells per side, iterations, relative residual, largest error."""
+    """The result for one grid. `cells` is per side and `residual` is relative."""
 
     cells: int
     iterations: int
@@ -32,7 +31,7 @@ class Solution:
 
 
 def residual(u: np.ndarray, source: np.ndarray) -> float:
-    """Largest defect of the discrete equation, in units of h^2 f."""
+    """Return the maximum residual of the discrete equation, in units of h^2 f."""
     around = u[2:, 1:-1] + u[:-2, 1:-1] + u[1:-1, 2:] + u[1:-1, :-2]
     return float(np.abs(source - 4.0 * u[1:-1, 1:-1] + around).max())
 
@@ -57,12 +56,12 @@ def solve(cells: int) -> Solution:
 
 
 def order(coarse: Solution, fine: Solution) -> float:
-    """Observed order of convergence between two grids."""
+    """Return the observed order of convergence between two grids."""
     return math.log(coarse.max_error / fine.max_error) / math.log(fine.cells / coarse.cells)
 
 
 def main() -> int:
-    """Solve on each grid, write the figures, fail if the order is not that of the method."""
+    """Solve on each grid and write the results. Fail unless convergence is second-order."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--grids", type=int, nargs="+", default=[32, 64, 128, 192])
     options = parser.parse_args()
@@ -71,7 +70,7 @@ def main() -> int:
         solutions.append(solve(cells))
         print(solutions[-1], flush=True)
     orders = [order(coarse, fine) for coarse, fine in pairwise(solutions)]
-    converged = all(ORDER_BOUNDS[0] <= found <= ORDER_BOUNDS[1] for found in orders)
+    converged = all(ORDER_BOUNDS[0] <= value <= ORDER_BOUNDS[1] for value in orders)
 
     out = Path(os.environ.get("INTERTIE_OUTPUT_DIR", "out"))
     out.mkdir(parents=True, exist_ok=True)
@@ -81,7 +80,7 @@ def main() -> int:
         "converged": converged,
     }
     (out / "result.json").write_text(json.dumps(result, indent=2) + "\n")
-    print(f"observed orders {[round(found, 3) for found in orders]}", flush=True)
+    print(f"observed orders {[round(value, 3) for value in orders]}", flush=True)
     return 0 if converged else 1
 
 

@@ -1,7 +1,7 @@
-"""Bootstrap the mean of a column of measurements; the task asks for a column that is not there.
+"""Bootstrap the mean of a column of measurements. The example task misspells the column name.
 
-The mistake is the task's own (a misspelt name), and it shows only after the slow part, as it would
-in life: an exception, a traceback on stderr, exit code 1, and the promised output is missing.
+As often happens in practice, the mistake shows only after the slow computation. The result is a
+traceback on stderr, exit code 1 and a missing output.
 """
 
 import argparse
@@ -16,7 +16,7 @@ Means = dict[str, list[float]]
 
 
 def measurements(count: int) -> dict[str, list[float]]:
-    """A year of made-up but deterministic weather."""
+    """Return deterministic synthetic weather data."""
     source = random.Random(7)
     return {
         "temperature": [source.gauss(11.0, 8.0) for _ in range(count)],
@@ -25,7 +25,7 @@ def measurements(count: int) -> dict[str, list[float]]:
 
 
 def bootstrap(table: dict[str, list[float]], seconds: float) -> Means:
-    """Means of resampled columns, as many as fit in the time given."""
+    """Return the means of as many resamples as fit in the given time."""
     source = random.Random(11)
     means: Means = {name: [] for name in table}
     end = time.monotonic() + seconds

@@ -308,7 +308,7 @@ class Client(ServiceClient):
 
     async def list_tasks(
         self,
-        filter: str = "",  # noqa: A002 - AIP-160's word
+        filter: str = "",  # noqa: A002 - the AIP-160 name
         *,
         limit: int | None = None,
     ) -> AsyncIterator[Task]:
@@ -326,7 +326,7 @@ class Client(ServiceClient):
             if limit is not None and (limit := limit - len(page.tasks)) <= 0:
                 return
 
-    async def count_tasks(self, filter: str = "") -> int:  # noqa: A002 - AIP-160's word
+    async def count_tasks(self, filter: str = "") -> int:  # noqa: A002 - the AIP-160 name
         """Return the number of the project's tasks that match an AIP-160 filter."""
         request = pb.ListTasksRequest(parent=self._parent, filter=filter, count_only=True)
         return sum([page.count async for page in self._pages("ListTasks", request)])

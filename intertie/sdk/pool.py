@@ -238,5 +238,5 @@ class PoolClient(ServiceClient):
         response = await self._unary("CreateAdjustment", request)
         return str(response.rid)
 
-    async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - the method's answer
+    async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self.connection.unary(PoolServiceStub, method, request)

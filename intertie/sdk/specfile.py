@@ -227,7 +227,7 @@ class _Converter:
     def __init__(self, violations: Violations) -> None:
         self._violations = violations
 
-    def value(self, hint: Any, node: Node, path: str) -> Any:  # noqa: ANN401 - as the hint says
+    def value(self, hint: Any, node: Node, path: str) -> Any:  # noqa: ANN401 - the hinted type
         origin = get_origin(hint)
         if origin in (Union, types.UnionType):
             if node.value is None:

@@ -35,13 +35,13 @@ class SyncClient:
         endpoint: Endpoint | None = None,
         *,
         factory: Callable[[], Client] | None = None,
-        **options: Any,  # noqa: ANN401 - as of Client
+        **options: Any,  # noqa: ANN401 - forwarded
     ) -> None:
         assert (endpoint is None) is not (factory is None), "pass either endpoint or factory"
         self._start(factory or (lambda: Client(cast(Endpoint, endpoint), **options)))
 
     @classmethod
-    def from_context(cls, name: str = "", *, config: Path | None = None, **options: Any) -> Self:  # noqa: ANN401 - as of Client
+    def from_context(cls, name: str = "", *, config: Path | None = None, **options: Any) -> Self:  # noqa: ANN401 - forwarded
         """Create a client from a context. See `Client.from_context`."""
         return cls(factory=lambda: Client.from_context(name, config=config, **options))
 
@@ -71,7 +71,7 @@ class SyncClient:
             return attribute
 
         @wraps(attribute)
-        def call(*arguments: Any, **options: Any) -> Any:  # noqa: ANN401 - as of the method
+        def call(*arguments: Any, **options: Any) -> Any:  # noqa: ANN401 - forwarded
             result = attribute(*arguments, **options)
             if iscoroutine(result):
                 return self._run(result)

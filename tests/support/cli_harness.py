@@ -1,7 +1,7 @@
-"""A real replica and a scripted region in a thread of their own; the command line beside them.
+"""Run a real federation replica and a fake region for CLI and SDK tests.
 
-The command line and the client run their own event loops, as for a user, so the servers have
-another one. One federation serves a module: tests tell their tasks apart by name.
+The servers run on an event loop in a background thread, because the CLI starts its own loop. One
+federation serves a whole test module, so each test uses distinct task names.
 """
 
 import asyncio
@@ -52,8 +52,8 @@ HEARTBEAT_S = 0.5
 NOOP = 'name: {name}\nrun: {{command: ["true"]}}\n'
 
 
-class Background:
-    """An event loop in a thread."""
+class BackgroundLoop:
+    """An event loop in a background thread."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -82,7 +82,7 @@ PRICES = {
 
 @dataclass
 class MeteringLog:
-    """The region's log: leaves sealed as a sequencer would, pushed and cosigned for real."""
+    """A region's metering log, which tests fill and push to the real federation for cosigning."""
 
     origin: str = "intertie.example/region/eu/metering"
     leaves: list[bytes] = field(default_factory=list)
@@ -101,10 +101,14 @@ class MeteringLog:
         return seq
 
     def usage(self, run: FakeRun, quantity: int, interval: int = 1, **changes: Any) -> int:
-        """A record of held cores under the run's real grant, ten minutes ago."""
+        """Append a CPU usage record under the run's real grant, dated in the previous hour."""
         name = TaskName.parse(run.task)
         start_ms = (SystemClock().now().utc_ms // HOUR_MS - 1) * HOUR_MS + interval * 60_000
-        who = {"project": name.project, "payer": name.project, "grant_sha256": run.grant_sha256}
+        ownership = {
+            "project": name.project,
+            "payer": name.project,
+            "grant_sha256": run.grant_sha256,
+        }
         key = records.RunKey(
             region="eu",
             principal="p-1",
@@ -112,7 +116,7 @@ class MeteringLog:
             run=str(run.token),
             rank=0,
             node="n1",
-            **(who | changes),
+            **(ownership | changes),
         )
         span = records.Span(start_ms, start_ms + 60_000, 60_000)
         body = records.usage(
@@ -121,7 +125,7 @@ class MeteringLog:
         return self.append(body)
 
     async def publish(self, channel: grpc.aio.Channel) -> None:
-        """Push what is new, and have the checkpoint cosigned."""
+        """Push the new entries and request a cosigned checkpoint."""
         stub = MeteringServiceStub(channel)
         entries = self.leaves[self.cosigned :]
         push = pb.PushEntriesRequest(origin=self.origin, start=self.cosigned, entries=entries)
@@ -132,21 +136,21 @@ class MeteringLog:
         head = Checkpoint(self.origin, size, CompactRange().extend(hashes).root())
         proof = consistency_proof(node, self.cosigned, size)
         body = build_request(self.cosigned, proof, sign(head, self.signer))
-        answer = await stub.AddLogCheckpoint(pb.AddLogCheckpointRequest(body=body))
-        assert answer.status == 200, answer
+        response = await stub.AddLogCheckpoint(pb.AddLogCheckpointRequest(body=body))
+        assert response.status == 200, response
         self.cosigned = size
 
 
 @dataclass
-class Place:
-    """The federation with its region, and everything that a test does to them."""
+class CliHarness:
+    """Controls the federation and its fake region, and runs CLI commands against them."""
 
     pki: FederationPki
     path: Path
-    background: Background
+    background: BackgroundLoop
     application: Application | None = None
     region: FakeRegion | None = None
-    living: "asyncio.Task[None] | None" = None
+    heartbeat_task: "asyncio.Task[None] | None" = None
     port: str = "127.0.0.1:0"
     identities: dict[str, Path] = field(default_factory=dict)
     log: MeteringLog = field(default_factory=MeteringLog)
@@ -178,16 +182,16 @@ class Place:
         self.background.run(self._stop())
 
     async def _stop(self) -> None:
-        if self.living is not None:
-            self.living.cancel()
-            await asyncio.gather(self.living, return_exceptions=True)
+        if self.heartbeat_task is not None:
+            self.heartbeat_task.cancel()
+            await asyncio.gather(self.heartbeat_task, return_exceptions=True)
         if self.region is not None:
             await self.region.detach()
         assert self.application is not None
         await self.application.stop()
 
     def attach(self) -> None:
-        """(Re-)attach the region, with the runs that it has."""
+        """Connect or reconnect the region, keeping its runs."""
         self.background.run(self._attach())
 
     async def _attach(self) -> None:
@@ -209,10 +213,10 @@ class Place:
             )
         self.region.channel = channel
         await self.region.attach()
-        self.living = asyncio.create_task(self._live())
+        self.heartbeat_task = asyncio.create_task(self._send_heartbeats())
 
-    async def _live(self) -> None:
-        """Renew the lease and the summary, as a region does."""
+    async def _send_heartbeats(self) -> None:
+        """Renew the lease and send summaries periodically, like a real region."""
         assert self.region is not None
         for seq in count(2):
             await let_pass(HEARTBEAT_S, "the heartbeat of a region")
@@ -226,16 +230,16 @@ class Place:
 
     # --- the region ------------------------------------------------------------------------------
 
-    def run_of(self, task: str, n: int = 0) -> FakeRun:
+    def wait_for_run(self, task: str, n: int = 0) -> FakeRun:
         assert self.region is not None
         return self.background.run(self.region.run_of(task, n))
 
     def write(self, task: str, stream: str, data: bytes) -> None:
-        """Let the task have written so much in all."""
+        """Set the complete content of one of the task's logs or outputs."""
         assert self.region is not None
         self.region.logs[task, stream] = data
 
-    def tell(self, task: str, **changes: Any) -> None:
+    def report(self, task: str, **changes: Any) -> None:
         assert self.region is not None
         self.background.run(self.region.report(task, **changes))
 
@@ -250,11 +254,11 @@ class Place:
             self.write(task, path, data)
             digest = hashlib.sha256(data).hexdigest()
             files.append(StoredFile(path=path, sha256=digest, size=len(data)))
-        self.run_of(task)
-        self.tell(task, state=RunState.ENDED, outcome=outcome, outputs=tuple(files))
+        self.wait_for_run(task)
+        self.report(task, state=RunState.ENDED, outcome=outcome, outputs=tuple(files))
 
     def publish(self) -> None:
-        """Bring the log's new leaves to the federation."""
+        """Push the new metering entries to the federation."""
         assert self.region is not None
         self.background.run(self.log.publish(self.region.channel))
 
@@ -269,6 +273,11 @@ class Place:
         context = Context(name="test", endpoint=self.port, identity=str(self.identity(identity)))
         return Contexts(self.path / "config.toml", "test", {"test": context})
 
+    @property
+    def attached_region(self) -> FakeRegion:
+        assert self.region is not None, "call attach() first"
+        return self.region
+
     def cli(
         self,
         *arguments: str,
@@ -276,18 +285,18 @@ class Place:
         stdin: str = "",
         config: Path | None = None,
     ) -> Result:
-        """Run the command line in this process, with an identity or with a configuration."""
-        own = self.path / f"config-{identity.replace('/', '-').replace(':', '-')}.toml"
-        Contexts(own, "test", self.contexts(identity).by_name).save()
-        environment = {"INTERTIE_CONFIG": str(config or own)}
-        # In a thread: asyncio.run would forget the loop that pytest-asyncio keeps for the main one.
+        """Run the CLI in this process, with an identity or a configuration file."""
+        default_config = self.path / f"config-{identity.replace('/', '-').replace(':', '-')}.toml"
+        Contexts(default_config, "test", self.contexts(identity).by_name).save()
+        environment = {"INTERTIE_CONFIG": str(config or default_config)}
+        # Use a thread, because asyncio.run would unset pytest-asyncio's loop in the main thread.
         invoked = self.commands.submit(
             CliRunner().invoke, app, list(arguments), input=stdin, env=environment
         )
         return invoked.result(60)
 
     def ok(self, *arguments: str, **options: Any) -> str:
-        """Run the command line, which must succeed, and return its stdout."""
+        """Run the CLI, assert that it succeeds and return its stdout."""
         result = self.cli(*arguments, **options)
         assert result.exit_code == 0, result.output
         return result.stdout
@@ -301,17 +310,17 @@ class Place:
         return str(path)
 
     def submit(self, name: str, *arguments: str, text: str = NOOP) -> str:
-        """Submit a task by the command line and return its full name."""
+        """Submit a task with the CLI and return its full name."""
         return self.ok("submit", self.task_file(name, text), "-q", *arguments).strip()
 
-    def settled(self, task: str) -> dict[str, Any]:
+    def wait_until_final(self, task: str) -> dict[str, Any]:
         """Wait until the task is in a final state."""
 
         def final() -> dict[str, Any] | None:
-            shown: dict[str, Any] = self.json("task", "show", task)
-            state = shown["state"].removeprefix("TASK_STATE_")
-            return shown if state in ("SUCCEEDED", "FAILED", "CANCELLED") else None
+            task_json: dict[str, Any] = self.json("task", "show", task)
+            state = task_json["state"].removeprefix("TASK_STATE_")
+            return task_json if state in ("SUCCEEDED", "FAILED", "CANCELLED") else None
 
-        found = eventually_sync(final, what=f"the end of {task}")
-        assert found is not None
-        return found
+        final_task = eventually_sync(final, what=f"the end of {task}")
+        assert final_task is not None
+        return final_task

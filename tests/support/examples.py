@@ -1,4 +1,4 @@
-"""Run an example as a task would be run, without Intertie: its environment, its own copy."""
+"""Run a copy of an example with a task's environment, but without Intertie."""
 
 import os
 import signal
@@ -15,8 +15,8 @@ EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
 
 @dataclass
-class Task:
-    """One example laid out in a directory, with its task environment; can be run more than once."""
+class ExampleTask:
+    """An example copied into a task directory. It can be run several times."""
 
     directory: Path
     started: list[subprocess.Popen[str]] = field(default_factory=list)
@@ -39,7 +39,7 @@ class Task:
         return loaded
 
     def environment(self, index: int | None) -> dict[str, str]:
-        """Nothing of this process's environment but what a program needs to start."""
+        """Return the task's environment. Nothing is inherited from the test process."""
         values = {
             "PATH": f"{Path(sys.executable).parent}:{os.defpath}",
             "PYTHONDONTWRITEBYTECODE": "1",
@@ -59,7 +59,7 @@ class Task:
     def start(
         self, *arguments: str, index: int | None = None, extra: dict[str, str] | None = None
     ) -> subprocess.Popen[str]:
-        """Start the task's own command; `arguments` come last and so win over those in the file."""
+        """Start the task's command. `arguments` are appended, so they override earlier options."""
         process = subprocess.Popen(
             [*self.spec["run"]["command"], *arguments],
             cwd=self.work,
@@ -74,7 +74,7 @@ class Task:
     def run(
         self, *arguments: str, index: int | None = None, extra: dict[str, str] | None = None
     ) -> subprocess.CompletedProcess[str]:
-        """Run the task to its end."""
+        """Run the task to completion."""
         process = self.start(*arguments, index=index, extra=extra)
         out, err = process.communicate(timeout=90)
         return subprocess.CompletedProcess(process.args, process.returncode, out, err)
@@ -86,4 +86,4 @@ class Task:
             process.communicate()
 
 
-LayOutTask = Callable[[str, str], Task]
+CopyExample = Callable[[str, str], ExampleTask]

@@ -54,7 +54,7 @@ def page() -> str:
         "",
         "## Reason codes of `metering verify`",
         "",
-        ", ".join(f"`{fault}`" for fault in ErrorCode) + ".",
+        ", ".join(f"`{code}`" for code in ErrorCode) + ".",
         "",
     ]
     return "\n".join(lines)

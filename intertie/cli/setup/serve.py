@@ -130,7 +130,7 @@ def _probe(directory: Path) -> dict[str, Any]:
     return probes
 
 
-def _format_probe(probe: Any, *, wide: bool) -> str:  # noqa: ANN401 - whatever a probe tells
+def _format_probe(probe: Any, *, wide: bool) -> str:  # noqa: ANN401 - any JSON value
     if not isinstance(probe, dict) or "value" not in probe:
         return json.dumps(probe, ensure_ascii=False)
     value = probe["value"]

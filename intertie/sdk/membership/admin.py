@@ -214,8 +214,8 @@ class AdminClient(ServiceClient):
         )
         return DRAIN.from_pb(await self._region("CancelDrain", request))
 
-    async def _enrollment(self, method: str, request: object) -> Any:  # noqa: ANN401 - its answer
+    async def _enrollment(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self.connection.unary(EnrollmentServiceStub, method, request)
 
-    async def _region(self, method: str, request: object) -> Any:  # noqa: ANN401 - its answer
+    async def _region(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self.connection.unary(RegionServiceStub, method, request)

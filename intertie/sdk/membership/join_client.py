@@ -149,7 +149,7 @@ class JoinClient:
         stub = RegionalEnrollmentServiceStub(self._channel)
         return ENROLLMENT.from_pb(await self._call(stub.Enroll(request)))
 
-    async def _call(self, call: Any) -> Any:  # noqa: ANN401 - the method's answer
+    async def _call(self, call: Any) -> Any:  # noqa: ANN401 - response message
         try:
             return await call
         except grpc.aio.AioRpcError as failure:

@@ -88,5 +88,5 @@ class OperatorClient(ServiceClient):
         """Return a new certificate for the operator, given a PEM certificate signing request."""
         return CREDENTIALS.from_pb(await self._unary("Renew", pb.RenewRequest(csr_pem=csr_pem)))
 
-    async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - its answer
+    async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self.connection.unary(EnrollmentServiceStub, method, request)

@@ -148,7 +148,7 @@ class MeteringClient:
         response = await self._unary("GetStatement", request)
         return SignedStatement(bytes(response.statement), bytes(response.envelope))
 
-    async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - the method's answer
+    async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self._connection.unary(MeteringServiceStub, method, request)
 
 

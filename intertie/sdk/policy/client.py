@@ -100,5 +100,5 @@ class PolicyClient(ServiceClient):
         changes = tuple(CHANGE.from_pb(change) for change in response.changes)
         return Rehearsal(changes, response.total, response.tasks)
 
-    async def _call(self, method: str, request: object) -> Any:  # noqa: ANN401 - its answer
+    async def _call(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self.connection.unary(PolicyServiceStub, method, request)

@@ -1,4 +1,4 @@
-"""The client over connections that break: nothing missed, nothing done twice, bytes in order."""
+"""The SDK client over unreliable connections: nothing is lost, duplicated or reordered."""
 
 import asyncio
 import hashlib
@@ -19,7 +19,7 @@ from intertie.sdk.connection import Timeouts
 from intertie.sdk.specfile import spec_from_dict
 from intertie.sdk.sync import SyncClient
 from intertie.values import changed
-from tests.support.cli_harness import Place
+from tests.support.cli_harness import CliHarness
 from tests.support.fault_proxy import FaultProxy
 from tests.support.pki import Forgery
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
@@ -34,41 +34,46 @@ async def task_names(client: Client, name: str) -> list[str]:
 
 
 @pytest.fixture
-def proxy(place: Place) -> Iterator[FaultProxy]:
-    """A proxy before the federation, on the servers' loop."""
-    proxy = FaultProxy(place.port)
-    place.background.run(proxy.open())
+def proxy(harness: CliHarness) -> Iterator[FaultProxy]:
+    """A fault-injecting proxy in front of the federation, on the servers' event loop."""
+    proxy = FaultProxy(harness.port)
+    harness.background.run(proxy.open())
     yield proxy
-    place.background.run(proxy.disconnect())
+    harness.background.run(proxy.disconnect())
 
 
-def through(place: Place, proxy: FaultProxy, **options: Any) -> Client:
-    """A client that dials the proxy."""
-    direct = place.contexts().get("test").federation()
+def proxied_client(harness: CliHarness, proxy: FaultProxy, **options: Any) -> Client:
+    """Return a client that connects through the proxy."""
+    direct = harness.contexts().get("test").federation()
     options.setdefault("timeouts", Timeouts(retry_s=15.0, stream_s=20.0))
     return Client(replace(direct, target=proxy.endpoint), **options)
 
 
-async def test_a_create_whose_answer_was_lost_is_retried_into_the_same_task(
-    place: Place, proxy: FaultProxy
+async def test_create_retry_after_lost_response_returns_same_task(
+    harness: CliHarness, proxy: FaultProxy
 ) -> None:
     retried: list[IntertieError] = []
-    async with through(place, proxy, on_retry=retried.append) as client, place.client() as direct:
+    async with (
+        proxied_client(harness, proxy, on_retry=retried.append) as client,
+        harness.client() as direct,
+    ):
         await client.validate_task(spec("warm-up"))
         proxy.muted = True
         creating = asyncio.create_task(client.create_task(spec("answer-lost")))
         await eventually(lambda: task_names(direct, "answer-lost"))
-        await asyncio.to_thread(place.background.run, proxy.disconnect())
+        await asyncio.to_thread(harness.background.run, proxy.disconnect())
         proxy.muted = False
-        await asyncio.to_thread(place.background.run, proxy.open())
+        await asyncio.to_thread(harness.background.run, proxy.open())
         task = await creating
         assert await task_names(direct, "answer-lost") == [str(task.name)]
         assert retried
         assert retried[0].entry.code == "UNAVAILABLE"
 
 
-async def test_a_watch_sees_every_change_once_over_cuts(place: Place, proxy: FaultProxy) -> None:
-    async with through(place, proxy) as client, place.client() as direct:
+async def test_watch_delivers_each_change_once_across_disconnects(
+    harness: CliHarness, proxy: FaultProxy
+) -> None:
+    async with proxied_client(harness, proxy) as client, harness.client() as direct:
         task = await direct.create_task(spec("watched-over-cuts"))
         name = str(task.name)
         seen: list[TaskState] = []
@@ -76,10 +81,10 @@ async def test_a_watch_sees_every_change_once_over_cuts(place: Place, proxy: Fau
         async with aclosing(watching) as batches:
             first = await anext(batches)
             assert [str(task.name) for task in first.tasks] == [name]
-            await asyncio.to_thread(place.background.run, proxy.disconnect())
-            await asyncio.to_thread(place.end, name)
+            await asyncio.to_thread(harness.background.run, proxy.disconnect())
+            await asyncio.to_thread(harness.end, name)
             await eventually(lambda: _is_final(direct, name))
-            await asyncio.to_thread(place.background.run, proxy.open())
+            await asyncio.to_thread(harness.background.run, proxy.open())
             states = [task.state for task in first.tasks]
             async for batch in batches:
                 seen += [event.after for event in batch.events]
@@ -95,17 +100,17 @@ async def _is_final(client: Client, name: str) -> bool:
     return (await client.get_task(name)).is_final
 
 
-async def test_waiting_goes_on_over_a_restart_of_the_federation(place: Place) -> None:
-    async with place.client() as client:
+async def test_wait_survives_federation_restart(harness: CliHarness) -> None:
+    async with harness.client() as client:
         task = await client.create_task(spec("over-a-restart"))
         name = str(task.name)
-        await asyncio.to_thread(place.run_of, name)
+        await asyncio.to_thread(harness.wait_for_run, name)
         waiting = asyncio.create_task(client.wait(name))
         await eventually(lambda: _is_running(client, name))
-        await asyncio.to_thread(place.stop)
-        await asyncio.to_thread(place.start)
-        await asyncio.to_thread(place.attach)
-        await asyncio.to_thread(place.end, name)
+        await asyncio.to_thread(harness.stop)
+        await asyncio.to_thread(harness.start)
+        await asyncio.to_thread(harness.attach)
+        await asyncio.to_thread(harness.end, name)
         assert (await asyncio.wait_for(waiting, WAIT_TIMEOUT_S)).state is TaskState.SUCCEEDED
 
 
@@ -113,43 +118,43 @@ async def _is_running(client: Client, name: str) -> bool:
     return (await client.get_task(name)).state is TaskState.RUNNING
 
 
-async def test_a_followed_log_goes_on_at_the_next_byte_after_a_cut(
-    place: Place, proxy: FaultProxy
+async def test_followed_log_resumes_at_next_byte_after_disconnect(
+    harness: CliHarness, proxy: FaultProxy
 ) -> None:
-    async with through(place, proxy) as client:
+    async with proxied_client(harness, proxy) as client:
         name = str((await client.create_task(spec("log-over-cuts"))).name)
-        await asyncio.to_thread(place.run_of, name)
+        await asyncio.to_thread(harness.wait_for_run, name)
         data = bytes(range(256)) * 4000
-        place.write(name, "stdout", data[:300_000])
+        harness.write(name, "stdout", data[:300_000])
         got = bytearray()
         async with aclosing(client.follow_logs(name, ["stdout"])) as chunks:
             async for chunk in chunks:
                 assert chunk.offset == len(got)
                 got += chunk.data
                 if len(got) == 300_000:
-                    await asyncio.to_thread(place.background.run, proxy.disconnect())
-                    place.write(name, "stdout", data)
-                    await asyncio.to_thread(place.end, name)
-                    await asyncio.to_thread(place.background.run, proxy.open())
+                    await asyncio.to_thread(harness.background.run, proxy.disconnect())
+                    harness.write(name, "stdout", data)
+                    await asyncio.to_thread(harness.end, name)
+                    await asyncio.to_thread(harness.background.run, proxy.open())
         assert bytes(got) == data
 
 
-async def test_an_upload_goes_on_after_a_cut_and_skips_what_is_there(
-    place: Place, proxy: FaultProxy, tmp_path: Path
+async def test_upload_resumes_after_disconnect_and_skips_existing_blobs(
+    harness: CliHarness, proxy: FaultProxy, tmp_path: Path
 ) -> None:
     file = tmp_path / "weights.bin"
     file.write_bytes(hashlib.sha256(b"seed").digest() * 250_000)
     digest = hashlib.sha256(file.read_bytes()).hexdigest()
     ref = FileRef(path="weights.bin", sha256=digest, size=file.stat().st_size)
     cut = False
-    async with through(place, proxy) as client:
+    async with proxied_client(harness, proxy) as client:
 
         def on_progress(progress: Progress) -> None:
             nonlocal cut
             if not cut and progress.done > 2_000_000:
                 cut = True
-                place.background.run(proxy.disconnect())
-                place.background.run(proxy.open())
+                harness.background.run(proxy.disconnect())
+                harness.background.run(proxy.open())
 
         uploader = Uploader(client.connection, on_progress)
         assert await uploader.upload({ref: file}) == ref.size
@@ -157,23 +162,23 @@ async def test_an_upload_goes_on_after_a_cut_and_skips_what_is_there(
         assert await Uploader(client.connection).upload({ref: file}) == 0
 
 
-async def test_a_file_that_changes_while_it_is_uploaded_is_named(
-    place: Place, tmp_path: Path
+async def test_upload_reports_file_modified_during_upload(
+    harness: CliHarness, tmp_path: Path
 ) -> None:
     file = tmp_path / "data.bin"
     file.write_bytes(b"what was hashed")
     ref = FileRef(path="data.bin", sha256=hashlib.sha256(b"else").hexdigest(), size=15)
-    async with place.client() as client:
+    async with harness.client() as client:
         with pytest.raises(IntertieError, match=r"data\.bin changed while") as caught:
             await Uploader(client.connection).upload({ref: file})
         assert caught.value.reason is Reason.DIGEST_MISMATCH
 
 
-async def test_many_tasks_come_back_in_order_and_a_replay_makes_no_others(place: Place) -> None:
+async def test_batch_create_is_ordered_and_idempotent(harness: CliHarness) -> None:
     nowhere = Placement(only=("mars",))
     specs = [changed(spec(f"batch-{n}"), placement=nowhere) for n in range(1_100)]
     ids = [f"00000000-0000-7000-8000-{n:012x}" for n in range(1_100)]
-    async with place.client() as client:
+    async with harness.client() as client:
         first = await client.create_tasks(specs, request_ids=ids)
         again = await client.create_tasks(specs, request_ids=ids)
         assert [created.task for created in first] == [created.task for created in again]
@@ -183,26 +188,26 @@ async def test_many_tasks_come_back_in_order_and_a_replay_makes_no_others(place:
         assert task.spec.name == "batch-777"
 
 
-async def test_a_bad_item_of_a_batch_fails_alone(place: Place) -> None:
+async def test_invalid_batch_item_fails_alone(harness: CliHarness) -> None:
     bad = changed(spec("bad-item"), array=-1)
-    async with place.client() as client:
+    async with harness.client() as client:
         good, refused = await client.create_tasks([spec("good-item"), bad])
         assert good.task
         assert refused.error is not None
         assert refused.error.fields[0].field == "array"
 
 
-async def test_request_ids_are_made_in_the_order_of_time(place: Place) -> None:
-    async with place.client() as client:
+async def test_request_ids_are_time_ordered(harness: CliHarness) -> None:
+    async with harness.client() as client:
         tasks = [await client.create_task(spec("in-order")) for _ in range(3)]
     ids = [task.request_id for task in tasks]
     assert ids == sorted(ids)
     assert all(id_[14] == "7" for id_ in ids)
 
 
-async def test_a_reused_request_id_with_another_spec_is_a_conflict(place: Place) -> None:
+async def test_request_id_reused_with_other_spec_is_conflict(harness: CliHarness) -> None:
     id_ = "00000000-0000-7000-8000-aaaaaaaaaaaa"
-    async with place.client() as client:
+    async with harness.client() as client:
         task = await client.create_task(spec("once"), request_id=id_)
         assert (await client.create_task(spec("once"), request_id=id_)).name == task.name
         with pytest.raises(IntertieError) as caught:
@@ -210,8 +215,8 @@ async def test_a_reused_request_id_with_another_spec_is_a_conflict(place: Place)
         assert caught.value.reason is Reason.REQUEST_ID_REUSED
 
 
-async def test_an_unreachable_server_is_told_after_the_patience_with_a_remedy(place: Place) -> None:
-    endpoint = replace(place.contexts().get("test").federation(), target="127.0.0.1:1")
+async def test_unreachable_server_raises_after_retry_timeout(harness: CliHarness) -> None:
+    endpoint = replace(harness.contexts().get("test").federation(), target="127.0.0.1:1")
     async with Client(endpoint, timeouts=Timeouts(retry_s=0.3)) as client:
         with pytest.raises(IntertieError) as caught:
             await client.get_region("eu")
@@ -219,26 +224,26 @@ async def test_an_unreachable_server_is_told_after_the_patience_with_a_remedy(pl
     assert "Check the address" in caught.value.remedy
 
 
-async def test_an_ended_certificate_is_named_before_any_call(place: Place) -> None:
-    uri = f"spiffe://{place.pki.trust_domain}/project/demo/old"
-    path = place.pki.forge(Forgery([uri], starts_in_ms=-7_200_000, expires_in_ms=-3_600_000))
-    endpoint = replace(place.contexts().get("test").federation(), identity=path)
+async def test_expired_certificate_is_reported_before_any_call(harness: CliHarness) -> None:
+    uri = f"spiffe://{harness.pki.trust_domain}/project/demo/old"
+    path = harness.pki.forge(Forgery([uri], starts_in_ms=-7_200_000, expires_in_ms=-3_600_000))
+    endpoint = replace(harness.contexts().get("test").federation(), identity=path)
     with pytest.raises(IntertieError) as caught:
         Client(endpoint)
     assert caught.value.reason is Reason.CERTIFICATE_EXPIRED
     assert str(path) in caught.value.message
 
 
-def test_the_client_without_asyncio_does_the_same(place: Place, tmp_path: Path) -> None:
-    endpoint = place.contexts().get("test").federation()
+def test_sync_client_supports_full_task_lifecycle(harness: CliHarness, tmp_path: Path) -> None:
+    endpoint = harness.contexts().get("test").federation()
     with SyncClient(endpoint) as client:
         task = client.create_task(spec_from_dict({"name": "sync", "run": {"command": ["true"]}}))
         name = str(task.name)
         assert client.project == "demo"
         assert name in [str(listed.name) for listed in client.list_tasks()]
-        place.run_of(name)
-        place.write(name, "stdout", b"in sync\n")
-        place.end(name, outputs={"o.txt": b"out"})
+        harness.wait_for_run(name)
+        harness.write(name, "stdout", b"in sync\n")
+        harness.end(name, outputs={"o.txt": b"out"})
         assert client.wait(name).state is TaskState.SUCCEEDED
         assert b"".join(client.logs(name)) == b"in sync\n"
         (output,) = client.list_outputs(name)
@@ -247,7 +252,7 @@ def test_the_client_without_asyncio_does_the_same(place: Place, tmp_path: Path) 
             client.get_task("projects/demo/tasks/00-00000000-0000-7000-8000-000000000000")
 
 
-async def test_a_reader_of_entries_that_is_up_to_date_gets_none(place: Place) -> None:
-    async with place.client("billing/acme") as client:
-        entries = client.metering.entries(place.log.origin, 7, 7)
+async def test_empty_entry_range_yields_nothing(harness: CliHarness) -> None:
+    async with harness.client("billing/acme") as client:
+        entries = client.metering.entries(harness.log.origin, 7, 7)
         assert [batch async for batch in entries] == []

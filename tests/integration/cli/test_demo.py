@@ -1,4 +1,4 @@
-"""Ctrl-C, or SIGTERM, in the middle of the demo stops everything that it started."""
+"""Interrupting the demo with Ctrl-C or SIGTERM stops every process that it started."""
 
 import os
 import shutil
@@ -21,9 +21,9 @@ EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Below a short path, for sockets; whatever a test leaves is stopped."""
+    """A cluster under a short path, because of the socket path limit. Kills leftover processes."""
     root = Path(tempfile.mkdtemp(prefix="itd-", dir="/tmp"))
-    root.chmod(0o711)  # tasks may have users of their own
+    root.chmod(0o711)  # Tasks may run as other users.
     cluster = Cluster(root / "dev")
     yield cluster
     for process in cluster.processes.alive().values():
@@ -32,18 +32,16 @@ def cluster() -> Iterator[Cluster]:
 
 
 def processes_below(root: Path) -> list[bytes]:
-    """Command lines that name a path below a directory."""
-    found = []
+    """Return the command lines of processes that mention a path under `root`."""
+    matches = []
     for file in Path("/proc").glob("[0-9]*/cmdline"):
-        with suppress(OSError):  # it has ended meanwhile
-            found.append(file.read_bytes())
-    return [line for line in found if bytes(root) in line]
+        with suppress(OSError):  # The process has exited.
+            matches.append(file.read_bytes())
+    return [line for line in matches if bytes(root) in line]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupt_stops_all_processes_and_says_so(
-    cluster: Cluster, number: signal.Signals
-) -> None:
+def test_interrupt_stops_all_processes(cluster: Cluster, number: signal.Signals) -> None:
     argv = [sys.executable, "-m", "intertie.cli", "demo", "--examples", str(EXAMPLES)]
     with subprocess.Popen(
         [*argv, "--state", str(cluster.layout.root)], stdout=subprocess.PIPE, text=True
@@ -57,4 +55,4 @@ def test_an_interrupt_stops_all_processes_and_says_so(
     assert demo.returncode == INTERRUPTED, printed
     assert "Interrupted" in printed
     assert cluster.processes.alive() == {}
-    assert not processes_below(cluster.layout.root), "also none that was not written down"
+    assert not processes_below(cluster.layout.root), "no unrecorded process is left"

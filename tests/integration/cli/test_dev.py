@@ -1,4 +1,4 @@
-"""`intertie dev` with one real federation: begun, broken half-way, continued, stopped, begun."""
+"""`intertie dev` with real processes: a failed start, its continuation, and a restart."""
 
 import os
 import shutil
@@ -7,10 +7,9 @@ import socket
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from typer.testing import CliRunner
+from typer.testing import CliRunner, Result
 
 from intertie.cli.app import app
 from intertie.devcluster import configs
@@ -24,12 +23,12 @@ from intertie.etcd.port import Write
 KEY = "intertie-test/kept"
 
 
-def dev(*arguments: str) -> Any:
+def dev(*arguments: str) -> Result:
     return CliRunner().invoke(app, ["dev", *arguments])
 
 
-def up(cluster: Cluster, *more: str) -> Any:
-    return dev("up", "--state", str(cluster.layout.root), *more)
+def up(cluster: Cluster, *options: str) -> Result:
+    return dev("up", "--state", str(cluster.layout.root), *options)
 
 
 def pids(cluster: Cluster) -> dict[str, int]:
@@ -44,7 +43,7 @@ def etcd(cluster: Cluster) -> EtcdClient:
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Nothing runs yet. The path is short, for the supervisor's socket is below it."""
+    """A stopped cluster. The path is short because it contains the supervisor's socket."""
     root = Path(tempfile.mkdtemp(prefix="it-"))
     root.chmod(0o711)
     cluster = Cluster(root)
@@ -58,7 +57,7 @@ def cluster() -> Iterator[Cluster]:
     shutil.rmtree(root, ignore_errors=True)
 
 
-async def test_what_fails_half_way_is_named_and_continued_and_etcd_keeps_its_data(
+async def test_dev_up_continues_after_failure_and_keeps_etcd_data(
     cluster: Cluster,
 ) -> None:
     with socket.socket() as taken, socket.socket() as other_program:
@@ -69,22 +68,22 @@ async def test_what_fails_half_way_is_named_and_continued_and_etcd_keeps_its_dat
         taken.listen()
         failed = up(cluster)
     assert failed.exit_code == Exit.UNAVAILABLE, failed.output
-    assert failed.stderr.startswith("error: region ended at once")
+    assert failed.stderr.startswith("error: region exited during startup")
     assert "PORT_IN_USE" in failed.stderr or "in use" in failed.stderr
-    assert "remedy: The others are left" in failed.stderr
+    assert "remedy: The other processes keep running" in failed.stderr
     half = pids(cluster)
     assert set(half) == {"etcd", "renewal", "federation"}
 
     continued = up(cluster)
     assert continued.exit_code == 0, continued.output
     whole = pids(cluster)
-    assert half.items() <= whole.items(), "what ran was left alone"
+    assert half.items() <= whole.items(), "running processes were not restarted"
     assert set(whole) == set(cluster.names)
     assert ("Note:" in continued.stdout) == bool(configs.isolation_warning())
 
     other = up(cluster, "--agents", "3")
     assert other.exit_code == Exit.CONFLICT, other.output
-    assert "holds a federation with 1 agents, not 3" in other.stderr
+    assert "contains a federation with 1 agents, not 3" in other.stderr
     assert pids(cluster) == whole
 
     client = etcd(cluster)

@@ -1,14 +1,13 @@
-"""`intertie dev up --replicas 3 --store postgres`: the owner is killed, and tasks go on."""
+"""`intertie dev up --replicas 3 --store postgres`: tasks still run after the leader is killed."""
 
 import json
 import shutil
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from typer.testing import CliRunner
+from typer.testing import CliRunner, Result
 
 from intertie.cli.app import app
 from intertie.devcluster.cluster import Cluster, Store
@@ -17,11 +16,11 @@ from intertie.errors import Exit, IntertieError
 from tests.support.etcd_server import etcd_binary
 from tests.support.waiting import eventually_sync
 
-pytestmark = pytest.mark.timeout(300)  # a dozen processes begin, on a machine that others use too
+pytestmark = pytest.mark.timeout(300)  # Starts a dozen processes on a busy machine.
 TASK = "run:\n  command: [echo, hello]\nresources: {cpu: 0.1, memory: 64MiB, disk: 64MiB}\n"
 
 
-def run(*arguments: str, config: Path | None = None) -> Any:
+def run(*arguments: str, config: Path | None = None) -> Result:
     environment = {"INTERTIE_CONFIG": str(config)} if config else {}
     return CliRunner().invoke(app, list(arguments), env=environment)
 
@@ -39,26 +38,24 @@ def cluster() -> Iterator[Cluster]:
     shutil.rmtree(root, ignore_errors=True)
 
 
-def owner(cluster: Cluster) -> str:
-    """The replica whose log said last that it owns the shards, among those that run."""
-    said: dict[str, str] = {}
+def leader(cluster: Cluster) -> str:
+    """Return the running replica that most recently logged becoming the leader."""
+    leader_by_time: dict[str, str] = {}
     for name in cluster.description.replicas:
         if name not in cluster.processes.alive():
             continue
         for line in cluster.layout.log(name).read_text(encoding="utf-8").splitlines():
             if '"event": "became leader"' in line:
-                said[json.loads(line)["time"]] = name
-    return said[max(said)] if said else ""
+                leader_by_time[json.loads(line)["time"]] = name
+    return leader_by_time[max(leader_by_time)] if leader_by_time else ""
 
 
 def submit(cluster: Cluster, task: Path) -> None:
-    done = run("submit", str(task), "--wait", config=cluster.layout.context_file)
-    assert done.exit_code == 0, done.output + done.stderr
+    completed = run("submit", str(task), "--wait", config=cluster.layout.context_file)
+    assert completed.exit_code == 0, completed.output + completed.stderr
 
 
-def test_a_development_federation_of_three_replicas_outlives_its_owner(
-    cluster: Cluster, tmp_path: Path
-) -> None:
+def test_three_replica_cluster_survives_leader_failure(cluster: Cluster, tmp_path: Path) -> None:
     task = tmp_path / "task.yaml"
     task.write_text(TASK, encoding="utf-8")
     state = str(cluster.layout.root)
@@ -66,19 +63,19 @@ def test_a_development_federation_of_three_replicas_outlives_its_owner(
     assert up.exit_code == 0, up.output + up.stderr
     assert {"postgres", "federation", "federation-2", "federation-3"} <= set(cluster.names)
     submit(cluster, task)
-    first = eventually_sync(lambda: owner(cluster), what="an owner")
+    first = eventually_sync(lambda: leader(cluster), what="a leader")
     cluster.kill(first)
-    second = eventually_sync(lambda: owner(cluster), what="another owner")
+    second = eventually_sync(lambda: leader(cluster), what="a new leader")
     assert second != first
     submit(cluster, task)
     cluster.start(first)
-    assert owner(cluster) == second, "who comes back takes nothing"
+    assert leader(cluster) == second, "a restarted replica does not take over"
     again = run("dev", "up", "--state", state, "--replicas", "2")
     assert again.exit_code == Exit.CONFLICT
-    assert "3 replicas on postgres, not of 2 replicas on postgres" in again.stderr
+    assert "3 replicas on postgres, not 2 replicas on postgres" in again.stderr
 
 
-def test_replicas_and_stores_that_cannot_be_are_refused_with_what_to_say(tmp_path: Path) -> None:
+def test_invalid_replicas_and_store_options_are_rejected(tmp_path: Path) -> None:
     state = ("--state", str(tmp_path / "none"))
     for arguments, remedy in (
         (("--replicas", "2", "--store", "sqlite"), "--store postgres"),
@@ -90,7 +87,7 @@ def test_replicas_and_stores_that_cannot_be_are_refused_with_what_to_say(tmp_pat
     assert not (tmp_path / "none").exists()
 
 
-def test_a_federation_says_what_it_consists_of_when_something_else_is_asked_for(
+def test_conflicting_store_reports_existing_configuration(
     cluster: Cluster,
 ) -> None:
     cluster.layout.root.mkdir(exist_ok=True)

@@ -1,4 +1,4 @@
-"""The policy commands against a real federation, as an administrator uses them."""
+"""The `intertie policy` commands against a real federation."""
 
 from pathlib import Path
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.cli_harness import Place
+from tests.support.cli_harness import CliHarness
 
 ADMIN = "admin/root"
 EU = """\
@@ -23,19 +23,19 @@ cases:
 
 
 @pytest.fixture
-def files(place: Place) -> dict[str, str]:
-    """Two policies as files."""
+def files(harness: CliHarness) -> dict[str, str]:
+    """The paths of two policy files."""
     paths = {}
     for name, text in (("eu", EU), ("fr", ONLY_FR)):
-        path: Path = place.path / f"policy-{name}.yaml"
+        path: Path = harness.path / f"policy-{name}.yaml"
         path.write_text(text)
         paths[name] = str(path)
     return paths
 
 
-def plan(place: Place, *more: str) -> dict[str, Any]:
-    """The plan of a task that is bound to EU: its only verdict."""
-    (verdict,) = place.json("plan", place.task_file("what-if", BOUND), *more)["verdicts"]
+def plan(harness: CliHarness, *options: str) -> dict[str, Any]:
+    """Plan a task that is restricted to the EU and return its only verdict."""
+    (verdict,) = harness.json("plan", harness.task_file("what-if", BOUND), *options)["verdicts"]
     assert isinstance(verdict, dict)
     return verdict
 
@@ -44,78 +44,74 @@ def residency(verdict: dict[str, Any]) -> dict[str, Any]:
     return next(check for check in verdict["checks"] if check["name"] == "residency")
 
 
-def test_a_policy_is_set_read_back_and_listed(place: Place, files: dict[str, str]) -> None:
-    told = place.ok("policy", "set", files["eu"], "--reason", "first", identity=ADMIN)
-    assert told.split()[-1] == "first"
-    back = place.ok("policy", "get")
+def test_policy_is_set_read_back_and_listed(harness: CliHarness, files: dict[str, str]) -> None:
+    output = harness.ok("policy", "set", files["eu"], "--reason", "first", identity=ADMIN)
+    assert output.split()[-1] == "first"
+    back = harness.ok("policy", "get")
     assert yaml.safe_load(back)["zones"] == {"EU": ["DE", "FR"]}
-    (newest, *_) = place.json("policy", "history")["policies"]
+    (newest, *_) = harness.json("policy", "history")["policies"]
     assert newest["reason"] == "first"
-    shown = place.json("policy", "get", newest["sha256"])
-    assert shown["sha256"] == place.ok("policy", "get", "-o", "name").strip()
+    details = harness.json("policy", "get", newest["sha256"])
+    assert details["sha256"] == harness.ok("policy", "get", "-o", "name").strip()
 
 
-def test_a_submitter_may_read_a_policy_and_not_set_it(place: Place, files: dict[str, str]) -> None:
-    result = place.cli("policy", "set", files["fr"], "--reason", "mine")
+def test_project_user_cannot_set_policy(harness: CliHarness, files: dict[str, str]) -> None:
+    result = harness.cli("policy", "set", files["fr"], "--reason", "mine")
     assert result.exit_code == 6
     assert "it is for: admin" in result.stderr
 
 
-def test_a_file_with_faults_is_refused_by_line_before_anybody_is_asked(place: Place) -> None:
-    path = place.path / "faulty.yaml"
+def test_invalid_policy_file_is_rejected_locally(harness: CliHarness) -> None:
+    path = harness.path / "faulty.yaml"
     path.write_text("zones: {EU: [DE]}\non_deny: mvoe\n")
-    result = place.cli("policy", "set", str(path), "--reason", "x", identity=ADMIN)
+    result = harness.cli("policy", "set", str(path), "--reason", "x", identity=ADMIN)
     assert result.exit_code == 2
     assert "on_deny: must be one of keep, move, stop; the nearest is move" in result.stderr
 
 
-def test_a_plan_tells_what_another_policy_would_say_and_nothing_changes(
-    place: Place, files: dict[str, str]
-) -> None:
-    place.ok("policy", "set", files["eu"], "--reason", "before", identity=ADMIN)
-    before = place.ok("policy", "get", "-o", "name")
-    assert residency(plan(place)).get("passed")
-    supposed = plan(place, "--what-if", f"policy={files['fr']}")
-    assert not supposed.get("feasible")
-    assert residency(supposed)["need"] == "within EU"
-    told = place.ok("plan", place.task_file("w", BOUND), "--what-if", f"policy={files['fr']}")
-    assert "residency" in told.lower()
-    assert place.ok("policy", "get", "-o", "name") == before
-    assert residency(plan(place)).get("passed")
+def test_what_if_policy_affects_only_the_plan(harness: CliHarness, files: dict[str, str]) -> None:
+    harness.ok("policy", "set", files["eu"], "--reason", "before", identity=ADMIN)
+    before = harness.ok("policy", "get", "-o", "name")
+    assert residency(plan(harness)).get("passed")
+    what_if = plan(harness, "--what-if", f"policy={files['fr']}")
+    assert not what_if.get("feasible")
+    assert residency(what_if)["need"] == "within EU"
+    output = harness.ok("plan", harness.task_file("w", BOUND), "--what-if", f"policy={files['fr']}")
+    assert "residency" in output.lower()
+    assert harness.ok("policy", "get", "-o", "name") == before
+    assert residency(plan(harness)).get("passed")
 
 
-def test_a_rehearsal_and_a_change_say_what_becomes_of_what_runs(
-    place: Place, files: dict[str, str]
+def test_rehearse_and_set_report_effect_on_running_tasks(
+    harness: CliHarness, files: dict[str, str]
 ) -> None:
-    place.ok("policy", "set", files["eu"], "--reason", "before", identity=ADMIN)
-    task = place.submit("rehearsed", text=BOUND)
-    place.run_of(task)
-    result = place.cli("policy", "rehearse", files["fr"], identity=ADMIN)
+    harness.ok("policy", "set", files["eu"], "--reason", "before", identity=ADMIN)
+    task = harness.submit("rehearsed", text=BOUND)
+    harness.wait_for_run(task)
+    result = harness.cli("policy", "rehearse", files["fr"], identity=ADMIN)
     assert task in result.stdout
-    assert "is stopped with notice and routed again" in result.stderr
-    result = place.cli("policy", "set", files["fr"], "--reason", "now", identity=ADMIN)
+    assert "are stopped after a notice period and rerouted" in result.stderr
+    result = harness.cli("policy", "set", files["fr"], "--reason", "now", identity=ADMIN)
     assert result.exit_code == 0
-    assert "is stopped with notice and routed again" in result.stderr
-    place.ok("policy", "set", files["eu"], "--reason", "back", identity=ADMIN)
-    place.end(task)
+    assert "are stopped after a notice period and rerouted" in result.stderr
+    harness.ok("policy", "set", files["eu"], "--reason", "back", identity=ADMIN)
+    harness.end(task)
 
 
-def test_of_two_edits_at_once_the_second_is_refused(place: Place, files: dict[str, str]) -> None:
-    etag = place.json("policy", "get")["etag"]
-    place.ok("policy", "set", files["fr"], "--reason", "a", "--etag", etag, identity=ADMIN)
-    result = place.cli(
+def test_set_with_stale_etag_is_rejected(harness: CliHarness, files: dict[str, str]) -> None:
+    etag = harness.json("policy", "get")["etag"]
+    harness.ok("policy", "set", files["fr"], "--reason", "a", "--etag", etag, identity=ADMIN)
+    result = harness.cli(
         "policy", "set", files["eu"], "--reason", "b", "--etag", etag, identity=ADMIN
     )
     assert result.exit_code == 7
     assert "Read it again (intertie policy get)" in result.stderr
 
 
-def test_cases_are_judged_offline_and_a_wrong_one_ends_with_1(
-    place: Place, files: dict[str, str]
-) -> None:
-    cases = place.path / "cases.yaml"
+def test_policy_test_exits_1_on_failed_case(harness: CliHarness, files: dict[str, str]) -> None:
+    cases = harness.path / "cases.yaml"
     cases.write_text(CASES)
-    assert "yes" in place.ok("policy", "test", str(cases), "--policy", files["eu"])
-    result = place.cli("policy", "test", str(cases), "--policy", files["fr"])
+    assert "yes" in harness.ok("policy", "test", str(cases), "--policy", files["eu"])
+    result = harness.cli("policy", "test", str(cases), "--policy", files["fr"])
     assert result.exit_code == 1
-    assert "0 of 1 cases hold" in result.stderr
+    assert "0 of 1 cases passed" in result.stderr

@@ -1,4 +1,4 @@
-"""`intertie plan` and `submit`: what is refused before it leaves, what arrives, what comes back."""
+"""`intertie plan` and `intertie submit` against a real federation."""
 
 import json
 import signal
@@ -9,53 +9,51 @@ from pathlib import Path
 import pytest
 
 from intertie.model.states import Outcome
-from tests.support.cli_harness import Place
+from tests.support.cli_harness import CliHarness
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync
 
 
-def test_a_plan_says_the_answer_first_and_every_check_when_asked(place: Place) -> None:
-    told = place.ok("plan", place.task_file("planned")).splitlines()
-    assert told[0] == "It would run at eu now. 1 of 1 regions can run it."
-    assert told[2].split()[:3] == ["REGION", "VERDICT", "START"]
-    assert told[3].startswith("*  eu")
-    wide = place.ok("plan", place.task_file("planned"), "--wide")
-    assert "NEED" in wide
+def test_plan_prints_result_first_and_checks_when_wide(harness: CliHarness) -> None:
+    output = harness.ok("plan", harness.task_file("planned")).splitlines()
+    assert output[0] == "It would run in eu now. 1 of 1 regions can run it."
+    assert output[2].split()[:3] == ["REGION", "VERDICT", "START"]
+    assert output[3].startswith("*  eu")
+    wide = harness.ok("plan", harness.task_file("planned"), "--wide")
+    assert "REQUIRED" in wide
     assert "FACTOR" in wide
 
 
-def test_a_plan_of_what_fits_nowhere_names_each_check_that_fails(place: Place) -> None:
-    told = place.ok("plan", place.task_file("huge"), "--set", "resources.memory=900TiB")
-    assert told.startswith("No region can run it.")
-    assert "capability: needs 1 cpu, 900TiB memory" in told
-    assert "remedy: eu is nearest." in told
+def test_infeasible_plan_lists_failed_checks(harness: CliHarness) -> None:
+    output = harness.ok("plan", harness.task_file("huge"), "--set", "resources.memory=900TiB")
+    assert output.startswith("No region can run it.")
+    assert "capability: needs 1 cpu, 900TiB memory" in output
+    assert "remedy: eu is nearest." in output
 
 
-def test_a_plan_supposes_that_a_region_is_down_and_refuses_one_that_is_none(place: Place) -> None:
-    plan = place.json("plan", place.task_file("planned"), "--what-if", "region-down=eu")
+def test_plan_applies_what_if_changes_and_rejects_invalid_ones(harness: CliHarness) -> None:
+    plan = harness.json("plan", harness.task_file("planned"), "--what-if", "region-down=eu")
     assert not plan.get("chosen")
     failed = [c["name"] for c in plan["verdicts"][0]["checks"] if not c.get("passed")]
     assert failed == ["state"]
-    assert place.json("plan", place.task_file("planned"))["chosen"] == "eu"
-    fewer = place.json("plan", place.task_file("planned"), "--what-if", "reclaim=eu:cpu=9999")
+    assert harness.json("plan", harness.task_file("planned"))["chosen"] == "eu"
+    fewer = harness.json("plan", harness.task_file("planned"), "--what-if", "reclaim=eu:cpu=9999")
     assert (fewer.get("chosen"), fewer["verdicts"][0]["feasible"]) == (None, True)
-    for supposed in ("moon", "region-down=mars", "reclaim=eu:0", "reclaim=eu:1", "reclaim=eu:x=1"):
-        refused = place.cli("plan", place.task_file("planned"), "--what-if", supposed)
+    for what_if in ("moon", "region-down=mars", "reclaim=eu:0", "reclaim=eu:1", "reclaim=eu:x=1"):
+        refused = harness.cli("plan", harness.task_file("planned"), "--what-if", what_if)
         assert refused.exit_code == 2, refused.output
 
 
-def test_a_plan_of_what_fits_nowhere_says_what_would_help(place: Place) -> None:
-    plan = place.json("plan", place.task_file("huge"), "--set", "resources.memory=900TiB")
+def test_infeasible_plan_suggests_remedy(harness: CliHarness) -> None:
+    plan = harness.json("plan", harness.task_file("huge"), "--set", "resources.memory=900TiB")
     assert not plan.get("chosen")
     assert plan["remedy"]
-    assert "remedy: " in place.ok(
-        "plan", place.task_file("huge"), "--set", "resources.memory=900TiB"
+    assert "remedy: " in harness.ok(
+        "plan", harness.task_file("huge"), "--set", "resources.memory=900TiB"
     )
-    assert place.ok("task", "list", "--filter", 'display_name = "huge"', "-o", "name") == ""
+    assert harness.ok("task", "list", "--filter", 'display_name = "huge"', "-o", "name") == ""
 
 
-def test_the_files_of_a_task_are_packed_uploaded_once_and_named_by_digest(
-    place: Place, tmp_path: Path
-) -> None:
+def test_submit_uploads_files_once_by_digest(harness: CliHarness, tmp_path: Path) -> None:
     (tmp_path / "work").mkdir()
     (tmp_path / "work" / "main.py").write_text("print('hi')\n")
     (tmp_path / "work" / "big.bin").write_bytes(b"\x01" * 3_000_000)
@@ -65,75 +63,73 @@ def test_the_files_of_a_task_are_packed_uploaded_once_and_named_by_digest(
         "name: packed\nrun: {command: [python, main.py], workdir: work}\n"
     )
     for _ in range(2):
-        name = place.ok("submit", str(tmp_path / "task.yaml"), "-q").strip()
-    run = place.run_of(name)
+        name = harness.ok("submit", str(tmp_path / "task.yaml"), "-q").strip()
+    run = harness.wait_for_run(name)
     assert [ref.path for ref in run.spec.run.files] == ["big.bin", "main.py"]
     assert run.spec.run.workdir == ""
-    blobs = place.path / "state" / "blobs"
+    blobs = harness.path / "state" / "blobs"
     digests = [ref.sha256 for ref in run.spec.run.files]
-    found = [path for path in blobs.rglob("*") if any(d in path.name for d in digests)]
-    assert len(found) >= 2
+    matches = [path for path in blobs.rglob("*") if any(d in path.name for d in digests)]
+    assert len(matches) >= 2
 
 
-def test_count_submits_so_many_distinct_tasks(place: Place) -> None:
-    names = place.submit("many", "--count", "120", "--set", "placement.only=[mars]").split()
+def test_count_submits_distinct_tasks(harness: CliHarness) -> None:
+    names = harness.submit("many", "--count", "120", "--set", "placement.only=[mars]").split()
     assert len(set(names)) == 120
-    listed = place.ok(
+    listed = harness.ok(
         "task", "list", "--filter", 'display_name = "many"', "--limit", "500", "-o", "name"
     )
     assert set(listed.split()) == set(names)
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_submission_repeated_under_its_request_id_gives_the_same_tasks(
-    place: Place, count: int
-) -> None:
-    asked = ("--count", str(count), "--request-id", f"01890000-0000-7000-8000-{count:012}")
-    names = place.submit("once", *asked).split()
+def test_repeated_request_id_returns_same_tasks(harness: CliHarness, count: int) -> None:
+    options = ("--count", str(count), "--request-id", f"01890000-0000-7000-8000-{count:012}")
+    names = harness.submit("once", *options).split()
     assert len(set(names)) == count
-    assert place.submit("once", *asked).split() == names
+    assert harness.submit("once", *options).split() == names
 
 
-def test_none_of_many_is_submitted_that_must_match_and_does_not(place: Place) -> None:
-    asked = ("--count", "3", "--fail-if-unmatched", "--set", "placement.only=[mars]")
-    assert place.cli("submit", place.task_file("nowhere"), *asked).exit_code != 0
-    assert not place.ok("task", "list", "--filter", 'display_name = "nowhere"', "-o", "name")
+def test_count_with_fail_if_unmatched_submits_nothing(harness: CliHarness) -> None:
+    options = ("--count", "3", "--fail-if-unmatched", "--set", "placement.only=[mars]")
+    assert harness.cli("submit", harness.task_file("nowhere"), *options).exit_code != 0
+    assert not harness.ok("task", "list", "--filter", 'display_name = "nowhere"', "-o", "name")
 
 
-def test_an_array_prints_all_of_its_tasks(place: Place) -> None:
-    names = place.submit("array", "--set", "array=3").split()
+def test_submit_prints_all_array_members(harness: CliHarness) -> None:
+    names = harness.submit("array", "--set", "array=3").split()
     assert len(set(names)) == 3
-    assert [place.json("task", "show", name).get("index", 0) for name in names] == [0, 1, 2]
+    assert [harness.json("task", "show", name).get("index", 0) for name in names] == [0, 1, 2]
 
 
-def test_validate_only_checks_on_the_server_and_creates_nothing(place: Place) -> None:
-    text = place.ok("submit", place.task_file("only-checked"), "--validate-only")
+def test_validate_only_creates_nothing(harness: CliHarness) -> None:
+    text = harness.ok("submit", harness.task_file("only-checked"), "--validate-only")
     assert "only-checked is valid" in text
-    found = place.ok("task", "list", "--filter", 'display_name = "only-checked"', "-o", "name")
-    assert found == ""
+    matches = harness.ok("task", "list", "--filter", 'display_name = "only-checked"', "-o", "name")
+    assert matches == ""
 
 
-def test_fail_if_unmatched_exits_4_where_waiting_would_be_for_ever(place: Place) -> None:
+def test_fail_if_unmatched_exits_4(harness: CliHarness) -> None:
     arguments = ("--set", "resources.memory=900TiB", "--fail-if-unmatched")
-    result = place.cli("submit", place.task_file("unmatched"), *arguments)
+    result = harness.cli("submit", harness.task_file("unmatched"), *arguments)
     assert result.exit_code == 4, result.output
 
 
-def test_set_and_name_change_what_is_submitted(place: Place) -> None:
-    name = place.submit("as-written", "--name", "renamed", "--set", "run.env.GREETING=hello")
-    run = place.run_of(name)
+def test_set_and_name_override_task_file(harness: CliHarness) -> None:
+    name = harness.submit("as-written", "--name", "renamed", "--set", "run.env.GREETING=hello")
+    run = harness.wait_for_run(name)
     assert run.spec.name == "renamed"
     assert run.spec.run.env == {"GREETING": "hello"}
 
 
-def test_a_task_is_read_from_stdin(place: Place) -> None:
+def test_task_is_read_from_stdin(harness: CliHarness) -> None:
     stdin = 'name: piped\nrun: {command: ["true"]}\n'
-    name = place.ok("submit", "-", "-q", stdin=stdin).strip()
-    assert place.run_of(name).spec.name == "piped"
+    name = harness.ok("submit", "-", "-q", stdin=stdin).strip()
+    assert harness.wait_for_run(name).spec.name == "piped"
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected"),
     [
         ("name: [\nrun", ":2:"),
         ("run: {command: [a]}\nresorces: {cpu: 1}\n", "did you mean resources?"),
@@ -157,48 +153,48 @@ def test_a_task_is_read_from_stdin(place: Place) -> None:
         "10-MB-environment",
     ],
 )
-def test_a_bad_task_file_exits_2_and_names_field_and_line(
-    place: Place, tmp_path: Path, text: str, told: str
+def test_invalid_task_file_exits_2_with_field_and_line(
+    harness: CliHarness, tmp_path: Path, text: str, expected: str
 ) -> None:
     path = tmp_path / "bad.yaml"
     path.write_text(text)
-    result = place.cli("submit", str(path))
+    result = harness.cli("submit", str(path))
     assert result.exit_code == 2, result.output[:500]
     assert result.stderr.startswith("error: ")
-    assert told in result.stderr
+    assert expected in result.stderr
     assert "Traceback" not in result.output
     assert result.stdout == ""
 
 
-def test_invalid_utf8_in_a_task_file_names_the_line(place: Place, tmp_path: Path) -> None:
+def test_invalid_utf8_reports_line(harness: CliHarness, tmp_path: Path) -> None:
     path = tmp_path / "bad.yaml"
     path.write_bytes(b"name: good\nrun: {command: [\xff\xfe]}\n")
-    result = place.cli("submit", str(path))
+    result = harness.cli("submit", str(path))
     assert result.exit_code == 2
     assert "bad.yaml:2:" in result.stderr
 
 
-def test_a_task_file_that_is_not_there_exits_3(place: Place) -> None:
-    result = place.cli("submit", "nowhere.yaml")
+def test_missing_task_file_exits_3(harness: CliHarness) -> None:
+    result = harness.cli("submit", "nowhere.yaml")
     assert result.exit_code == 3
     assert "nowhere.yaml" in result.stderr
 
 
-def test_another_project_than_ones_own_is_denied_with_6(place: Place) -> None:
-    result = place.cli("submit", place.task_file("foreign"), "--project", "other")
+def test_submit_to_other_project_exits_6(harness: CliHarness) -> None:
+    result = harness.cli("submit", harness.task_file("foreign"), "--project", "other")
     assert result.exit_code == 6
     assert "projects/demo" in result.stderr
 
 
-def test_following_several_tasks_is_refused(place: Place) -> None:
-    result = place.cli("submit", place.task_file("several"), "--count", "2", "--follow")
+def test_follow_rejects_multiple_tasks(harness: CliHarness) -> None:
+    result = harness.cli("submit", harness.task_file("several"), "--count", "2", "--follow")
     assert result.exit_code == 2
 
 
-def command(place: Place, *arguments: str) -> "subprocess.Popen[str]":
-    """The real program in a process of its own."""
-    place.cli("version")  # writes the configuration
-    config = place.path / "config-project-demo-ann.toml"
+def command(harness: CliHarness, *arguments: str) -> "subprocess.Popen[str]":
+    """Start the CLI as a subprocess."""
+    harness.cli("version")  # writes the configuration
+    config = harness.path / "config-project-demo-ann.toml"
     return subprocess.Popen(
         [sys.executable, "-m", "intertie.cli", *arguments],
         env={"INTERTIE_CONFIG": str(config), "PATH": ""},
@@ -208,23 +204,23 @@ def command(place: Place, *arguments: str) -> "subprocess.Popen[str]":
     )
 
 
-def names_of(place: Place, display_name: str) -> list[str]:
+def names_of(harness: CliHarness, display_name: str) -> list[str]:
     expression = f'display_name = "{display_name}"'
-    found: str = place.ok("task", "list", "--filter", expression, "-o", "name")
-    return found.split()
+    matches: str = harness.ok("task", "list", "--filter", expression, "-o", "name")
+    return matches.split()
 
 
-def test_follow_prints_the_output_live_and_passes_on_the_exit_code(place: Place) -> None:
-    file = place.task_file("live")
+def test_follow_streams_logs_and_propagates_exit_code(harness: CliHarness) -> None:
+    file = harness.task_file("live")
     arguments = ("--follow", "--propagate-exit-code", "--set", "tolerance.max_attempts=1")
-    process = command(place, "submit", file, *arguments)
-    (name,) = eventually_sync(lambda: names_of(place, "live"))
-    place.run_of(name)
-    place.write(name, "stdout", b"first\n")
+    process = command(harness, "submit", file, *arguments)
+    (name,) = eventually_sync(lambda: names_of(harness, "live"))
+    harness.wait_for_run(name)
+    harness.write(name, "stdout", b"first\n")
     assert process.stdout is not None
     assert process.stdout.readline() == "first\n"
-    place.write(name, "stderr", b"oh\n")
-    place.end(name, Outcome.FAILED)
+    harness.write(name, "stderr", b"oh\n")
+    harness.end(name, Outcome.FAILED)
     out, err = process.communicate(timeout=WAIT_TIMEOUT_S)
     assert process.returncode == 10
     assert out == ""
@@ -232,25 +228,25 @@ def test_follow_prints_the_output_live_and_passes_on_the_exit_code(place: Place)
     assert "FAILED" in err
 
 
-def test_ctrl_c_while_waiting_leaves_the_task_and_says_how_to_go_on(place: Place) -> None:
-    process = command(place, "submit", place.task_file("interrupted"), "--wait")
-    (name,) = eventually_sync(lambda: names_of(place, "interrupted"))
-    place.run_of(name)
-    told = process.stderr
-    assert told is not None
-    eventually_sync(lambda: "RUNNING" in told.readline())
+def test_ctrl_c_during_wait_leaves_task_running(harness: CliHarness) -> None:
+    process = command(harness, "submit", harness.task_file("interrupted"), "--wait")
+    (name,) = eventually_sync(lambda: names_of(harness, "interrupted"))
+    harness.wait_for_run(name)
+    output = process.stderr
+    assert output is not None
+    eventually_sync(lambda: "RUNNING" in output.readline())
     process.send_signal(signal.SIGINT)
     out, err = process.communicate(timeout=WAIT_TIMEOUT_S)
     assert process.returncode == 130
     assert f"intertie task watch {name.rpartition('/')[2]}" in err
     assert "Traceback" not in out + err
-    assert place.json("task", "show", name)["state"] == "TASK_STATE_RUNNING"
+    assert harness.json("task", "show", name)["state"] == "TASK_STATE_RUNNING"
 
 
-def test_the_json_of_a_waited_task_stands_alone_on_stdout(place: Place) -> None:
-    process = command(place, "submit", place.task_file("json-wait"), "--wait", "-o", "json")
-    (name,) = eventually_sync(lambda: names_of(place, "json-wait"))
-    place.end(name)
+def test_wait_with_json_prints_only_json_to_stdout(harness: CliHarness) -> None:
+    process = command(harness, "submit", harness.task_file("json-wait"), "--wait", "-o", "json")
+    (name,) = eventually_sync(lambda: names_of(harness, "json-wait"))
+    harness.end(name)
     out, _ = process.communicate(timeout=WAIT_TIMEOUT_S)
     assert json.loads(out)["state"] == "TASK_STATE_SUCCEEDED"
     assert process.returncode == 0

@@ -59,7 +59,7 @@ def test_operator_can_list_and_verify_the_audit_log_of_the_region(
     harness.cli("identity", "revoke", "spiffe://eu.intertie.example/node/n9", "--reason", "stolen")
     expected.append(("Banned", "federation", "OK"))
     eventually_sync(lambda: _acts(harness, "--region", config="eu.toml") == expected, what="a ban")
-    assert "OK: every log" in harness.cli("audit", "verify", "--region", config="eu.toml").stdout
+    assert "OK: all logs" in harness.cli("audit", "verify", "--region", config="eu.toml").stdout
 
 
 def test_rewritten_log_is_detected_by_the_exchanged_heads(
@@ -75,9 +75,9 @@ def test_rewritten_log_is_detected_by_the_exchanged_heads(
     harness.cli("audit", "export", "--region", str(region_log), config="eu.toml")
     harness.cli("audit", "export", str(federation_log))
     against = ("--against", str(federation_log))
-    assert "OK: every log" in harness.cli("audit", "verify", str(region_log), *against).stdout
+    assert "OK: all logs" in harness.cli("audit", "verify", str(region_log), *against).stdout
     _rewrite_log(region_log)
-    assert "OK: every log" in harness.cli("audit", "verify", str(region_log)).stdout
+    assert "OK: all logs" in harness.cli("audit", "verify", str(region_log)).stdout
     found = harness.cli("audit", "verify", str(region_log), *against, expect=1).stdout
     assert "the log was rewritten" in found
 

@@ -86,7 +86,7 @@ def test_repeated_join_cannot_change_the_jurisdiction(harness: JoinHarness, tmp_
 
 def test_region_must_give_a_jurisdiction(harness: JoinHarness) -> None:
     result = harness.join(harness.token("region", "--region", "eu"), "--check", expect=2)
-    assert "--jurisdiction: must be given for a region" in result.output
+    assert "--jurisdiction: is required for a region" in result.output
 
 
 def test_removed_region_cannot_join_again(harness: JoinHarness, tmp_path: Path) -> None:

@@ -36,7 +36,7 @@ def test_region_that_lost_its_ca_rejoins_with_its_log_key(
     assert "was not approved for gw.bank.example" in wider, (
         "its CA may vouch for no more than before"
     )
-    assert "certified again" in rejoin(harness, tmp_path / "eu")
+    assert "has a new CA certificate" in rejoin(harness, tmp_path / "eu")
     harness.serve_region(tmp_path / "eu")
     eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
 

@@ -1,4 +1,4 @@
-"""`intertie audit verify` on files: what it says and with which code it ends."""
+"""Output and exit codes of `intertie audit verify` on export files."""
 
 import json
 from pathlib import Path
@@ -36,20 +36,20 @@ def verify(file: Path, expect: int) -> str:
     return result.output
 
 
-def test_an_export_as_it_was_written_is_ok(export: Path) -> None:
-    said = json.loads(verify(export, Exit.OK))
-    assert (said["ok"], said["entries"], said["id"]) == (True, 3, "eu")
+def test_verify_accepts_unmodified_export(export: Path) -> None:
+    report = json.loads(verify(export, Exit.OK))
+    assert (report["ok"], report["entries"], report["id"]) == (True, 3, "eu")
 
 
-def test_a_line_that_lacks_is_named(export: Path) -> None:
+def test_verify_reports_missing_entry(export: Path) -> None:
     lines = export.read_text(encoding="utf-8").splitlines(keepends=True)
     export.write_text("".join(lines[:2] + lines[3:]), encoding="utf-8")
     (found,) = json.loads(verify(export, Exit.ERROR))["findings"]
     assert found == {"log": "audit", "seq": 2, "problem": "is missing"}
 
 
-def test_a_file_that_is_no_export_is_refused_by_its_line(export: Path, tmp_path: Path) -> None:
+def test_verify_rejects_malformed_export_with_line(export: Path, tmp_path: Path) -> None:
     assert "No such file" in verify(tmp_path / "nowhere", Exit.NOT_FOUND)
     with export.open("a", encoding="utf-8") as file:
         file.write("what is this\n")
-    assert "line 5: it is no JSON" in verify(export, Exit.USAGE)
+    assert "line 5: not valid JSON" in verify(export, Exit.USAGE)

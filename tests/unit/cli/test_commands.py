@@ -1,14 +1,13 @@
-"""The table of commands: all load, all help, the quick ones load nothing heavy."""
+"""The command table: loading, help, lazy imports and usage errors."""
 
 import os
 import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
-from typer.testing import CliRunner
+from typer.testing import CliRunner, Result
 
 from intertie.cli.app import COMMANDS, app
 from intertie.devcluster import configs
@@ -26,12 +25,12 @@ print(*sorted(loaded & {{"grpc", "google", "cryptography", "sqlalchemy", "rich"}
 """
 
 
-def run(*arguments: str) -> Any:
+def run(*arguments: str) -> Result:
     return CliRunner().invoke(app, list(arguments))
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS))
-def test_every_command_of_the_table_loads_and_has_help(name: str) -> None:
+def test_every_command_loads_and_has_help(name: str) -> None:
     result = run(name, "--help")
     assert result.exit_code == 0, result.output
     assert f"{name} [OPTIONS]" in result.output
@@ -49,28 +48,28 @@ def test_version_and_help_load_nothing_heavy(argument: str) -> None:
     assert done.stdout.splitlines()[-1] == ""
 
 
-def test_task_list_does_not_import_what_only_other_commands_need() -> None:
+def test_task_list_avoids_slow_imports() -> None:
     program = "import sys, intertie.cli.tasks.task; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     slow = {"structlog", "prometheus_client", "yaml", "numpy", "intertie.metering.verify"}
     assert not slow.intersection(loaded)
 
 
-def test_the_help_names_every_command_with_its_line() -> None:
+def test_help_lists_every_command() -> None:
     text = run("--help").output
     for name, entry in COMMANDS.items():
         assert re.search(rf"^  {name} +\S", text, re.MULTILINE), name
         assert entry.help.split()[0] in text
 
 
-def test_an_unknown_command_or_option_exits_2() -> None:
+def test_unknown_command_or_option_exits_2() -> None:
     assert run("tsak").exit_code == Exit.USAGE
     assert run("task", "list", "--colour").exit_code == Exit.USAGE
     assert run("task", "list", "-o", "xml").exit_code == Exit.USAGE
 
 
-def test_a_command_without_a_context_exits_2_and_says_what_to_do(
-    tmp_path: Any, monkeypatch: pytest.MonkeyPatch
+def test_missing_configuration_exits_2_with_remedy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("INTERTIE_CONFIG", str(tmp_path / "none.toml"))
     result = run("task", "list")
@@ -80,16 +79,14 @@ def test_a_command_without_a_context_exits_2_and_says_what_to_do(
     assert "Traceback" not in result.output
 
 
-def test_a_traceback_is_shown_only_when_asked_for(
-    tmp_path: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_traceback_option_raises_the_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("INTERTIE_CONFIG", str(tmp_path / "none.toml"))
     result = run("--traceback", "task", "list")
     assert result.exception is not None
     assert result.exit_code == 1
 
 
-def test_the_version_is_printed_for_people_and_programs() -> None:
+def test_version_prints_text_and_json() -> None:
     assert run("version").output.startswith("intertie ")
     assert '"version"' in run("version", "-o", "json").output
 
@@ -99,7 +96,7 @@ def test_schemas_are_json_schemas() -> None:
         assert "json-schema.org" in run("schema", name).output
 
 
-def test_completion_knows_names_without_loading_commands() -> None:
+def test_completion_works_without_loading_commands() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "intertie.cli"],
         env={"_INTERTIE_COMPLETE": "complete_bash", "COMP_WORDS": "intertie ta", "COMP_CWORD": "1"},
@@ -110,7 +107,7 @@ def test_completion_knows_names_without_loading_commands() -> None:
     assert "Traceback" not in done.stderr
 
 
-def test_the_page_of_errors_tells_every_reason_and_exit_code() -> None:
+def test_errors_page_lists_every_reason_and_exit_code() -> None:
     text = errors.page()
     assert set(CATALOGUE) == set(Reason)
     for reason, entry in CATALOGUE.items():
@@ -119,16 +116,16 @@ def test_the_page_of_errors_tells_every_reason_and_exit_code() -> None:
     assert codes == set(errors.EXITS)
 
 
-def test_the_pages_of_commands_and_tasks_are_whole() -> None:
+def test_cli_and_tasks_pages_are_complete() -> None:
     text = cli.page()
     for name in COMMANDS:
         assert f"## intertie {name}" in text
     page = tasks.page()
-    assert "*Not served yet.*" in page
+    assert "*Not supported yet.*" in page
     assert all(line.count("|") >= 5 for line in page.splitlines() if line.startswith("| `"))
 
 
-def test_a_program_below_a_private_directory_is_closed_to_others(tmp_path: Path) -> None:
+def test_find_private_path_returns_private_parent(tmp_path: Path) -> None:
     program = tmp_path / "private" / "bin" / "python"
     program.parent.mkdir(parents=True)
     program.touch(mode=0o755)
@@ -136,11 +133,11 @@ def test_a_program_below_a_private_directory_is_closed_to_others(tmp_path: Path)
     assert find_private_path(program) == program.parents[1]
 
 
-def test_dev_says_what_tasks_of_ones_own_user_can_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dev_warns_when_tasks_run_as_current_user(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1_000)
     assert configs.first_uid(1) == 0
     assert "only root" in configs.isolation_warning()
-    assert "whatever you can" in configs.isolation_warning()
+    assert "anything that you can" in configs.isolation_warning()
 
 
 @pytest.mark.parametrize(
@@ -156,7 +153,7 @@ def test_dev_says_what_tasks_of_ones_own_user_can_do(monkeypatch: pytest.MonkeyP
         "audit verify export --region",
     ],
 )
-def test_an_option_without_effect_is_a_usage_error(line: str) -> None:
+def test_option_without_effect_is_usage_error(line: str) -> None:
     result = run(*line.split())
     assert result.exit_code == 2
     assert "has no effect" in result.stderr

@@ -1,10 +1,9 @@
-"""The demo's files and its voice; the demo itself is run by `make demo`."""
+"""The demo's task files, output and errors. `make demo` runs the demo itself."""
 
 from pathlib import Path
-from typing import Any
 
 import pytest
-from typer.testing import CliRunner
+from typer.testing import CliRunner, Result
 
 from examples.demo.context import CORE, EDGE, EUROPE, WEST
 from examples.demo.reporter import Reporter
@@ -45,7 +44,7 @@ PLAN = Plan(
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_a_task_of_places_is_valid_named_after_its_file_and_told_of(path: Path) -> None:
+def test_placement_example_is_valid_and_documented(path: Path) -> None:
     spec = load_spec(path)
     validate(spec, packed=False)
     assert spec.name == path.stem
@@ -53,7 +52,7 @@ def test_a_task_of_places_is_valid_named_after_its_file_and_told_of(path: Path) 
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_what_a_task_of_places_names_is_in_the_plan_or_the_policy(path: Path) -> None:
+def test_placement_example_uses_known_regions_and_zones(path: Path) -> None:
     spec, plan = load_spec(path), read_plan(EXAMPLES / "regions.toml")
     regions = {region.id for region in plan.region}
     policy = load_policy(EXAMPLES / "policy.yaml")
@@ -62,48 +61,46 @@ def test_what_a_task_of_places_names_is_in_the_plan_or_the_policy(path: Path) ->
     assert spec.latency is None or spec.latency.origin in regions
 
 
-def test_the_west_of_the_example_can_come_later() -> None:
+def test_example_plan_can_defer_west_region() -> None:
     plan = read_plan(EXAMPLES / "regions.toml")
     assert {region.id for region in plan.region} == {EDGE, CORE, WEST, EUROPE}
     assert [region.id for region in plan.with_deferred(WEST).region if region.later] == [WEST]
 
 
-def test_a_plan_shows_all_checks_of_the_chosen_region_and_the_failing_ones_of_others(
+def test_show_plan_lists_chosen_region_checks_and_other_failures(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     show_plan(Reporter(), PLAN)
     lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
     assert "* west can run now - 1.00 EUR -" in lines
-    assert "far cannot - - - - residency: needs within CN, has DE/DE-HE" in lines
+    assert "far cannot run - - - - residency: needs within CN, has DE/DE-HE" in lines
     assert "west residency within CN CN/CN-GZ yes" in lines
     assert "far residency within CN DE/DE-HE NO" in lines
     assert not [line for line in lines if line.startswith("far state")]
     assert failed_checks(PLAN.verdicts[1]) == ["residency"]
 
 
-def test_a_claim_that_does_not_hold_ends_the_demo(capsys: pytest.CaptureFixture[str]) -> None:
-    telling = Reporter()
-    telling.check([1], "there is one")
+def test_failed_check_ends_demo(capsys: pytest.CaptureFixture[str]) -> None:
+    reporter = Reporter()
+    reporter.check([1], "there is one")
     with pytest.raises(IntertieError, match="nothing is lost"):
-        telling.check(condition=None, text="nothing is lost")
-    assert telling.checks == 1
+        reporter.check(condition=None, text="nothing is lost")
+    assert reporter.checks == 1
     assert "there is one" in capsys.readouterr().out
 
 
-def demo(state: Path, *arguments: str) -> Any:
+def demo(state: Path, *arguments: str) -> Result:
     return CliRunner().invoke(app, ["demo", "--state", str(state), *arguments])
 
 
-def test_a_demo_without_its_examples_says_where_they_may_be(tmp_path: Path) -> None:
+def test_demo_outside_checkout_reports_clear_error(tmp_path: Path) -> None:
     result = demo(tmp_path / "dev", "--examples", str(tmp_path))
     assert result.exit_code == Exit.NOT_FOUND
     assert "--examples DIR" in result.stderr
     assert not (tmp_path / "dev").exists()
 
 
-def test_a_demo_that_fails_says_what_to_look_at(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_demo_points_to_logs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     result = demo(tmp_path / "dev", "--examples", str(EXAMPLES))
     assert result.exit_code == Exit.USAGE

@@ -1,4 +1,4 @@
-"""Plans of several regions, and the description of a federation that follows from one."""
+"""Multi-region plan files and the cluster descriptions generated from them."""
 
 import json
 import socket
@@ -45,17 +45,19 @@ source = "test"
 """
 
 
-def test_each_replica_has_a_port_for_joining_and_names_those_of_all(tmp_path: Path) -> None:
-    made = describe(1, replicas=3, postgres=True)
+def test_each_replica_advertises_all_enrollment_ports(tmp_path: Path) -> None:
+    description = describe(1, replicas=3, postgres=True)
     layout = Layout.at(tmp_path)
     layout.identities.mkdir()
-    layout.save(made)
-    assert layout.load() == made
-    tables = [configs.federation(layout, made, name)["enrollment"] for name in made.replicas]
+    layout.save(description)
+    assert layout.load() == description
+    tables = [
+        configs.federation(layout, description, name)["enrollment"] for name in description.replicas
+    ]
     listening = [str(table["listen"]) for table in tables]
     assert len(set(listening)) == 3
     assert [table["join_endpoints"] for table in tables] == [listening] * 3
-    assert [table["endpoints"] for table in tables] == [made.endpoints] * 3
+    assert [table["endpoints"] for table in tables] == [description.endpoints] * 3
 
 
 def plan_of(tmp_path: Path, text: str) -> Path:
@@ -64,7 +66,7 @@ def plan_of(tmp_path: Path, text: str) -> Path:
     return path
 
 
-def test_the_shipped_plan_has_four_regions_and_every_pair_says_its_source() -> None:
+def test_example_plan_has_four_regions_and_sourced_round_trips() -> None:
     plan = read_plan(EXAMPLE)
     assert [(region.id, region.jurisdiction, region.agents) for region in plan.region] == [
         ("suzhou-edge", "CN/CN-JS/suzhou-park", 2),
@@ -76,18 +78,18 @@ def test_the_shipped_plan_has_four_regions_and_every_pair_says_its_source() -> N
     assert all(rtt.source for rtt in plan.rtt)
 
 
-def test_a_described_plan_is_read_back_as_it_was_written(tmp_path: Path) -> None:
+def test_description_round_trips_through_file(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
-    made = describe_plan(read_plan(plan_of(tmp_path, TWO)))
+    description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
     layout.identities.mkdir()
-    layout.save(made)
-    assert layout.load() == made
-    assert list(made.agents) == ["north-1", "north-2", "south-1"]
-    assert made.regions["north"].agents["north-1"].site == "DE/DE-HH/port"
-    assert made.regions["north"].agents["north-2"].site == "DE/DE-HH"
+    layout.save(description)
+    assert layout.load() == description
+    assert list(description.agents) == ["north-1", "north-2", "south-1"]
+    assert description.regions["north"].agents["north-1"].site == "DE/DE-HH/port"
+    assert description.regions["north"].agents["north-2"].site == "DE/DE-HH"
 
 
-def test_people_read_beside_the_replica_unless_the_plan_says_otherwise(tmp_path: Path) -> None:
+def test_readers_default_to_replica_jurisdiction(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
     text = TWO.replace("[[region]]", '[readers]\n"admin/dev" = "FR"\n[[region]]', 1)
     layout.save(describe_plan(read_plan(plan_of(tmp_path, text))))
@@ -97,26 +99,26 @@ def test_people_read_beside_the_replica_unless_the_plan_says_otherwise(tmp_path:
     assert written["readers"] == {"demo": "DE/DE-HH", "admin/dev": "FR"}
 
 
-def test_the_policy_of_a_plan_lies_beside_it_and_is_checked_with_it(tmp_path: Path) -> None:
-    path = plan_of(tmp_path, 'policy = "law.yaml"\n' + TWO)
-    with pytest.raises(IntertieError, match=r"law\.yaml"):
+def test_plan_policy_is_resolved_relative_to_plan_and_validated(tmp_path: Path) -> None:
+    path = plan_of(tmp_path, 'policy = "residency.yaml"\n' + TWO)
+    with pytest.raises(IntertieError, match=r"residency\.yaml"):
         read_plan(path)
-    (tmp_path / "law.yaml").write_text("zones: {north: [Hamburg]}\n")
+    (tmp_path / "residency.yaml").write_text("zones: {north: [Hamburg]}\n")
     with pytest.raises(IntertieError, match="Hamburg"):
         read_plan(path)
-    (tmp_path / "law.yaml").write_text("zones: {north: [DE]}\n")
-    assert read_plan(path).policy == tmp_path / "law.yaml"
+    (tmp_path / "residency.yaml").write_text("zones: {north: [DE]}\n")
+    assert read_plan(path).policy == tmp_path / "residency.yaml"
 
 
-def test_a_region_with_prices_of_its_own_has_a_list_and_the_others_the_common_one(
+def test_region_prices_override_federation_prices(
     tmp_path: Path,
 ) -> None:
     layout = Layout.at(tmp_path)
     own = 'prices = {device_hour = "1", core_hour = "0.1", gib_hour = "0"}'
     plan = read_plan(plan_of(tmp_path, TWO.replace("agents = 2", f"agents = 2\n{own}")))
-    made = describe_plan(plan)
+    description = describe_plan(plan)
     configs.write_prices(layout, plan)
-    configs.write(layout, "federation", configs.federation(layout, made))
+    configs.write(layout, "federation", configs.federation(layout, description))
     config = load(FederationConfig, file=layout.config("federation"), environment={})
     prices = read_prices(config.prices_file, config.region_prices)
     assert prices.of("north").version == "dev-north-1"
@@ -124,97 +126,97 @@ def test_a_region_with_prices_of_its_own_has_a_list_and_the_others_the_common_on
     assert prices.of("south").version == "dev-1"
 
 
-def test_one_region_is_described_without_a_proxy_and_format_1_is_still_read(tmp_path: Path) -> None:
+def test_single_region_has_no_proxy_and_format_1_loads(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
-    made = describe(2)
+    description = describe(2)
     layout.identities.mkdir()
-    layout.save(made)
-    assert layout.load() == made
-    assert not made.is_delayed
+    layout.save(description)
+    assert layout.load() == description
+    assert not description.is_delayed
     layout.description_file.write_text(json.dumps({"format": 2}), encoding="utf-8")
     with pytest.raises(IntertieError, match="older version"):
         layout.load()
 
 
-def test_each_region_has_identities_of_its_own_authority(tmp_path: Path) -> None:
-    made = describe_plan(read_plan(plan_of(tmp_path, TWO)))
-    by_name = {person.name: person for person in identity_specs(made)}
+def test_region_identities_use_region_ca(tmp_path: Path) -> None:
+    description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
+    by_name = {spec.name: spec for spec in identity_specs(description)}
     assert by_name["south"].authority == "south"
     assert by_name["south-1"].spiffe_id == "spiffe://south.intertie.example/node/south-1"
     assert by_name["operator-north"].authority == "north"
 
 
-def test_a_region_that_comes_later_gets_nothing_before_it_joins(tmp_path: Path) -> None:
+def test_deferred_region_has_no_identities_before_joining(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
     text = TWO.replace('id = "south"', 'id = "south"\nlater = true')
     plan = read_plan(plan_of(tmp_path, text))
     assert plan == read_plan(plan_of(tmp_path, TWO)).with_deferred("south")
-    made = describe_plan(plan)
+    description = describe_plan(plan)
     layout.identities.mkdir()
-    layout.save(made)
-    assert layout.load() == made
-    assert list(made.present) == ["north"]
-    assert not {person.name for person in identity_specs(made)} & {
+    layout.save(description)
+    assert layout.load() == description
+    assert list(description.present) == ["north"]
+    assert not {spec.name for spec in identity_specs(description)} & {
         "south",
         "south-1",
         "operator-south",
     }
     assert not {"south", "south-1"} & set(Cluster(tmp_path).names)
-    issue_all(layout, made, SystemClock())
+    issue_all(layout, description, SystemClock())
     assert layout.regional_ca("north").exists()
-    assert not layout.regional_ca("south").exists(), "its CA is its own"
-    write_contexts(layout, made)
+    assert not layout.regional_ca("south").exists(), "the region creates its own CA"
+    write_contexts(layout, description)
     assert "south" not in load_contexts(layout.context_file).by_name
 
 
-def test_contexts_that_others_wrote_stay_and_so_does_the_current_one(tmp_path: Path) -> None:
+def test_write_contexts_keeps_other_and_current_contexts(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
-    made = describe_plan(read_plan(plan_of(tmp_path, TWO)))
-    write_contexts(layout, made)
+    description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
+    write_contexts(layout, description)
     first = load_contexts(layout.context_file)
     assert first.current == "dev"
     joined = replace(first.get("dev"), name="us-lab-operator", endpoint="127.0.0.1:1")
     first.with_context(joined, use=True).save()
-    write_contexts(layout, made)
+    write_contexts(layout, description)
     again = load_contexts(layout.context_file)
     assert again.get() == joined
     assert again.by_name == {**first.by_name, joined.name: joined}
     replace(again, current="gone").save()
-    write_contexts(layout, made)
+    write_contexts(layout, description)
     assert load_contexts(layout.context_file).current == "dev"
 
 
-def test_a_server_whose_metrics_port_is_taken_gets_another_and_nothing_else_changes(
+def test_busy_telemetry_port_is_replaced(
     tmp_path: Path,
 ) -> None:
-    made = describe_plan(read_plan(plan_of(tmp_path, TWO)), replicas=2, postgres=True)
-    assert set(made.servers) == {
+    description = describe_plan(read_plan(plan_of(tmp_path, TWO)), replicas=2, postgres=True)
+    assert set(description.servers) == {
         *("federation", "federation-2", "north", "north-1", "north-2", "south", "south-1")
     }
-    for name, ports in made.servers.items():
-        assert with_free_telemetry(made, name) is made
+    for name, ports in description.servers.items():
+        assert with_free_telemetry(description, name) is description
         with socket.socket() as taken:
             taken.bind(("127.0.0.1", ports.telemetry))
             taken.listen()
-            moved = with_free_telemetry(made, name)
+            moved = with_free_telemetry(description, name)
         assert moved.servers[name].telemetry != ports.telemetry
-        assert moved.with_telemetry(name, ports.telemetry) == made
+        assert moved.with_telemetry(name, ports.telemetry) == description
 
 
-def test_who_holds_a_ca_renews_itself(tmp_path: Path) -> None:
-    made = describe_plan(read_plan(plan_of(tmp_path, TWO)))
-    assert self_renewing_processes(made) == {"federation", "north", "south"}
-    assert self_renewing_processes(replace(made, join=0)) == set(), "made before it had one"
+def test_processes_with_ca_renew_themselves(tmp_path: Path) -> None:
+    description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
+    assert self_renewing_processes(description) == {"federation", "north", "south"}
+    assert self_renewing_processes(replace(description, join=0)) == set(), "enrollment is disabled"
 
 
-def test_links_pass_the_proxy_with_half_a_round_trip_each_way(tmp_path: Path) -> None:
+def test_uplinks_get_half_the_round_trip_each_way(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
-    made = describe_plan(read_plan(plan_of(tmp_path, TWO)))
-    write_delays(layout, made)
+    description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
+    write_delays(layout, description)
     written = json.loads(layout.delays_file.read_text(encoding="utf-8"))
     links = [route for route in written["routes"] if "udp" not in route]
     assert {route["origin"]: route["listen"] for route in links} == {
-        name: region.uplinks["federation"] for name, region in made.regions.items()
+        name: region.uplinks["federation"] for name, region in description.regions.items()
     }
     assert {(p["from"], p["to"]): p["delay_ms"] for p in written["paths"]} == {
         ("north", "south"): 6,
@@ -222,14 +224,14 @@ def test_links_pass_the_proxy_with_half_a_round_trip_each_way(tmp_path: Path) ->
     }
 
 
-def test_regions_probe_each_other_through_doors_of_the_proxy(tmp_path: Path) -> None:
+def test_beacon_probes_go_through_delay_proxy(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
-    made = describe_plan(read_plan(plan_of(tmp_path, TWO)))
-    write_delays(layout, made)
+    description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
+    write_delays(layout, description)
     written = json.loads(layout.delays_file.read_text(encoding="utf-8"))
-    doors = {(r["origin"], r["place"]): r for r in written["routes"] if "udp" in r}
-    north, south = made.regions["north"], made.regions["south"]
-    assert {ways: (door["listen"], door["target"]) for ways, door in doors.items()} == {
+    udp_routes = {(r["origin"], r["place"]): r for r in written["routes"] if "udp" in r}
+    north, south = description.regions["north"], description.regions["south"]
+    assert {pair: (route["listen"], route["target"]) for pair, route in udp_routes.items()} == {
         ("north", "south"): (north.beacon_routes["south"], f"127.0.0.1:{south.beacon}"),
         ("south", "north"): (south.beacon_routes["north"], f"127.0.0.1:{north.beacon}"),
     }
@@ -237,56 +239,59 @@ def test_regions_probe_each_other_through_doors_of_the_proxy(tmp_path: Path) -> 
     keys.mkdir(parents=True)
     for name in ("grant.pub", "witness.vkey"):
         (keys / name).write_text("key\n")
-    tables = configs.region(layout, made, "north")
+    tables = configs.region(layout, description, "north")
     assert tables["beacon"]["listen"] == f"127.0.0.1:{north.beacon}"
-    assert tables["beacon.via"] == {"south": f"127.0.0.1:{north.beacon_routes['south']}"}
+    assert tables["beacon"]["via"] == {"south": f"127.0.0.1:{north.beacon_routes['south']}"}
 
 
-def test_a_region_reads_the_blobs_of_those_that_its_plan_names_and_of_nobody_else(
+def test_region_reads_only_listed_peer_blobs(
     tmp_path: Path,
 ) -> None:
     layout = Layout.at(tmp_path)
     plan = TWO.replace("agents = 1", 'agents = 1\nreads = ["north"]')
     layout.save(describe_plan(read_plan(plan_of(tmp_path, plan))))
-    made = layout.load()
+    description = layout.load()
     keys = layout.process("federation") / "keys"
     keys.mkdir(parents=True)
     for name in ("grant.pub", "witness.vkey"):
         (keys / name).write_text("key\n")
-    peers = {name: configs.region(layout, made, name)["peer_blobs"] for name in made.regions}
+    peers = {
+        name: configs.region(layout, description, name)["peer_blobs"]
+        for name in description.regions
+    }
     assert peers == {"north": {}, "south": {"north": str(layout.process("north") / "blobs")}}
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "why"),
+    ("old", "new", "reason"),
     [
-        ('federation = "north"', 'federation = "west"', "west is none of north, south"),
+        ('federation = "north"', 'federation = "west"', "west is not one of north, south"),
         ('id = "south"', 'id = "north"', "two regions have the same id"),
-        ('id = "south"', 'id = "etcd"', "dev needs this name itself"),
+        ('id = "south"', 'id = "etcd"', "this name is reserved"),
         ('id = "south"', 'id = "So"', "region.1.id: "),
         ('"DE/DE-BY"', '"Bavaria"', "region.1.jurisdiction: "),
-        ('"DE/DE-HH/port"', '"DE/DE-BE/x"', "is not below DE/DE-HH"),
+        ('"DE/DE-HH/port"', '"DE/DE-BE/x"', "is not within DE/DE-HH"),
         ("ms = 12", "ms = -1", "rtt.0.ms: "),
         ("ms = 12", "ms = nan", "rtt.0.ms: "),
-        ('["south", "north"]', '["south", "south"]', "is no pair of regions"),
+        ('["south", "north"]', '["south", "south"]', "is not a pair of regions"),
         ("[48.1, 11.6]", "[148.1, 11.6]", "region.1.coordinates.0: "),
-        ('id = "north"', 'id = "north"\nlater = true', "north comes later"),
+        ('id = "north"', 'id = "north"\nlater = true', "north hosts the replicas"),
         ("agents = 1", "agents = 1\nprices = {core_hour = '1'}", "region.1.prices.device_hour: "),
         (
             "agents = 1",
             "agents = 1\nprices = {device_hour = '-1', core_hour = '0', gib_hour = '0'}",
-            "region.1.prices.device_hour: Value error, -1 is below 0",
+            "region.1.prices.device_hour: Value error, -1 is negative",
         ),
-        ("agents = 1", 'agents = 1\nreads = ["south"]', "reads: south is no other region"),
+        ("agents = 1", 'agents = 1\nreads = ["south"]', "reads: south is not another region"),
         ("agents = 1", "agents = 0", "region.1.agents: "),
         ("agents = 1", "agent = 1", "region.1.agent: "),
     ],
 )
-def test_a_faulty_plan_is_refused_and_names_the_field(
-    tmp_path: Path, old: str, new: str, why: str
+def test_invalid_plan_is_rejected_with_field_name(
+    tmp_path: Path, old: str, new: str, reason: str
 ) -> None:
     assert old in TWO
     with pytest.raises(IntertieError) as caught:
         read_plan(plan_of(tmp_path, TWO.replace(old, new)))
     assert caught.value.reason is Reason.CONFIG_INVALID
-    assert why in str(caught.value)
+    assert reason in str(caught.value)

@@ -18,7 +18,7 @@ VIEW: printing.View[str] = printing.View(
 
 
 @pytest.mark.parametrize("output", Format)
-def test_no_output_has_a_control_character_or_a_forged_line(
+def test_output_escapes_control_characters_and_newlines(
     output: Format, capsys: pytest.CaptureFixture[str]
 ) -> None:
     VIEW.print_list([HOSTILE], output)
@@ -57,7 +57,7 @@ LOGS = {
 
 
 @pytest.mark.parametrize(("data", "expected"), LOGS.values(), ids=list(LOGS))
-def test_a_log_is_filtered_wherever_its_chunks_end(data: bytes, expected: str) -> None:
+def test_log_filter_is_independent_of_chunk_boundaries(data: bytes, expected: str) -> None:
     for cut in range(len(data) + 1):
         log = LogFilter()
         assert log.feed(data[:cut]) + log.feed(data[cut:], final=True) + log.interrupt() == expected

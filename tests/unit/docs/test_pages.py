@@ -1,4 +1,4 @@
-"""What the documentation names exists: tests, files, links, headings. And it names no machine."""
+"""The documentation refers only to tests, files and headings that exist, and to no local paths."""
 
 import ast
 import re
@@ -42,21 +42,21 @@ def _tests_in(path: str) -> frozenset[str]:
 
 
 def _anchors(file: Path) -> frozenset[str]:
-    """The anchors of a page's headings, as GitHub makes them."""
+    """Return the anchors that GitHub generates for a page's headings."""
     titles = _HEADING.findall(_FENCED.sub("", file.read_text(encoding="utf-8")))
     kept = (re.sub(r"[^\w\- ]", "", title.lower()) for title in titles)
     return frozenset(title.replace(" ", "-") for title in kept)
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_every_test_that_a_page_names_exists(page: str) -> None:
+def test_referenced_tests_exist(page: str) -> None:
     named = {tuple(found.split("::")) for found in _TEST_ID.findall(_text(page))}
     missing = [f"{path}::{name}" for path, name in sorted(named) if name not in _tests_in(path)]
     assert not missing, f"{page} names tests that do not exist: {missing}"
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_every_relative_link_leads_somewhere(page: str) -> None:
+def test_relative_links_resolve(page: str) -> None:
     broken = []
     for target in _LINK.findall(_prose(page)):
         if "://" in target or target.startswith("mailto:"):
@@ -69,7 +69,7 @@ def test_every_relative_link_leads_somewhere(page: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_every_path_of_the_repository_that_a_page_names_exists(page: str) -> None:
+def test_referenced_repository_paths_exist(page: str) -> None:
     missing = []
     for code in _CODE.findall(_prose(page)):
         path = code.partition("::")[0]
@@ -81,12 +81,12 @@ def test_every_path_of_the_repository_that_a_page_names_exists(page: str) -> Non
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_no_page_names_a_path_of_one_machine(page: str) -> None:
+def test_page_has_no_machine_specific_paths(page: str) -> None:
     found = re.findall(r"(?<![\w/])/(?:work|tmp|root|home)/\S*", _text(page))
     assert not found, f"{page} names {found}"
 
 
-def test_every_page_is_reached_from_the_index() -> None:
+def test_every_page_is_reachable_from_index() -> None:
     reached, todo = set[str](), ["docs/README.md"]
     while todo:
         page = todo.pop()

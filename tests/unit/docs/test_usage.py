@@ -1,6 +1,6 @@
-"""Every command, option, setting and task file that we tell users about exists.
+"""Every command, option, setting and task field that is mentioned to users exists.
 
-The texts are the documentation, the examples, and all strings in the code (help, remedies).
+The tests scan the documentation, the examples and all strings in the code (help, remedies).
 """
 
 import ast
@@ -41,13 +41,13 @@ _IN_TEXT = re.compile(
 )
 _WITHOUT_PREFIX = re.compile(rf"`((?:{'|'.join(COMMANDS)})\s+[a-z-][^`]*)`")
 _NOT_COMMANDS = ("import", "itself", "command", "high water", "federation session ended")
-"""Prose and log messages that the two patterns above match."""
+"""Prose and log messages that the patterns above match by accident."""
 _FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 
 
 @cache
 def texts() -> Mapping[str, str]:
-    """Text by file; of a Python file, its strings with X for each substituted value."""
+    """Return each file's text. For Python files, return the strings with X for each placeholder."""
     found = {}
     for path in sorted(path for pattern in PATTERNS for path in ROOT.glob(pattern)):
         text = path.read_text(encoding="utf-8")
@@ -79,7 +79,7 @@ def _subcommand(group: TyperGroup, name: str) -> Command | None:
 
 
 def usage_errors(line: str, command: Command = CLI, *, complete: bool = False) -> Iterator[str]:
-    """What the CLI would reject. Upper case is a placeholder, and `a|b` are alternatives."""
+    """Yield the errors that the CLI would report. Upper case is a placeholder; `a|b` is a choice."""
     words = re.sub(r"\"[^\"]*\"|'[^']*'", "X", line).replace("\\|", "|").split()
     params = command.get_params(typer.Context(command, help_option_names=["-h", "--help"]))
     options = {flag: param for param in params for flag in (*param.opts, *param.secondary_opts)}
@@ -105,36 +105,36 @@ def usage_errors(line: str, command: Command = CLI, *, complete: bool = False) -
 @pytest.mark.parametrize(
     "line", ["pool nodes", "task list --every", "task list --context a", "run evict ID"]
 )
-def test_a_wrong_command_line_is_detected(line: str) -> None:
+def test_invalid_command_line_is_detected(line: str) -> None:
     [found] = _IN_TEXT.findall(f"Try it (intertie {line}).")
     assert list(usage_errors(found, complete=True))
 
 
 def test_every_command_and_option_exists() -> None:
-    wrong = []
+    problems = []
     for file, text in texts().items():
         unwrapped = re.sub(r"`intertie\s[^`]*`", lambda span: str(span[0]).replace("\n", " "), text)
         for line in _IN_TEXT.findall(unwrapped) + _WITHOUT_PREFIX.findall(text):
             if not line.startswith(_NOT_COMMANDS):
-                wrong += [f"{file}: {line}: {problem}" for problem in usage_errors(line)]
-    assert not wrong, "\n".join(wrong)
+                problems += [f"{file}: {line}: {problem}" for problem in usage_errors(line)]
+    assert not problems, "\n".join(problems)
 
 
 def test_commands_in_code_blocks_have_their_required_options() -> None:
-    wrong = [
+    problems = [
         f"{file}: {line}: {problem}"
         for file, body in blocks("sh", "console")
         for line in re.findall(r"^ *(?:\S*\$ )?intertie ([^#|&\n]+)", body, re.MULTILINE)
         for problem in usage_errors(line, complete=True)
     ]
-    assert not wrong, "\n".join(wrong)
+    assert not problems, "\n".join(problems)
 
 
 def test_every_make_target_module_and_script_exists() -> None:
     targets = re.findall(r"^([\w-]+):", texts()["Makefile"], re.MULTILINE)
     commands = [*blocks("sh", "console")]
     commands += [(f, span) for f, t in texts().items() for span in re.findall("`(make [^`]*)`", t)]
-    wrong = [
+    problems = [
         f"{file}: make {target}"
         for file, text in commands
         for target in re.findall(r"(?:^|[$&] )make ([a-z][\w-]*)", text, re.MULTILINE)
@@ -145,16 +145,16 @@ def test_every_make_target_module_and_script_exists() -> None:
             if module.partition(".")[0] in PACKAGES and module.islower():
                 path = ROOT / module.replace(".", "/")
                 if not (path.with_suffix(".py").exists() or (path / "__main__.py").exists()):
-                    wrong.append(f"{file}: python -m {module}")
+                    problems.append(f"{file}: python -m {module}")
         named = re.findall(r"(?<![\w/])(?:examples|bench|docs)/[\w/-]+\.(?:py|yaml|toml|md)", text)
-        wrong += [
+        problems += [
             f"{file}: {path}" for path in named if path.islower() and not (ROOT / path).exists()
         ]
-    assert not wrong, "\n".join(wrong)
+    assert not problems, "\n".join(problems)
 
 
 def _keys(model: type, prefix: str = "") -> Iterator[str]:
-    """Dotted paths of all fields of a configuration or a task."""
+    """Yield the dotted paths of all fields of a configuration or task model."""
     if is_value(model):
         hints = {field.name: field.type for field in fields(model)}
     elif isinstance(model, type) and issubclass(model, BaseModel):
@@ -188,7 +188,7 @@ def test_every_configuration_example_fits_one_service() -> None:
 def test_every_setting_and_task_field_in_the_documentation_exists() -> None:
     known = set(_keys(TaskSpec)).union(*settings())
     sections = {key.rpartition(".")[0] for key in known} - set(PACKAGES)
-    wrong = [
+    problems = [
         f"{file}: {section}.{key}"
         for file, text in texts().items()
         if file.endswith(".md") and file != "CHANGELOG.md"
@@ -196,7 +196,7 @@ def test_every_setting_and_task_field_in_the_documentation_exists() -> None:
         if section in sections and f"{section}.{key}" not in known
         if key not in {"py", "md", "toml", "yaml", "json", "key", "proto"}
     ]
-    assert not wrong, "\n".join(wrong)
+    assert not problems, "\n".join(problems)
 
 
 def test_every_task_file_and_fragment_is_valid() -> None:

@@ -1,4 +1,4 @@
-"""Run an example as a task would be run, without Intertie: its environment, its own copy."""
+"""Fixtures that run the examples without Intertie."""
 
 import shutil
 from collections.abc import Iterator
@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.examples import EXAMPLES, LayOutTask, Task
+from tests.support.examples import EXAMPLES, CopyExample, ExampleTask
 
 
 @pytest.fixture
-def lay_out_task(tmp_path: Path) -> Iterator[LayOutTask]:
-    """Copy an example into a fresh directory under a name of its own."""
-    tasks: list[Task] = []
+def copy_example(tmp_path: Path) -> Iterator[CopyExample]:
+    """Return a function that copies an example into a new task directory."""
+    tasks: list[ExampleTask] = []
 
-    def lay_out(example: str, name: str) -> Task:
-        task = Task(tmp_path / name)
+    def copy(example: str, name: str) -> ExampleTask:
+        task = ExampleTask(tmp_path / name)
         shutil.copytree(
             EXAMPLES / example, task.work, ignore=shutil.ignore_patterns("build", "out")
         )
@@ -24,6 +24,6 @@ def lay_out_task(tmp_path: Path) -> Iterator[LayOutTask]:
         tasks.append(task)
         return task
 
-    yield lay_out
+    yield copy
     for task in tasks:
         task.close()

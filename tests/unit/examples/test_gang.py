@@ -1,26 +1,26 @@
-"""The example of two nodes, as two processes: both ranks end with one model."""
+"""The gang example, with two local processes as its ranks."""
 
 import json
 import socket
-from collections.abc import Callable
-from typing import Any
 
 import pytest
+
+from tests.support.examples import CopyExample
 
 pytest.importorskip("sklearn", reason="the extra `examples` is not installed")
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as door:
-        port: int = door.getsockname()[1]
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port: int = listener.getsockname()[1]
         return port
 
 
-def test_two_ranks_learn_one_model_from_half_of_the_images_each(
-    lay_out_task: Callable[[str, str], Any],
+def test_two_ranks_train_identical_model(
+    copy_example: CopyExample,
 ) -> None:
     where = {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(free_port()), "INTERTIE_NODES": "2"}
-    tasks = [lay_out_task("gang", f"rank{rank}") for rank in range(2)]
+    tasks = [copy_example("gang", f"rank{rank}") for rank in range(2)]
     started = [
         task.start(extra={**where, "INTERTIE_NODE_RANK": str(rank)})
         for rank, task in enumerate(tasks)

@@ -1,21 +1,20 @@
-"""The training example: deterministic, and the same after a kill or a stop and a resume."""
+"""The training example gives identical results after being killed or stopped and resumed."""
 
 import json
 import re
 import signal
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.examples import CopyExample
+
 np = pytest.importorskip("numpy", reason="the extra `examples` is not installed")
 pytest.importorskip("sklearn", reason="the extra `examples` is not installed")
 
 SHORT = ("--epochs", "6", "--copies", "4", "--checkpoint-every", "0")
-
-LayOutTask = Callable[[str, str], Any]
 
 
 def weights(outputs: Path) -> dict[str, Any]:
@@ -24,13 +23,13 @@ def weights(outputs: Path) -> dict[str, Any]:
 
 
 def assert_same_weights(first: Path, second: Path) -> None:
-    left, right = weights(first), weights(second)
-    assert left.keys() == right.keys()
-    assert all(np.array_equal(left[name], right[name]) for name in left)
+    first_weights, second_weights = weights(first), weights(second)
+    assert first_weights.keys() == second_weights.keys()
+    assert all(np.array_equal(first_weights[name], second_weights[name]) for name in first_weights)
 
 
 def read_until(process: subprocess.Popen[str], line: str) -> list[str]:
-    """Lines of stdout up to and including one; bounded by the test's time limit."""
+    """Read stdout up to and including `line`. The test timeout bounds the wait."""
     seen: list[str] = []
     assert process.stdout is not None
     for read in process.stdout:
@@ -40,23 +39,23 @@ def read_until(process: subprocess.Popen[str], line: str) -> list[str]:
     raise AssertionError(seen)
 
 
-def test_a_killed_training_resumes_and_ends_as_an_uninterrupted_one(
-    lay_out_task: LayOutTask,
+def test_killed_training_resumes_to_identical_result(
+    copy_example: CopyExample,
 ) -> None:
-    whole = lay_out_task("digits-training", "whole")
+    whole = copy_example("digits-training", "whole")
     assert whole.run(*SHORT).returncode == 0
 
-    broken = lay_out_task("digits-training", "broken")
-    process = broken.start(*SHORT, "--pace", "3600")  # so that it is not killed while it saves
+    broken = copy_example("digits-training", "broken")
+    process = broken.start(*SHORT, "--pace", "3600")  # Avoids a kill during a checkpoint.
     read_until(process, "checkpoint at step 1")
     process.send_signal(signal.SIGKILL)
     process.communicate()
     assert process.returncode == -signal.SIGKILL
     assert not list(broken.outputs.iterdir())
 
-    done = broken.run(*SHORT)
-    assert done.returncode == 0, done.stderr
-    resumed = re.match(r"resumed from step (\d+)$", done.stdout.splitlines()[0])
+    result = broken.run(*SHORT)
+    assert result.returncode == 0, result.stderr
+    resumed = re.match(r"resumed from step (\d+)$", result.stdout.splitlines()[0])
     assert resumed is not None
     assert int(resumed[1]) == 1
     assert_same_weights(whole.outputs, broken.outputs)
@@ -65,13 +64,13 @@ def test_a_killed_training_resumes_and_ends_as_an_uninterrupted_one(
     ).read_text()
 
 
-def test_a_stop_notice_leaves_a_checkpoint_and_the_rest_is_done_later(
-    lay_out_task: LayOutTask,
+def test_sigterm_checkpoints_and_training_resumes(
+    copy_example: CopyExample,
 ) -> None:
-    whole = lay_out_task("digits-training", "whole")
+    whole = copy_example("digits-training", "whole")
     assert whole.run(*SHORT).returncode == 0
 
-    stopped = lay_out_task("digits-training", "stopped")
+    stopped = copy_example("digits-training", "stopped")
     process = stopped.start(*SHORT, "--checkpoint-every", "3600")
     read_until(process, "started from step 0")
     process.send_signal(signal.SIGTERM)
@@ -80,13 +79,13 @@ def test_a_stop_notice_leaves_a_checkpoint_and_the_rest_is_done_later(
     assert "checkpoint at step 1" in out
     assert [entry.name for entry in stopped.checkpoints.iterdir()] == ["last.npz"]
 
-    done = stopped.run(*SHORT)
-    assert done.stdout.startswith("resumed from step 1\n")
+    result = stopped.run(*SHORT)
+    assert result.stdout.startswith("resumed from step 1\n")
     assert_same_weights(whole.outputs, stopped.outputs)
 
 
-def test_the_classifier_is_a_good_one(lay_out_task: LayOutTask) -> None:
-    task = lay_out_task("digits-training", "good")
+def test_classifier_reaches_target_accuracy(copy_example: CopyExample) -> None:
+    task = copy_example("digits-training", "good")
     assert task.run("--epochs", "12", "--copies", "12").returncode == 0
     metrics = json.loads((task.outputs / "metrics.json").read_text())
     assert metrics["train_images"] == 1437

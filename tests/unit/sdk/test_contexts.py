@@ -1,4 +1,4 @@
-"""Contexts: read, written, and every fault with the file, the key and what to do."""
+"""Reading, writing and validating the client configuration file."""
 
 import stat
 from pathlib import Path
@@ -17,7 +17,7 @@ FULL = Context(
 )
 
 
-def fault_of(path: Path) -> IntertieError:
+def load_error(path: Path) -> IntertieError:
     with pytest.raises(IntertieError) as caught:
         load_contexts(path)
     assert caught.value.reason is Reason.CONFIG_INVALID
@@ -26,7 +26,7 @@ def fault_of(path: Path) -> IntertieError:
     return caught.value
 
 
-def test_what_is_written_reads_back_and_is_closed_to_others(tmp_path: Path) -> None:
+def test_contexts_round_trip_with_mode_0600(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "config.toml"
     strange = Context(name='a "b"\n.c', endpoint="h:1", identity="~/ü \\ \x7f")
     Contexts(path).with_context(FULL, use=True).with_context(strange, use=False).save()
@@ -36,54 +36,52 @@ def test_what_is_written_reads_back_and_is_closed_to_others(tmp_path: Path) -> N
     assert dict(read.by_name) == {"dev": FULL, strange.name: strange}
 
 
-def test_the_server_names_come_from_the_trust_domain_and_region() -> None:
+def test_server_names_derive_from_trust_domain_and_region() -> None:
     assert FULL.federation().server_name == "federation.intertie.example"
     assert FULL.pool().server_name == "scheduler.eu.intertie.example"
     assert FULL.pool().identity == Path("/keys/olga")
 
 
-def test_a_context_without_a_region_says_how_to_add_one() -> None:
+def test_missing_region_has_remedy() -> None:
     with pytest.raises(IntertieError, match="intertie context add"):
         Context(name="x", endpoint="h:1", identity="d").pool()
 
 
-def test_a_missing_file_says_how_to_get_one(tmp_path: Path) -> None:
-    assert "intertie dev up" in fault_of(tmp_path / "config.toml").remedy
+def test_missing_file_has_remedy(tmp_path: Path) -> None:
+    assert "intertie dev up" in load_error(tmp_path / "config.toml").remedy
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected"),
     [
         ("current = [", "TOML"),
-        ("colour = 'red'", "may hold"),
-        ("[contexts.a]\nendpoint = 'h:1'", "lacks identity in contexts.a"),
+        ("colour = 'red'", "may contain only"),
+        ("[contexts.a]\nendpoint = 'h:1'", "is missing identity in contexts.a"),
         ("[contexts.a]\nendpoint = 'h:1'\nidentity = 'd'\ncolour = 'red'", "contexts.a.colour"),
         ("[contexts.a]\nendpoint = 1\nidentity = 'd'", "contexts.a.endpoint"),
-        ("[contexts]\na = 1", "contexts.a that is no table"),
+        ("[contexts]\na = 1", "contexts.a that is not a table"),
         (
             "[contexts.a]\nendpoint = 'h:1'\nidentity = 'd'\n[contexts.a.region]\nid = 'eu'",
-            "lacks endpoint, identity in contexts.a.region",
+            "is missing endpoint, identity in contexts.a.region",
         ),
     ],
-    ids=["toml", "unknown", "lacking", "unknown-key", "number", "no-table", "region"],
+    ids=["toml", "unknown", "missing", "unknown-key", "number", "no-table", "region"],
 )
-def test_a_faulty_file_names_the_key(tmp_path: Path, text: str, told: str) -> None:
+def test_invalid_file_error_names_key(tmp_path: Path, text: str, expected: str) -> None:
     path = tmp_path / "config.toml"
     path.write_text(text)
-    assert told in fault_of(path).message
+    assert expected in load_error(path).message
 
 
-def test_an_unknown_context_names_those_that_exist(tmp_path: Path) -> None:
+def test_unknown_context_lists_available_contexts(tmp_path: Path) -> None:
     contexts = Contexts(tmp_path / "c.toml").with_context(FULL, use=True)
-    with pytest.raises(IntertieError, match="there are: dev"):
+    with pytest.raises(IntertieError, match="available: dev"):
         contexts.get("prod")
     with pytest.raises(IntertieError, match="no current context"):
         Contexts(tmp_path / "c.toml").get()
 
 
-def test_the_file_is_where_the_environment_says(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_config_path_follows_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("INTERTIE_CONFIG", str(tmp_path / "mine.toml"))
     assert config_path() == tmp_path / "mine.toml"
     monkeypatch.delenv("INTERTIE_CONFIG")

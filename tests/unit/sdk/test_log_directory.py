@@ -1,4 +1,4 @@
-"""A pulled log as files: what is written reads back, over any number of pulls."""
+"""Storing a pulled metering log as files, across several pulls."""
 
 from hashlib import sha256
 from pathlib import Path
@@ -35,7 +35,7 @@ def reached(size: int) -> Cursor:
 
 @given(st.lists(st.integers(0, 400), min_size=1, max_size=5), st.booleans())
 @settings(max_examples=25, deadline=None)
-def test_leaves_read_back_as_written_over_any_cuts_into_pulls(
+def test_leaves_round_trip_across_pulls(
     tmp_path_factory: pytest.TempPathFactory, pulls: list[int], broken: bool
 ) -> None:
     directory = tmp_path_factory.mktemp("log")
@@ -44,7 +44,7 @@ def test_leaves_read_back_as_written_over_any_cuts_into_pulls(
         log = LogDirectory(directory, ORIGIN)
         cursor = log.cursor()
         assert cursor.size == size
-        if broken:  # a pull that wrote other leaves and never reached its checkpoint
+        if broken:  # Simulate an interrupted pull that wrote other leaves.
             log.begin(cursor)
             log.write([b"junk"] * 300)
             log = LogDirectory(directory, ORIGIN)
@@ -60,12 +60,12 @@ def test_leaves_read_back_as_written_over_any_cuts_into_pulls(
         assert log.leaf(3) is None, "hidden"
 
 
-def test_an_origin_that_leaves_the_directory_is_refused(tmp_path: Path) -> None:
+def test_origin_outside_directory_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(IntertieError):
         LogDirectory(tmp_path, "../../etc/region/r1/metering")
 
 
-def test_a_directory_that_lost_entries_says_to_pull_anew(tmp_path: Path) -> None:
+def test_missing_entries_require_new_pull(tmp_path: Path) -> None:
     log = LogDirectory(tmp_path, ORIGIN)
     log.begin(log.cursor())
     log.write([leaf(n) for n in range(10)])
@@ -76,7 +76,7 @@ def test_a_directory_that_lost_entries_says_to_pull_anew(tmp_path: Path) -> None
         again.begin(again.cursor())
 
 
-def test_the_hash_of_a_hidden_leaf_stands_for_it(tmp_path: Path) -> None:
+def test_hidden_leaf_is_stored_as_hash(tmp_path: Path) -> None:
     log = LogDirectory(tmp_path, ORIGIN)
     log.begin(log.cursor())
     log.write([HiddenLeaf(sha256(b"x").digest())])

@@ -8,7 +8,7 @@ from intertie.sdk.calls.log_gaps import mark_gaps
 from intertie.sdk.resources import LogChunk
 
 
-async def test_a_follower_sees_an_unfinished_line_and_then_the_gap() -> None:
+async def test_follow_emits_unfinished_line_before_gap_marker() -> None:
     seen = asyncio.Event()
 
     async def log() -> AsyncGenerator[LogChunk, None]:

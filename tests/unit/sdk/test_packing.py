@@ -1,4 +1,4 @@
-"""Packing: digests instead of paths, the same on every machine."""
+"""Packing a spec, which replaces local paths with digests."""
 
 import hashlib
 from pathlib import Path
@@ -15,7 +15,7 @@ def make_task(**run: object) -> TaskSpec:
     return TaskSpec(run=RunSpec(command=("true",), **run))  # type: ignore[arg-type] # as RunSpec has it
 
 
-def test_the_work_directory_becomes_files_in_the_order_of_their_paths(tmp_path: Path) -> None:
+def test_workdir_becomes_sorted_file_list(tmp_path: Path) -> None:
     (tmp_path / "work").mkdir()
     (tmp_path / "work" / "b.py").write_text("b")
     (tmp_path / "work" / "a.sh").write_text("a")
@@ -29,7 +29,7 @@ def test_the_work_directory_becomes_files_in_the_order_of_their_paths(tmp_path: 
     assert {path.name for path in packed.blobs.values()} == {"a.sh", "b.py"}
 
 
-def test_single_files_are_read_beside_the_task_file_and_win_over_the_directory(
+def test_listed_file_overrides_workdir_file(
     tmp_path: Path,
 ) -> None:
     (tmp_path / "work").mkdir()
@@ -40,24 +40,24 @@ def test_single_files_are_read_beside_the_task_file_and_win_over_the_directory(
     assert ref.sha256 == hashlib.sha256(b"new").hexdigest()
 
 
-def test_a_file_given_by_digest_is_neither_read_nor_uploaded(tmp_path: Path) -> None:
+def test_file_with_digest_is_not_uploaded(tmp_path: Path) -> None:
     ref = FileRef(path="weights", sha256="ab" * 32, size=5)
     packed = pack(make_task(files=(ref,)), tmp_path)
     assert packed.spec.run.files == (ref,)
     assert packed.blobs == {}
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
+def test_missing_file_error_names_field(tmp_path: Path) -> None:
     with pytest.raises(IntertieError, match=r"run\.files\[0\]\.path"):
         pack(make_task(files=(FileRef(path="nowhere"),)), tmp_path)
 
 
-def test_a_path_out_of_the_directory_is_refused(tmp_path: Path) -> None:
+def test_path_outside_directory_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(IntertieError, match=r"\.\."):
         pack(make_task(files=(FileRef(path="../secret"),)), tmp_path)
 
 
-def test_data_beside_the_task_file_become_blobs_with_their_sizes(tmp_path: Path) -> None:
+def test_local_data_becomes_blob_with_size(tmp_path: Path) -> None:
     (tmp_path / "corpus.bin").write_bytes(b"words")
     here = DataItem(name="corpus", uri="file:corpus.bin", at=("eu",))
     there = DataItem(name="base", uri=f"sha256:{'ab' * 32}", size=7)
@@ -70,7 +70,7 @@ def test_data_beside_the_task_file_become_blobs_with_their_sizes(tmp_path: Path)
     ]
 
 
-def test_data_that_are_not_beside_the_task_file_are_named(tmp_path: Path) -> None:
+def test_missing_local_data_error_names_field(tmp_path: Path) -> None:
     item = DataItem(name="corpus", uri="file:corpus.bin")
     with pytest.raises(IntertieError, match=r"data\[0\]\.uri"):
         pack(changed(make_task(), data=(item,)), tmp_path)

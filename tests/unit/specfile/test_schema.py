@@ -1,4 +1,4 @@
-"""The published JSON Schema says what the reader of task files does."""
+"""The JSON Schema of task files matches the parser."""
 
 import json
 import re
@@ -15,7 +15,7 @@ SCHEMA = task_schema()
 DEFINITIONS: dict[str, Any] = SCHEMA["$defs"]
 
 
-def test_every_class_of_the_model_is_defined_with_all_its_fields() -> None:
+def test_schema_defines_every_model_class_and_field() -> None:
     models = [m for m in vars(spec_model).values() if is_value(m) and m is not Value]
     for model in models:
         properties = DEFINITIONS[model.__name__]["properties"]
@@ -24,13 +24,13 @@ def test_every_class_of_the_model_is_defined_with_all_its_fields() -> None:
         assert DEFINITIONS[model.__name__]["description"]
 
 
-def test_the_root_is_the_task_spec_and_only_run_is_required() -> None:
+def test_schema_root_is_task_spec_and_requires_only_run() -> None:
     assert SCHEMA["$ref"] == "#/$defs/TaskSpec"
     assert DEFINITIONS[TaskSpec.__name__]["required"] == ["run"]
     assert json.loads(json.dumps(SCHEMA)) == SCHEMA
 
 
-def test_numbers_with_units_are_text_or_numbers_and_defaults_are_printed() -> None:
+def test_schema_prints_defaults_with_units() -> None:
     properties = DEFINITIONS["Resources"]["properties"]
     assert properties["memory"]["default"] == "512MiB"
     assert properties["cpu"]["default"] == "1"
@@ -45,7 +45,7 @@ def test_numbers_with_units_are_text_or_numbers_and_defaults_are_printed() -> No
         ("Resources", "cpu", ["1", "0.5", "1500m"], ["1.5k", "-1", ""]),
     ],
 )
-def test_the_pattern_of_a_unit_accepts_what_the_reader_accepts(
+def test_unit_patterns_match_parser(
     model: str, field: str, good: list[str], bad: list[str]
 ) -> None:
     _, text = DEFINITIONS[model]["properties"][field]["anyOf"]

@@ -1,4 +1,4 @@
-"""Task files: what is read, and how faults name the field and the line."""
+"""Parsing task files, and the field paths and lines in errors."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -36,16 +36,16 @@ def refused(text: str | bytes) -> CallerError:
     return caught.value
 
 
-def faults(text: str) -> Mapping[str, str]:
+def field_errors(text: str) -> Mapping[str, str]:
     return {violation.field: violation.description for violation in refused(text).fields}
 
 
 @pytest.mark.parametrize("path", sorted(ROOT.glob("examples/*/task.yaml")), ids=lambda p: p.parent)
-def test_every_example_is_a_valid_spec_named_as_its_directory(path: Path) -> None:
+def test_example_is_valid_and_named_after_directory(path: Path) -> None:
     assert load_spec(path).name == path.parent.name
 
 
-def test_a_full_file_is_read_into_the_model_with_its_units() -> None:
+def test_full_file_is_parsed_with_units() -> None:
     spec = parse_spec(
         b"""
 name: digits
@@ -99,12 +99,12 @@ tolerance: {on_disconnect: move, move_after: 8s, max_attempts: 2, interruptible:
     )
 
 
-def test_with_shell_the_command_may_be_one_string() -> None:
+def test_shell_command_may_be_single_string() -> None:
     assert parse_spec(b"run: {command: make test, shell: true}").run.command == ("make test",)
-    assert "or set shell: true" in faults("run: {command: make test}")["run.command"]
+    assert "or set shell: true" in field_errors("run: {command: make test}")["run.command"]
 
 
-def test_python_data_is_read_as_a_file_is() -> None:
+def test_python_data_is_parsed_like_file() -> None:
     data = {
         "run": {"command": ("a",), "timeout": "5m"},
         "resources": {"cpu": 0.5, "memory": 1 << 30},
@@ -120,11 +120,9 @@ def test_python_data_is_read_as_a_file_is() -> None:
         spec_from_dict({"run": {"command": ["a"], "env": {"A": object()}}})
 
 
-def test_all_faults_are_told_with_the_line_of_each() -> None:
+def test_all_errors_are_reported_with_lines() -> None:
     error = refused("run: {command: [a]}\nresources:\n  memry: 1GiB\n  cpu: -1\nkind: Training\n")
-    assert "task.yaml:3: resources.memry: there is no such field; did you mean memory?" in str(
-        error
-    )
+    assert "task.yaml:3: resources.memry: unknown field; did you mean memory?" in str(error)
     assert "task.yaml:4: resources.cpu: '-1' is negative" in str(error)
     assert "task.yaml:5: kind: Training is not allowed; did you mean training?" in str(error)
     assert [violation.field for violation in error.fields] == [
@@ -135,7 +133,7 @@ def test_all_faults_are_told_with_the_line_of_each() -> None:
     assert error.fields[0].description.startswith("line 3: ")
 
 
-def test_an_unknown_field_alone_has_its_own_reason_and_is_a_fault_of_usage() -> None:
+def test_unknown_field_has_own_reason_and_usage_exit_code() -> None:
     error = refused(RUN + "resurces: {}\n")
     assert error.reason is Reason.UNKNOWN_FIELD
     assert error.entry.exit == Exit.USAGE
@@ -143,12 +141,12 @@ def test_an_unknown_field_alone_has_its_own_reason_and_is_a_fault_of_usage() -> 
     assert error.metadata["line"] == "2"
 
 
-def test_a_field_like_no_other_lists_those_that_exist() -> None:
-    assert "fields are path, uri" in faults(RUN + "outputs: [{zzz: 1}]")["outputs[0].zzz"]
+def test_unknown_field_without_close_match_lists_valid_fields() -> None:
+    assert "fields are path, uri" in field_errors(RUN + "outputs: [{zzz: 1}]")["outputs[0].zzz"]
 
 
 @pytest.mark.parametrize(
-    ("text", "field", "told"),
+    ("text", "field", "expected"),
     [
         (RUN + "resources: {memory: 512Mib}", "resources.memory", "did you mean MiB?"),
         (RUN + "resources: {memory: 512}", "resources.memory", "512 bytes is not between 1 MiB"),
@@ -156,55 +154,61 @@ def test_a_field_like_no_other_lists_those_that_exist() -> None:
         (RUN + "resources: {cpu: .inf}", "resources.cpu", "'.inf' is not a number"),
         (RUN + "resources: {cpu: 1e3}", "resources.cpu", "'1e3' is not a number"),
         (RUN + "resources: {cpu: true}", "resources.cpu", "true is not a number"),
-        (RUN + "resources: {cpu: [1]}", "resources.cpu", "must be one value"),
+        (RUN + "resources: {cpu: [1]}", "resources.cpu", "must be a single value"),
         (RUN + "resources: {accelerators: {count: -1}}", "resources.accelerators.count", "-1"),
-        (RUN + "resources: {accelerators: {count: 1.5}}", "resources.accelerators.count", "whole"),
-        (RUN + "resources: {accelerators: {count: .nan}}", "resources.accelerators.count", "whole"),
-        (RUN + "resources: big", "resources", "must have fields"),
+        (
+            RUN + "resources: {accelerators: {count: 1.5}}",
+            "resources.accelerators.count",
+            "an integer",
+        ),
+        (
+            RUN + "resources: {accelerators: {count: .nan}}",
+            "resources.accelerators.count",
+            "an integer",
+        ),
+        (RUN + "resources: big", "resources", "must be a mapping of fields"),
         (RUN + "resources:", "resources", "has no value"),
-        (RUN + "array: 1e9", "array", "not a whole number"),
-        (RUN + "array: 99999999999999999999", "array", "not a whole number"),
+        (RUN + "array: 1e9", "array", "not an integer"),
+        (RUN + "array: 99999999999999999999", "array", "not an integer"),
         (RUN + "name: 5", "name", 'write "5" in quotes'),
-        (RUN + "name: [a]", "name", "must be text"),
+        (RUN + "name: [a]", "name", "must be a string"),
         (RUN + "labels: {a: true}", "labels.a", 'write "true" in quotes'),
-        (RUN + "labels: [a]", "labels", "names with values"),
+        (RUN + "labels: [a]", "labels", "names to values"),
         (RUN + "outputs: model.npz", "outputs", "must be a list"),
         (RUN + "outputs: {path: x}", "outputs", "must be a list"),
         (RUN + "tolerance: {interruptible: yes}", "tolerance.interruptible", "true or false"),
         (RUN + "kind: [a]", "kind", "a list is not allowed"),
-        (RUN + "kind: {a: 1}", "kind", "a group of fields is not allowed"),
-        (RUN + "priority: zzz", "priority", "it is one of guaranteed, normal"),
+        (RUN + "kind: {a: 1}", "kind", "a mapping is not allowed"),
+        (RUN + "priority: zzz", "priority", "valid values are guaranteed, normal"),
         (RUN + "budget: {total: {currency: eur, units: 5}}", "budget.total.currency", "'eur'"),
-        (RUN + "data: [{uri: x}]", "data[0].name", "must be given"),
-        ("name: a", "run", "must be given"),
+        (RUN + "data: [{uri: x}]", "data[0].name", "is required"),
+        ("name: a", "run", "is required"),
         ("run: {command: [a], timeout: 90}", "run.timeout", "90"),
         ("run: {command: [a], timeout: 1:30}", "run.timeout", "not a duration"),
         ("run: {command: [a], timeout: 5min}", "run.timeout", "unknown unit 'min'"),
         ("run: {command: [a], env: {A: 1}}", "run.env.A", 'write "1" in quotes'),
         ("run: {command: [a], files: [{path: a, mode: 0644}]}", "run.files[0].mode", "0644"),
-        ("5", "spec", "must have fields"),
-        ("[a]", "spec", "must have fields"),
+        ("5", "spec", "must be a mapping of fields"),
+        ("[a]", "spec", "must be a mapping of fields"),
     ],
 )
-def test_a_wrong_value_is_refused_by_the_path_of_its_field(
-    text: str, field: str, told: str
-) -> None:
-    found = faults(text)
+def test_invalid_value_is_rejected_with_field_path(text: str, field: str, expected: str) -> None:
+    found = field_errors(text)
     assert list(found) == [field]
-    assert told in found[field]
+    assert expected in found[field]
 
 
-def test_reserved_fields_are_known_and_refused_by_name() -> None:
+def test_reserved_fields_are_rejected() -> None:
     text = (
         "run: {command: [a], secrets: [x], network: none}\n"
         "data: [{name: a, credentials: x}]\nmodel_weights: [{name: a, credentials: x}]"
     )
-    found = faults(text)
+    found = field_errors(text)
     assert {field.replace("[0]", "") for field in found} == RESERVED
-    assert all("is reserved and not served" in told for told in found.values())
+    assert all("is reserved and not supported" in expected for expected in found.values())
 
 
-def test_a_contradiction_names_the_line_of_the_field_at_fault() -> None:
+def test_contradiction_reports_field_line() -> None:
     error = refused(
         "run:\n  command: [a, b]\n  shell: true\nplacement:\n  only: [eu]\n  never: [eu]"
     )
@@ -213,16 +217,16 @@ def test_a_contradiction_names_the_line_of_the_field_at_fault() -> None:
     assert "task.yaml:5: placement.only: eu is also in placement.never" in str(error)
 
 
-def test_a_field_that_is_not_served_says_what_to_do_instead() -> None:
-    found = faults(RUN + "gang: {nodes: 2, rdma: true}\n")
+def test_unsupported_field_is_rejected() -> None:
+    found = field_errors(RUN + "gang: {nodes: 2, rdma: true}\n")
     assert "is not supported by this version" in found["gang.rdma"]
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected"),
     [
-        ("run: {command: [a]}\nrun: {command: [b]}", "'run' was given before, in line 1"),
-        (RUN + "---\nname: b", "a second document begins"),
+        ("run: {command: [a]}\nrun: {command: [b]}", "duplicate key 'run', first set on line 1"),
+        (RUN + "---\nname: b", "found a second document"),
         ("", "the file is empty"),
         ("# nothing", "the file is empty"),
         ("run: [a", "expected ',' or ']'"),
@@ -230,30 +234,30 @@ def test_a_field_that_is_not_served_says_what_to_do_instead() -> None:
         ("run: !!python/object/apply:os.system [x]", "is not allowed"),
         ("run: !x {}", "tag '!x' is not allowed"),
         ("name: !!binary aGk=", "is not allowed"),
-        ("run: *a", "no anchor 'a'"),
-        ("run: &a [*a]", "no anchor 'a'"),
-        ("? [a]\n: b", "a key must be plain text"),
+        ("run: *a", "undefined anchor 'a'"),
+        ("run: &a [*a]", "undefined anchor 'a'"),
+        ("? [a]\n: b", "a key must be a string"),
         ("[" * 200_000, "task.yaml:1"),
-        ("[" * 40 + "]" * 40, "nested more than 32 deep"),
+        ("[" * 40 + "]" * 40, "nested more than 32 levels deep"),
         ("a: \x01", "control characters"),
         (b"name: \xff", "task.yaml:1: byte 6 is not valid UTF-8"),
         (b"a: 1\nb: \xc3\x28", "task.yaml:2: byte 8 is not valid UTF-8"),
     ],
 )
-def test_what_is_no_plain_yaml_is_refused_with_the_line(text: str | bytes, told: str) -> None:
+def test_unsupported_yaml_is_rejected_with_line(text: str | bytes, expected: str) -> None:
     error = refused(text)
     assert error.reason is Reason.INVALID_FIELD
-    assert told in str(error)
+    assert expected in str(error)
     assert "task.yaml:" in str(error)
 
 
-def test_an_alias_bomb_is_stopped_by_what_it_expands_to() -> None:
+def test_alias_bomb_is_rejected() -> None:
     lines = ["a0: &a0 [x, x, x, x, x, x, x, x, x, x]"]
     lines += [f"a{i}: &a{i} [{', '.join([f'*a{i - 1}'] * 10)}]" for i in range(1, 10)]
     assert "more than 100000 values" in str(refused("\n".join(lines)))
 
 
-def test_a_file_of_10_mb_is_too_large_and_never_parsed(tmp_path: Path) -> None:
+def test_oversized_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "task.yaml"
     path.write_text(RUN + "env: " + "x" * 10_000_000)
     with pytest.raises(CallerError) as caught:
@@ -261,28 +265,28 @@ def test_a_file_of_10_mb_is_too_large_and_never_parsed(tmp_path: Path) -> None:
     assert caught.value.reason is Reason.TOO_LARGE
 
 
-def test_a_large_environment_and_a_long_command_are_too_large() -> None:
+def test_oversized_environment_and_command_are_rejected() -> None:
     argv = f"run: {{command: [{'x' * 200_000}]}}"
     assert refused(argv).reason is Reason.TOO_LARGE
     env = f"run: {{command: [a], env: {{A: {'x' * 300_000}}}}}"
     assert refused(env).reason is Reason.TOO_LARGE
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
+def test_missing_file_error_names_path(tmp_path: Path) -> None:
     with pytest.raises(CallerError, match=r"none\.yaml: No such file"):
         load_spec(tmp_path / "none.yaml")
 
 
-def test_a_byte_order_mark_and_windows_lines_are_fine() -> None:
+def test_byte_order_mark_and_crlf_are_accepted() -> None:
     assert parse_spec(b"\xef\xbb\xbfrun:\r\n  command: [a]\r\n").run.command == ("a",)
 
 
-def test_words_of_yaml_1_1_stay_text() -> None:
+def test_yaml_1_1_keywords_stay_strings() -> None:
     spec = parse_spec(b'run: {command: [yes, no, on, 2026-01-01, 1:30, "", !!str 5]}')
     assert spec.run.command == ("yes", "no", "on", "2026-01-01", "1:30", "", "5")
 
 
-def test_an_anchor_may_be_used_again() -> None:
+def test_anchors_and_aliases_are_supported() -> None:
     spec = parse_spec(b"run: {command: &c [a, b], variants: [{when: {}, command: *c}]}")
     assert spec.run.variants[0].command == ("a", "b")
 
@@ -291,12 +295,12 @@ def test_an_anchor_may_be_used_again() -> None:
     st.binary(max_size=60)
     | st.text(max_size=60).map(lambda text: RUN.encode() + text.encode("utf-8", "surrogatepass"))
 )
-def test_any_bytes_are_a_spec_or_refused_and_nothing_else(data: bytes) -> None:
+def test_arbitrary_bytes_parse_or_raise_caller_error(data: bytes) -> None:
     with suppress(CallerError):
         assert isinstance(parse_spec(data), TaskSpec)
 
 
-def test_a_value_on_the_command_line_needs_no_quotes_where_text_is_wanted() -> None:
+def test_override_of_string_field_needs_no_quotes() -> None:
     changes = {"run.env.N": "3", "run.env.ON": "true", "name": "0123"}
     spec = parse_spec(b"run: {command: ['true']}\nresources: {cpu: 1}", changes=changes)
     assert spec.run.env == {"N": "3", "ON": "true"}

@@ -1,4 +1,4 @@
-"""What of a directory becomes a work directory, and what is refused."""
+"""Selecting the files of a work directory."""
 
 import hashlib
 import os
@@ -42,7 +42,7 @@ def test_files_are_listed_in_order_with_digest_size_and_mode(tmp_path: Path) -> 
     assert first_path.read_bytes() == b"a.py"
 
 
-def test_the_ignore_file_has_the_syntax_of_gitignore(tmp_path: Path) -> None:
+def test_ignore_file_uses_gitignore_syntax(tmp_path: Path) -> None:
     make(tmp_path, "a.log", "keep.log", "data/x", "data/y", "build/z", "src/build/w", "src/a.py")
     (tmp_path / ".intertieignore").write_text(
         "# text\n*.log\n!keep.log\n/build/\ndata/*\n!data/x\n"
@@ -67,7 +67,7 @@ PATTERNS = (
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_the_files_are_those_that_git_lists(tmp_path: Path, seed: int) -> None:
+def test_selection_matches_git_ls_files(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     directories = ["w/", "w/a/", "w/b/", "w/a/b/", "w/a/b/a/"]
     files = [directory + name for directory in directories for name in ("x.log", ".env", "#1")]
@@ -94,14 +94,14 @@ def test_intertieignore_replaces_the_gitignore_of_its_directory(
     assert packed(tmp_path) == ["sub/.git/x", "sub/a"]
 
 
-def test_an_ignored_directory_can_be_the_work_directory(tmp_path: Path) -> None:
+def test_ignored_directory_can_be_workdir(tmp_path: Path) -> None:
     make(tmp_path, "build/a")
     git(tmp_path, "init", "-q")
     (tmp_path / ".gitignore").write_text("*\n")
     assert packed(tmp_path / "build") == ["a"]
 
 
-def test_links_are_not_followed_and_what_cannot_arrive_is_reported(
+def test_links_are_not_followed_and_skipped_files_are_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     make(tmp_path, "a")
@@ -113,18 +113,18 @@ def test_links_are_not_followed_and_what_cannot_arrive_is_reported(
     assert "'pipe' is a named pipe" in caplog.text
 
 
-def test_what_is_no_directory_is_refused(tmp_path: Path) -> None:
+def test_non_directory_is_rejected(tmp_path: Path) -> None:
     make(tmp_path, "a")
     assert "is not a directory" in refused(tmp_path / "a")
     assert "is not a directory" in refused(tmp_path / "none")
 
 
-def test_an_ignore_file_that_is_not_text_is_refused(tmp_path: Path) -> None:
+def test_binary_ignore_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / ".intertieignore").write_bytes(".env".encode("utf-16"))
     assert ".intertieignore cannot be read" in refused(tmp_path)
 
 
-def test_too_many_files_and_too_many_bytes_are_refused(
+def test_file_count_and_size_limits_are_enforced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     make(tmp_path, "a", "b", "c")

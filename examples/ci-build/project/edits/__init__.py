@@ -1,1 +1,1 @@
-"""Edit distance between two strings, and the edits themselves."""
+"""Edit distance between two strings."""

@@ -1,4 +1,4 @@
-"""The command: two words in, one JSON line out."""
+"""Command line: takes two words and prints their distance as one JSON line."""
 
 import json
 import sys

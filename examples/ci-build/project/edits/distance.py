@@ -1,10 +1,10 @@
-"""Levenshtein distance twice: the quick way that is used, and the definition that tests it."""
+"""Levenshtein distance: a fast implementation, and a reference implementation to test it."""
 
 from functools import cache
 
 
 def distance(left: str, right: str) -> int:
-    """Insertions, deletions and substitutions that turn one string into the other."""
+    """Return the minimum number of insertions, deletions and substitutions between two strings."""
     above = list(range(len(right) + 1))
     for i, a in enumerate(left, start=1):
         row = [i]
@@ -16,7 +16,7 @@ def distance(left: str, right: str) -> int:
 
 @cache
 def by_definition(left: str, right: str) -> int:
-    """The recursive definition, as it stands in a textbook."""
+    """Compute the distance with the recursive textbook definition."""
     if not left or not right:
         return len(left) + len(right)
     return min(

@@ -1,4 +1,4 @@
-"""The quick way against the definition, and what any distance must satisfy."""
+"""Compare the fast implementation with the reference, and check basic metric properties."""
 
 # ruff: noqa: PT009 - the project must test itself with nothing but Python's own library
 

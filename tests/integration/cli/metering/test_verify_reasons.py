@@ -1,4 +1,4 @@
-"""`intertie metering verify` names each thing that can be wrong with records by its own word."""
+"""`intertie metering verify` reports a distinct reason code for each kind of invalid record."""
 
 import json
 from base64 import b64encode
@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
+from typer.testing import CliRunner, Result
 
 from intertie.cli.app import app
 from intertie.metering import canonical, records
@@ -30,7 +30,7 @@ GRANTS = StatementSigner.from_seed(b"\x03" * 32)
 
 @dataclass
 class Log:
-    """A log as a dishonest region could make it: any leaf, properly signed and cosigned."""
+    """The log of a dishonest region: arbitrary records with valid signatures."""
 
     leaves: list[bytes] = field(default_factory=list)
     log: Signer = field(default_factory=lambda: Signer.from_seed(ORIGIN, b"\x01" * 32))
@@ -54,7 +54,7 @@ class Log:
     def body(self, interval: int = 1, quantity: int = 60_000, **changes: Any) -> records.Body:
         start = changes.pop("start", NOON + interval * 60_000)
         boot = changes.pop("boot", 60_000)
-        who: dict[str, Any] = {"grant_sha256": self.grant.sha256, "task": "t-1", "payer": "p"}
+        fields: dict[str, Any] = {"grant_sha256": self.grant.sha256, "task": "t-1", "payer": "p"}
         key = records.RunKey(
             region="r1",
             project="p",
@@ -62,7 +62,7 @@ class Log:
             run="1-1.0",
             rank=0,
             node="n",
-            **(who | changes),
+            **(fields | changes),
         )
         span = records.Span(start, start + 60_000, boot)
         meter = "cpu.held_core_ms"
@@ -73,7 +73,7 @@ class Log:
         self.leaves.append(canonical.encode(dict(body) | fields | changes))
 
     def write(self, path: Path) -> Path:
-        """The pulled path; returns the trust file."""
+        """Write the log as a pulled directory and return the path of the trust file."""
         tree = CompactRange().absorb(self.leaves)
         head = sign(Checkpoint(ORIGIN, tree.size, tree.root()), self.log)
         signed = cosign(head, self.witness, NOON // 1000)
@@ -86,21 +86,21 @@ class Log:
         policy.write_text(format_trust(trust))
         (path / "grant.keys").write_text(f"grant-key {GRANTS.key.public.hex()}\n")
         (path / "grants").mkdir()
-        (found,) = sign_grants([self.grant.encode()], GRANTS)
+        (matches,) = sign_grants([self.grant.encode()], GRANTS)
         observed = Observation(grant=self.grant, until_ms=2 * NOON, ended=True, billable_ms=1_000)
         state = {
             "observation": b64encode(observed.sign(GRANTS)).decode(),
-            "grant": b64encode(found.grant).decode(),
-            "index": found.index,
-            "proof": [b64encode(part).decode() for part in found.proof],
-            "envelope": b64encode(found.envelope).decode(),
+            "grant": b64encode(matches.grant).decode(),
+            "index": matches.index,
+            "proof": [b64encode(part).decode() for part in matches.proof],
+            "envelope": b64encode(matches.envelope).decode(),
         }
         (path / "grants" / "1.json").write_text(json.dumps(state))
         return policy
 
 
-def verify(path: Path, policy: Path, *more: str) -> Any:
-    arguments = ["metering", "verify", "--policy", str(policy), str(path), *more]
+def verify(path: Path, policy: Path, *options: str) -> Result:
+    arguments = ["metering", "verify", "--policy", str(policy), str(path), *options]
     return CliRunner().invoke(app, arguments)
 
 
@@ -125,7 +125,7 @@ def _usage(interval: int = 1, **changes: Any) -> Callable[[Log], records.Body]:
     return lambda log: log.body(interval, **changes)
 
 
-FAULTS: dict[str, Callable[[Log], None]] = {
+INVALID_RECORDS: dict[str, Callable[[Log], None]] = {
     "non_canonical": lambda log: log.leaves.append(b'{"b":1, "a":2}'),
     "seq_gap": lambda log: log.add(log.body(), seq=5),
     "duplicate_rid": _each(_usage(), _usage()),
@@ -138,23 +138,23 @@ FAULTS: dict[str, Callable[[Log], None]] = {
 }
 
 
-@pytest.mark.parametrize("reason", sorted(FAULTS))
-def test_each_fault_of_records_has_its_own_word(reason: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("reason", sorted(INVALID_RECORDS))
+def test_verify_reports_reason_code_for_invalid_record(reason: str, tmp_path: Path) -> None:
     log = Log()
     log.add(records.heartbeat("r1", 1))
     if reason in ("bad_adjustment", "seq_gap"):
         log.leaves.clear()
-    FAULTS[reason](log)
+    INVALID_RECORDS[reason](log)
     policy = log.write(tmp_path)
     result = verify(tmp_path, policy, "-o", "json")
     assert result.exit_code == 1, result.output
-    found = {finding["reason"] for finding in json.loads(result.stdout)["logs"][0]["findings"]}
-    assert reason in found
-    assert verify(tmp_path, policy, "-o", "name").stdout.split() == sorted(found)
+    matches = {finding["reason"] for finding in json.loads(result.stdout)["logs"][0]["findings"]}
+    assert reason in matches
+    assert verify(tmp_path, policy, "-o", "name").stdout.split() == sorted(matches)
     assert reason in verify(tmp_path, policy).stdout
 
 
-def test_an_honest_log_with_its_grants_is_ok(tmp_path: Path) -> None:
+def test_verify_accepts_valid_log_with_grants(tmp_path: Path) -> None:
     log = Log()
     for interval in (1, 2, 3):
         log.add(log.body(interval))
@@ -166,7 +166,7 @@ def test_an_honest_log_with_its_grants_is_ok(tmp_path: Path) -> None:
     assert "no_grant" in verify(tmp_path, policy).stdout
 
 
-def test_a_grant_that_the_key_did_not_sign_names_the_file(tmp_path: Path) -> None:
+def test_verify_names_grant_file_with_bad_signature(tmp_path: Path) -> None:
     log = Log()
     log.add(log.body())
     policy = log.write(tmp_path)

@@ -1,4 +1,4 @@
-"""Exit codes of tasks, lines about states, and how values look in a cell."""
+"""Task exit codes, state lines and value formatting."""
 
 import pytest
 
@@ -44,18 +44,18 @@ def make_run(**fields: object) -> Run:
     ],
     ids=["succeeded", "failed", "cancelled", "held", "time-limit", "user"],
 )
-def test_the_exit_code_tells_how_a_task_ended(task: Task, code: int) -> None:
+def test_exit_code_reflects_final_state(task: Task, code: int) -> None:
     assert exit_code(task) == code
 
 
-def test_a_task_that_runs_again_does_not_tell_why_its_last_run_ended() -> None:
-    lost = "its node was silent"
+def test_running_task_hides_previous_run_message() -> None:
+    lost = "its node was unreachable"
     assert state_reason(make_task(S.RUNNING, message=lost)) == ""
     assert state_reason(make_task(S.FAILED, message=lost)) == lost
     assert state_reason(make_task(S.CANCELLING, message=lost)) == lost
 
 
-def test_the_programs_own_exit_code_is_passed_on_if_asked_for() -> None:
+def test_propagate_uses_program_exit_code() -> None:
     assert exit_code(make_task(S.FAILED, exit_code=7), propagate=True) == 7
     killed = make_task(S.FAILED, runs=(make_run(signal=9),))
     assert exit_code(killed, propagate=True) == 137
@@ -63,7 +63,7 @@ def test_the_programs_own_exit_code_is_passed_on_if_asked_for() -> None:
     assert exit_code(make_task(S.CANCELLED), propagate=True) == 11
 
 
-def test_of_many_tasks_the_first_that_did_not_succeed_counts() -> None:
+def test_combined_exit_code_is_first_failure() -> None:
     assert (
         combined_exit_code([make_task(S.SUCCEEDED), make_task(S.CANCELLED), make_task(S.FAILED)])
         == 11
@@ -71,34 +71,34 @@ def test_of_many_tasks_the_first_that_did_not_succeed_counts() -> None:
     assert combined_exit_code([]) == 0
 
 
-def test_a_change_of_state_is_told_once(capsys: pytest.CaptureFixture[str]) -> None:
-    tell = StatePrinter()
+def test_state_change_is_printed_once(capsys: pytest.CaptureFixture[str]) -> None:
+    printer = StatePrinter()
     for _ in range(2):
-        tell(make_task(S.PENDING))
-    tell(make_task(S.RUNNING))
+        printer(make_task(S.PENDING))
+    printer(make_task(S.RUNNING))
     assert len(capsys.readouterr().err.splitlines()) == 2
     quiet = StatePrinter(quiet=True)
     quiet(make_task(S.RUNNING))
     assert capsys.readouterr().err == ""
 
 
-def test_a_state_line_tells_where_and_why() -> None:
+def test_state_line_includes_location_and_reason() -> None:
     run = make_run(state=RunState.STAGING, node="n7")
     assert state_line(make_task(S.ASSIGNED, runs=(run,))) == "t: ASSIGNED run 1 staging at eu on n7"
     wait = Wait(reason=WaitReason.NO_CAPACITY, detail="needs 4 devices")
-    told = state_line(make_task(S.PENDING, wait=wait))
-    assert told == "t: PENDING (NO_CAPACITY: needs 4 devices)"
+    line = state_line(make_task(S.PENDING, wait=wait))
+    assert line == "t: PENDING (NO_CAPACITY: needs 4 devices)"
 
 
-def test_after_ctrl_c_it_is_said_how_to_go_on() -> None:
+def test_interrupted_message_suggests_watch() -> None:
     assert interrupted_message([]) == "interrupted"
     assert "intertie task watch 00-x" in interrupted_message(["projects/p/tasks/00-x"])
-    assert "the 2 tasks go on" in interrupted_message(
+    assert "the 2 tasks continue" in interrupted_message(
         ["projects/p/tasks/00-x", "projects/p/tasks/00-y"]
     )
 
 
-def test_values_look_the_same_for_everybody() -> None:
+def test_times_durations_and_sizes_are_formatted() -> None:
     assert format_time(1_796_036_400_123) == "2026-11-30T11:00:00.123Z"
     assert format_time(0) == format_age(0) == ""
     assert [format_coarse_duration(ms) for ms in (500, 90_000, 7_200_000, 200_000_000)] == [
@@ -110,15 +110,17 @@ def test_values_look_the_same_for_everybody() -> None:
     assert [format_size(n) for n in (0, 1023, 1536, 3 << 30)] == ["0B", "1023B", "1.5KiB", "3.0GiB"]
 
 
-@pytest.mark.parametrize(("is_terminal", "shown"), [(True, "a" * 57 + "..."), (False, "a" * 100)])
-def test_a_long_line_is_cut_on_a_terminal_and_whole_for_scripts(
+@pytest.mark.parametrize(
+    ("is_terminal", "table_cell"), [(True, "a" * 57 + "..."), (False, "a" * 100)]
+)
+def test_long_cell_is_shortened_only_on_terminal(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     is_terminal: bool,
-    shown: str,
+    table_cell: str,
 ) -> None:
     monkeypatch.setattr("sys.stdout.isatty", lambda: is_terminal)
-    view: View[str] = View("items", [Column("WHY", str, brief=True)], str, lambda _: {})
-    for output, expected in ((Format.TABLE, shown), (Format.WIDE, "a" * 100)):
+    view: View[str] = View("items", [Column("REASON", str, brief=True)], str, lambda _: {})
+    for output, expected in ((Format.TABLE, table_cell), (Format.WIDE, "a" * 100)):
         view.print_list(["a" * 100], output)
         assert capsys.readouterr().out.splitlines()[-1] == expected

@@ -1,4 +1,4 @@
-"""What a join writes and tells."""
+"""The context that a join writes."""
 
 from pathlib import Path
 
@@ -9,10 +9,10 @@ from intertie.sdk.membership.values import FederationAccess
 ACCESS = FederationAccess(trust_domain="intertie.example", endpoints=("127.0.0.1:1",))
 
 
-def test_a_join_tells_that_it_switched_the_current_context(tmp_path: Path) -> None:
+def test_write_context_reports_context_switch(tmp_path: Path) -> None:
     file = tmp_path / "config.toml"
     assert write_context("dev", tmp_path, ACCESS, file=file) == [f"wrote context dev to {file}"]
     _, switched = write_context("us-operator", tmp_path, ACCESS, file=file)
-    assert "from dev to us-operator; back: intertie context use dev" in switched
+    assert "from dev to us-operator; to switch back: intertie context use dev" in switched
     assert load_contexts(file).current == "us-operator"
     assert len(write_context("us-operator", tmp_path, ACCESS, file=file)) == 1, "nothing changed"

@@ -1,4 +1,4 @@
-"""`intertie task residency` proves from files where a task was; `policy test` judges cases."""
+"""The offline commands `intertie task residency` and `intertie policy test`."""
 
 import json
 from pathlib import Path
@@ -24,8 +24,8 @@ EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 
 
 def _key(task: str, run: str = "1-1.1") -> records.RunKey:
-    who = {"region": "r1", "project": "p", "payer": "p", "principal": "u", "node": "n"}
-    return records.RunKey(task=task, run=run, rank=0, grant_sha256="cd" * 32, **who)
+    fields = {"region": "r1", "project": "p", "payer": "p", "principal": "u", "node": "n"}
+    return records.RunKey(task=task, run=run, rank=0, grant_sha256="cd" * 32, **fields)
 
 
 def placement(task: str = TASK, run: str = "1-1.1") -> records.Body:
@@ -44,8 +44,8 @@ def usage(task: str = TASK, run: str = "1-1.1", start_ms: int = NOON) -> records
     return records.usage(_key(task, run), span, meter=meter, interval=1, quantity=60_000)
 
 
-def write(path: Path, *bodies: records.Body, breaks: bool = False) -> Path:
-    """A pulled path with a signed and cosigned log of these records; its trust file."""
+def write(path: Path, *bodies: records.Body, tampered: bool = False) -> Path:
+    """Write these records as a pulled, cosigned log and return the path of the trust file."""
     leaves = [
         canonical.encode(dict(body) | {"seq": i, "recorded_ms": NOON + 200_000, "salt": "0" * 32})
         for i, body in enumerate(bodies)
@@ -55,7 +55,7 @@ def write(path: Path, *bodies: records.Body, breaks: bool = False) -> Path:
     tree = CompactRange().absorb(leaves)
     head = sign(Checkpoint(ORIGIN, tree.size, tree.root()), log)
     signed = cosign(head, witness, NOON // 1000 + 120)
-    if breaks:
+    if tampered:
         leaves[0] = leaves[0].replace(b"DE-HE", b"DE-BY")
     directory = LogDirectory(path, ORIGIN)
     directory.begin(Cursor.start(ORIGIN))
@@ -66,53 +66,51 @@ def write(path: Path, *bodies: records.Body, breaks: bool = False) -> Path:
     return trust
 
 
-def told(path: Path, trust: Path, *more: str) -> tuple[int, str]:
-    command = ["task", "residency", TASK, "--dir", str(path), "--policy", str(trust), *more]
-    done = CliRunner().invoke(app, command)
-    return done.exit_code, done.output
+def run_residency(path: Path, trust: Path, *options: str) -> tuple[int, str]:
+    command = ["task", "residency", TASK, "--dir", str(path), "--policy", str(trust), *options]
+    completed = CliRunner().invoke(app, command)
+    return completed.exit_code, completed.output
 
 
-def test_each_placement_is_told_with_its_place_its_policy_and_the_rule(tmp_path: Path) -> None:
+def test_residency_reports_jurisdiction_policy_and_verdict(tmp_path: Path) -> None:
     trust = write(tmp_path, placement(), usage(), placement("11-" + TASK[3:]))
-    code, text = told(tmp_path, trust, "-o", "json")
+    code, text = run_residency(tmp_path, trust, "-o", "json")
     assert code == 0, text
     listed: Any = json.loads(text[: text.rindex("}") + 1])
-    (found,) = listed["placements"]
-    record = found["record"]
+    (matches,) = listed["placements"]
+    record = matches["record"]
     assert (record["jurisdiction"], record["policy_sha256"]) == ("DE/DE-HE/fra1", POLICY)
     assert record["verdict"] == "allowed: within EU"
 
 
-def test_a_billed_run_without_a_placement_is_not_proved(tmp_path: Path) -> None:
+def test_residency_fails_for_billed_run_without_placement(tmp_path: Path) -> None:
     trust = write(tmp_path, placement(), usage(), usage(run="1-2.1", start_ms=NOON + 60_000))
-    code, text = told(tmp_path, trust)
+    code, text = run_residency(tmp_path, trust)
     assert code == 1
-    assert "run 1-2.1 was billed and has no placement record" in text
+    assert "run 1-2.1 was billed but has no placement record" in text
 
 
-def test_nothing_of_a_log_that_was_altered_counts(tmp_path: Path) -> None:
-    trust = write(tmp_path, placement(), usage(), breaks=True)
-    code, text = told(tmp_path, trust)
+def test_residency_ignores_tampered_log(tmp_path: Path) -> None:
+    trust = write(tmp_path, placement(), usage(), tampered=True)
+    code, text = run_residency(tmp_path, trust)
     assert code == 1
-    assert "nothing in it counts" in text
+    assert "this log is ignored" in text
     assert "DE-BY" not in text
 
 
 @pytest.mark.parametrize(("expect", "code"), [("refused", 0), ("allowed", 1)])
-def test_a_case_that_does_not_hold_fails_the_policy_test(
-    tmp_path: Path, expect: str, code: int
-) -> None:
+def test_policy_test_exit_code_reflects_case_result(tmp_path: Path, expect: str, code: int) -> None:
     cases = tmp_path / "cases.yaml"
     cases.write_text(f"cases: [{{within: [EU], place: US, expect: {expect}}}]")
     policy = str(EXAMPLES / "policy.yaml")
-    done = CliRunner().invoke(app, ["policy", "test", str(cases), "--policy", policy])
-    assert done.exit_code == code, done.output
+    completed = CliRunner().invoke(app, ["policy", "test", str(cases), "--policy", policy])
+    assert completed.exit_code == code, completed.output
 
 
-def test_a_case_with_a_mistyped_zone_does_not_pass_as_refused(tmp_path: Path) -> None:
+def test_policy_test_rejects_unknown_zone(tmp_path: Path) -> None:
     cases = tmp_path / "cases.yaml"
     cases.write_text("cases: [{within: [EUU], place: DE, expect: refused}]")
     policy = str(EXAMPLES / "policy.yaml")
-    done = CliRunner().invoke(app, ["policy", "test", str(cases), "--policy", policy])
-    assert done.exit_code != 0
-    assert "the nearest is EU" in done.output
+    completed = CliRunner().invoke(app, ["policy", "test", str(cases), "--policy", policy])
+    assert completed.exit_code != 0
+    assert "the nearest is EU" in completed.output

@@ -1,4 +1,4 @@
-"""What somebody is told whose submission got no answer."""
+"""The retry hint for a submission that received no response."""
 
 import asyncio
 
@@ -18,7 +18,7 @@ from intertie.errors import Reason, error, invalid
     ],
     ids=["unreachable", "late", "interrupted", "refused"],
 )
-def test_the_request_id_is_told_if_the_outcome_is_unknown(
+def test_request_id_is_printed_if_outcome_is_unknown(
     capsys: pytest.CaptureFixture[str], end: BaseException, is_in_doubt: bool
 ) -> None:
     request_id = new_request_id()
