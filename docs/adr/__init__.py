@@ -1,1 +1,0 @@
-"""FIXME: describe this package."""
