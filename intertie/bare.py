@@ -49,7 +49,7 @@ def _compile(cls: type[Any]) -> _Converter:
     lines = (_field_statement(field, is_plain=_is_plain(field.type)) for field in ordered)
     source = "\n".join(("def make(value):", "    b = {}", *_indented(lines), "    return b"))
     code = compile(source, f"<bare {cls.__name__}>", "exec")
-    exec(code, scope)  # noqa: S102 - names of our own fields only, see the module's text
+    exec(code, scope)  # noqa: S102 - the source contains only field names
     converter: _Converter = scope["make"]
     return converter
 

@@ -60,7 +60,7 @@ class AuditLog:
             waiting, self._waiting = self._waiting, []
             try:
                 first = await self._write([entry for entry, _ in waiting])
-            except Exception as exc:  # noqa: BLE001 - whoever waits is told
+            except Exception as exc:  # noqa: BLE001 - passed on to the waiting callers
                 self._head = None
                 for _, written in waiting:
                     if not written.done():

@@ -122,7 +122,7 @@ class AuditServicer(pb_grpc.AuditServiceServicer):
         if now_ms - self._last_exchange_ms.get(subject, 0) < MIN_EXCHANGE_INTERVAL_MS:
             raise error(
                 Reason.RATE_LIMITED,
-                f"{subject} already reported its head within the last {MIN_EXCHANGE_INTERVAL_MS // 1000} s.",
+                f"{subject} reported its head less than {MIN_EXCHANGE_INTERVAL_MS // 1000} s ago.",
                 remedy="Retry later.",
                 retry_after_ms=MIN_EXCHANGE_INTERVAL_MS,
             )

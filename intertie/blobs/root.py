@@ -112,7 +112,7 @@ class BlobRoot:
         return bool(modified.timestamp() * 1_000 < before_utc_ms)
 
     def list_older_than(self, prefix: str, before_utc_ms: int) -> list[str]:
-        """List the blobs with this two-digit prefix that were last modified before the given time."""
+        """List the blobs with this two-digit prefix and an older modification time."""
         try:
             found = self._fs.ls(f"{self._root}/{prefix}", detail=False, refresh=True)
         except FileNotFoundError:

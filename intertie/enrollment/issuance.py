@@ -53,7 +53,7 @@ def check_free(
     raise error(
         Reason.ALREADY_EXISTS,
         f"{subject} is taken by another key.",
-        remedy=f"Choose another name, or revoke the existing certificate first (intertie {revoke}).",
+        remedy=f"Choose another name, or revoke the existing certificate (intertie {revoke}).",
         metadata={"resource": subject},
     )
 

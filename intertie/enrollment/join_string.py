@@ -1,5 +1,4 @@
-"""Join strings: `intertie1.<token id>.<secret>.<pin>`, which an administrator gives to a new
-member.
+"""Join strings, given to a new member: `intertie1.<token id>.<secret>.<pin>`.
 
 The secret (256 bits, base64url) authenticates the member. The pin (SHA-256 of the root's public
 key, hex) authenticates the server. The ID shows the purpose (`region-...`, `node-<region>-...`), so

@@ -264,7 +264,7 @@ class Registry:
     async def _try_write(
         self, preconditions: tuple[Precondition, ...], operations: tuple[Write | Remove, ...]
     ) -> bool:
-        """Run a transaction. Return False on a conflict or unknown outcome, so the caller retries."""
+        """Run a transaction. Return False after a conflict or an unknown outcome."""
         try:
             return (await self._ledger.txn(preconditions, operations)).succeeded
         except OutcomeUnknownError:

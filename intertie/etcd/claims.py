@@ -51,7 +51,7 @@ async def claim(membership: Membership, key: str, value: bytes, lease: int) -> E
 async def claim_session(
     membership: Membership, key: str, value: bytes, lease: int, supersedes: Collection[str]
 ) -> Entry | None:
-    """Like `claim`, but take over the key from this process's earlier incarnations, `supersedes`."""
+    """Like `claim`, but take over the key from the incarnations in `supersedes`."""
     holder = await claim(membership, key, value, lease)
     for _ in range(_MAX_TAKEOVERS):
         if holder is None or incarnation_of(holder.value) not in supersedes:

@@ -94,7 +94,7 @@ def region_trust_domain(region: str, trust_domain: str) -> str:
     """Return a region's trust domain. Raises IDENTITY_INVALID for an invalid region ID."""
     if not _REGION.fullmatch(region) or region in RESERVED_REGIONS:
         raise _invalid(
-            f"region id {region!r}",
+            f"region ID {region!r}",
             "must match [a-z][a-z0-9-]{1,30} and be unreserved",
             f"Choose another ID. These are reserved: {', '.join(sorted(RESERVED_REGIONS))}.",
         )

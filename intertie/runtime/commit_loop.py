@@ -396,5 +396,5 @@ def _internal_error() -> IntertieError:
     return error(
         Reason.INTERNAL,
         "The server is stopping after an internal error. The change may have been applied.",
-        remedy="Check the current state before you retry, and report the error with the server log.",
+        remedy="Check the current state before you retry. Report the error with the server log.",
     )

@@ -90,5 +90,3 @@ class Tick(Value, frozen=True):
 
 
 Durable = Write | Erase | Record | Reserve | CheckOwnership
-Effect = object
-"""Any effect. Each domain defines a precise union of its own."""

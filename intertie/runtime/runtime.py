@@ -182,7 +182,7 @@ class Runtime(Generic[EventT, ExternalT]):
             self._queue.append((Tick(), None))
 
     def begin_batch(self) -> Sequence[tuple[str, str]] | None:
-        """Start a batch. Return the (space, name) claims to look up, or None if there is no work."""
+        """Start a batch. Return the (space, name) claims to look up, or None if idle."""
         assert not self._events, "begin_batch during a batch"
         if self._core is None or not self._queue:
             return None

@@ -89,7 +89,7 @@ class Channels:
         return cast(Stub, stub)
 
     def convert_error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
-        """Convert a failed call's error. Report an expired local certificate if that is the cause."""
+        """Convert a failed call's error. Report an expired local certificate as such."""
         exc = error_from_rpc(failure, [target for target, _ in self._open])
         if exc.reason not in (
             Reason.UNREACHABLE,

@@ -49,7 +49,7 @@ def server_credentials(
 
     return grpc.dynamic_ssl_server_credentials(
         _configuration(offered, anonymous=anonymous),
-        fetch,  # type: ignore[arg-type]  # the stubs forget that None means unchanged
+        fetch,  # type: ignore[arg-type]  # the type stubs do not allow None
         require_client_authentication=not anonymous,
     )
 

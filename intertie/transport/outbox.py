@@ -21,7 +21,7 @@ MAX_BATCH_BYTES = 1 << 20
 
 
 def take_batch(messages: Iterable[M]) -> list[M]:
-    """Take messages until they reach `MAX_BATCH_BYTES`. The rest of the iterable is not consumed."""
+    """Take messages until they reach `MAX_BATCH_BYTES`. The rest is not consumed."""
     batch: list[M] = []
     size = 0
     for message in messages:

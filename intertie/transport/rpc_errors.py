@@ -95,10 +95,10 @@ class _StatusPreservingCall:
 
     __slots__ = ("_core",)
 
-    def __init__(self, core: Any) -> None:  # noqa: ANN401 - a class of C, without types
+    def __init__(self, core: Any) -> None:  # noqa: ANN401 - an untyped Cython class
         self._core = core
 
-    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - whatever the class of C has
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - any attribute of the Cython class
         return getattr(self._core, name)
 
     async def send_serialized_message(self, message: bytes) -> None:
@@ -119,7 +119,7 @@ def preserve_status(call: C) -> C:
     return call
 
 
-async def error_of_call(call: Any) -> IntertieError | None:  # noqa: ANN401 - of any kind
+async def error_of_call(call: Any) -> IntertieError | None:  # noqa: ANN401 - any call type
     """Wait for a call to finish. Return its error, or None if it succeeded."""
     code = await call.code()
     if code is grpc.StatusCode.OK:

@@ -63,7 +63,7 @@ def generate(
         "Model": model,
         "FieldError": FieldError,
         "CallerError": CallerError,
-        "refused": _from_model_error,
+        "from_model_error": _from_model_error,
         "read_each": _read_each,
         "fill_each": _fill_each,
         "missing": _missing,
@@ -80,7 +80,7 @@ def generate(
         (*_read_source(model, matches, overrides), *_write_source(model, matches, overrides))
     )
     code = compile(source, f"<wire of {model.__name__}>", "exec")
-    exec(code, scope)  # noqa: S102 - own identifiers only, see the module's text
+    exec(code, scope)  # noqa: S102 - the source contains only identifiers
     return scope["read"], scope["write"]
 
 
@@ -124,8 +124,8 @@ def _read_source(
         values |= {name: f"v_{name}" for name in override.fields}
     arguments = ", ".join(f"{name}={value}" for name, value in values.items())
     yield f"        f = ''; return Model({arguments})"
-    yield "    except FieldError as fault: raise fault.under(f) from None"
-    yield "    except CallerError as error: raise refused(error) from None"
+    yield "    except FieldError as exc: raise exc.under(f) from None"
+    yield "    except CallerError as error: raise from_model_error(error) from None"
     yield "    except ValueError as error: raise FieldError(str(error), f) from None"
 
 
@@ -195,7 +195,7 @@ def _write_source(
             yield f"        {line}"
     for i, override in enumerate(overrides):
         yield f"        f = {override.pb!r}; pb.{override.pb} = write_{i}(m)"
-    yield "    except FieldError as fault: raise fault.under(f) from None"
+    yield "    except FieldError as exc: raise exc.under(f) from None"
     yield "    except (TypeError, ValueError) as error: raise FieldError(str(error), f) from None"
 
 

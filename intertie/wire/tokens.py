@@ -20,7 +20,7 @@ MAX_TOKEN = 8_192
 
 
 class Tokens:
-    """Creates and verifies tokens. `key` is 32 secret bytes, shared by all replicas of a service."""
+    """Creates and verifies tokens. `key` is 32 secret bytes, shared by all replicas."""
 
     def __init__(self, key: bytes) -> None:
         assert len(key) == 32, "a token key has 32 bytes"

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol, cast
 
 import grpc
 import grpc.aio
@@ -36,6 +36,16 @@ ECHO_METHODS = {
     f"/{SERVICE}/Open": frozenset(Role),
     f"/{SERVICE}/Admin": frozenset({Role.ADMIN}),
 }
+
+
+class BytesChannel(Protocol):
+    """A `grpc.aio.Channel` without serializers: requests and responses are bytes."""
+
+    def unary_unary(self, method: str) -> "grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]": ...
+    def unary_stream(self, method: str) -> "grpc.aio.UnaryStreamMultiCallable[bytes, bytes]": ...
+    def stream_unary(self, method: str) -> "grpc.aio.StreamUnaryMultiCallable[bytes, bytes]": ...
+    def stream_stream(self, method: str) -> "grpc.aio.StreamStreamMultiCallable[bytes, bytes]": ...
+    async def close(self) -> None: ...
 
 
 @dataclass
@@ -134,7 +144,7 @@ class TransportHarness:
         clock: Clock | None = None,
         credentials: grpc.ChannelCredentials | None = None,
         options: ChannelOptions | None = None,
-    ) -> grpc.aio.Channel:
+    ) -> BytesChannel:
         if credentials is None:
             path = client if isinstance(client, Path) else self.pki.directory(client)
             credentials = channel_credentials(load_raw(path), name)
@@ -142,7 +152,7 @@ class TransportHarness:
             target, name, credentials, clock or SystemClock(), options or ChannelOptions()
         )
         self.channels.append(channel)
-        return channel
+        return cast(BytesChannel, channel)
 
     def channel_credentials(self, client: str) -> grpc.ChannelCredentials:
         return channel_credentials(load_raw(self.pki.directory(client)))
@@ -175,7 +185,7 @@ def load_raw(path: Path) -> Any:
 
 
 async def say(
-    channel: Any,
+    channel: BytesChannel,
     text: bytes = b"hello",
     *,
     method: str = "Say",

@@ -21,8 +21,8 @@ a claim exists, it raises IntegrityError and changes nothing.
 """
 
 READ_CLAIMS = """
-SELECT claims.* FROM json_each(?) AS asked CROSS JOIN claims
-ON space = json_extract(asked.value, '$[0]') AND name = json_extract(asked.value, '$[1]')
+SELECT claims.* FROM json_each(?) AS requested CROSS JOIN claims
+ON space = json_extract(requested.value, '$[0]') AND name = json_extract(requested.value, '$[1]')
 """
 """Takes (space, name) pairs encoded by `encode_rows`."""
 
@@ -34,7 +34,7 @@ _BODY = "coalesce(substr(NEW.bodies, start, size), x'')"
 def _rows(column: str, *fields: str) -> str:
     """Return a subquery that reads a JSON column of the batch as rows with these fields."""
     values = ", ".join(f"json_extract(value, '$[{i}]') AS {name}" for i, name in enumerate(fields))
-    return f"(SELECT {values} FROM json_each(NEW.{column}))"  # noqa: S608 - names of ours
+    return f"(SELECT {values} FROM json_each(NEW.{column}))"  # noqa: S608 - no user input
 
 
 SETUP = f"""
@@ -63,7 +63,7 @@ CREATE TEMP TRIGGER apply INSTEAD OF INSERT ON batch BEGIN
     SELECT shard, seq, key, scope, {_BODY}
     FROM {_rows("appended", "shard", "seq", "key", "scope", "start", "size")};
 END;
-"""  # noqa: S608 - names of ours
+"""  # noqa: S608 - no user input
 """Run once on the writer's connection."""
 
 _encode = msgspec.json.Encoder().encode

@@ -47,13 +47,13 @@ class SqliteDatabase:
 
     def connect_writer(self) -> sqlite3.Connection:
         """Open the writer's connection, in autocommit mode."""
-        return self._connect_owner(bulk.SETUP)
+        return self._connect_read_write(bulk.SETUP)
 
     def connect_reader(self) -> sqlite3.Connection:
         """Open a read-only connection."""
         return self._connect("ro", "query_only=ON")
 
-    def _connect_owner(self, setup: str = "") -> sqlite3.Connection:
+    def _connect_read_write(self, setup: str = "") -> sqlite3.Connection:
         return self._connect(
             "rw",
             "journal_mode=WAL",
@@ -85,7 +85,7 @@ class SqliteDatabase:
         return connection
 
     def _engine(self) -> Engine:
-        engine = create_engine("sqlite://", creator=self._connect_owner, poolclass=NullPool)
+        engine = create_engine("sqlite://", creator=self._connect_read_write, poolclass=NullPool)
 
         @event.listens_for(engine, "begin")
         def _begin(connection: Connection) -> None:

@@ -70,26 +70,26 @@ class Chain:
 
     def wrap(self, method: str, handler: Handler) -> Handler:
         """Return the handler wrapped in all layers."""
-        shape = (handler.request_streaming, handler.response_streaming)
-        behaviour: Behaviour = getattr(handler, _ATTRIBUTES[shape])
+        call_type = (handler.request_streaming, handler.response_streaming)
+        behaviour: Behaviour = getattr(handler, _ATTRIBUTES[call_type])
         body: Body = {
             (False, False): self._audited if self._trail and method in AUDIT_RULES else self._unary,
             (True, False): self._upload,
             (False, True): self._responses,
             (True, True): self._exchange,
-        }[shape]
+        }[call_type]
 
         async def handle(request: object, context: Context) -> object:
             call = Call(
                 method,
-                streaming=shape != (False, False),
+                streaming=call_type != (False, False),
                 context=context,
                 request=None if handler.request_streaming else request,
                 arrived=self._clock.now(),
             )
             return await self._run(call, body, behaviour, request)
 
-        return _HANDLER_FACTORIES[shape](
+        return _HANDLER_FACTORIES[call_type](
             handle, handler.request_deserializer, handler.response_serializer
         )
 
@@ -121,7 +121,7 @@ class Chain:
             call.task.uncancel()
             code = call.abort_error.entry.code
             await self._errors.abort(call, call.abort_error)
-        except Exception as exc:  # noqa: BLE001 - the last place that can tell the peer
+        except Exception as exc:  # noqa: BLE001 - every error becomes a status
             reported = self._errors.to_error(call, exc, in_handler=entered == len(self._layers))
             code = reported.entry.code
             await self._errors.abort(call, reported)

@@ -1,6 +1,6 @@
 """Timeouts that the server applies to unary calls without a deadline, and to idle streams.
 
-The kernel of a frozen process still acknowledges packets, so gRPC keepalive may not detect it.
+gRPC keepalive may miss a frozen peer, because its kernel still acknowledges packets.
 Peers send a message at every heartbeat, so an idle stream means that the peer has failed.
 """
 

@@ -2,12 +2,12 @@
 
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from intertie.enrollment.ledger import Ledger, StoreLedger
 from intertie.enrollment.registry import Registry
+from intertie.ports import Store
 from intertie.store.memory import MemoryStore
 from intertie.store.open import open_store
 from tests.support.clock import FakeClock
@@ -26,7 +26,7 @@ async def ledger(
     if request.param == "etcd":
         yield MemoryEtcd(clock)
         return
-    store: Any = MemoryStore()
+    store: Store = MemoryStore()
     if request.param == "sqlite":
         store = open_store(f"sqlite:///{tmp_path / 'state' / 'store.sqlite'}")
     yield StoreLedger(store, 8)

@@ -1,6 +1,7 @@
 """Tokens, join requests and identities in the registry, on every ledger."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -8,7 +9,7 @@ import pytest
 from intertie.enrollment.issuance import Issuance
 from intertie.enrollment.join_string import JoinString, Purpose, hash_secret, new_join_string
 from intertie.enrollment.ledger import Ledger, StoreLedger
-from intertie.enrollment.registry import Bearer, Registry
+from intertie.enrollment.registry import Bearer, IssueRecords, Registry
 from intertie.enrollment.requests import JoinRequest, JoinState
 from intertie.enrollment.tokens import REPLAY_MS, RETENTION_MS, Token
 from intertie.errors import IntertieError, Reason
@@ -46,7 +47,7 @@ def bearer(key: str = "k1", subject: str = EU) -> Bearer:
     return Bearer(subject=subject, key_sha256=key, address="127.0.0.1")
 
 
-def pending_request(key: str, subject: str = EU) -> Any:
+def pending_request(key: str, subject: str = EU) -> IssueRecords:
     def build(token: Token) -> tuple[Issuance, JoinRequest | None]:
         request = JoinRequest(
             id=token.id,
@@ -62,14 +63,14 @@ def pending_request(key: str, subject: str = EU) -> Any:
     return build
 
 
-def certified(serial: str, key: str = "k1") -> Any:
+def certified(serial: str, key: str = "k1") -> Callable[..., Issuance]:
     def build(*_: object) -> Issuance:
         return Issuance(subject=EU, key_sha256=key, serial=serial, expires_ms=2**50)
 
     return build
 
 
-async def reason_of(call: Any) -> Reason:
+async def reason_of(call: Awaitable[object]) -> Reason:
     with pytest.raises(IntertieError) as caught:
         await call
     return caught.value.reason
@@ -176,7 +177,7 @@ async def test_token_id_is_unique_and_purged_after_retention(
     registry: Registry, clock: FakeClock
 ) -> None:
     await token_for(registry, clock)
-    again = token_for(registry, clock, creator="somebody else")
+    again = token_for(registry, clock, creator="another admin")
     assert await reason_of(again) is Reason.ALREADY_EXISTS
     clock.advance_ns((HOUR_MS + RETENTION_MS + 1) * 10**6)
     await token_for(registry, clock, seed=2)

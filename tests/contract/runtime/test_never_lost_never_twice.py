@@ -258,7 +258,7 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
             assert held == stored
 
     def teardown(self) -> None:
-        """Stop the faults and retry everything: all moves must apply and all callers get a reply."""
+        """Stop the faults and retry everything: all moves apply and all callers get a reply."""
         while self.late:
             self.a_late_commit_reaches_the_store()
         self.settle()

@@ -20,10 +20,9 @@ def test_unreachable_federation_is_reported_within_seconds(harness: CliHarness) 
     assert seconds() - started < 5
     assert result.exit_code == 5, result.output
     assert result.stderr.splitlines() == [
-        "notice: Nothing answers at 127.0.0.1:1: connection refused; retrying.",
-        "error: Nothing answers at 127.0.0.1:1: connection refused.",
-        "remedy: Check the address and that the server runs; a context names both"
-        " (intertie context list).",
+        "notice: Cannot reach 127.0.0.1:1: connection refused; retrying.",
+        "error: Cannot reach 127.0.0.1:1: connection refused.",
+        "remedy: Check the address (intertie context list) and that the server is running.",
     ]
     started = seconds()
     harness.cli("--patience", "0s", "task", "list", config=config)

@@ -22,7 +22,7 @@ def test_status_reports_replica_and_region_conditions(harness: CliHarness) -> No
     matches = conditions(harness)
     assert matches["r1", "store"]["passed"]
     assert matches["r1", "certificate"]["passed"]
-    assert matches["r1", "guard"]["have"] == "open"
+    assert matches["r1", "circuit breaker"]["have"] == "not paused"
     assert matches["regions/eu", "session"]["have"].startswith("REACHABLE")
     assert matches["regions/eu", "certificate"]["passed"]
     assert matches["regions/eu", "clock"]["passed"]

@@ -2,12 +2,12 @@
 
 import asyncio
 import itertools
-from typing import Any
+from collections.abc import Mapping, Sequence
 
 import pytest
 
 from intertie.errors import IntertieError, Reason
-from intertie.ports import StoreUnavailableError
+from intertie.ports import Claim, StoreUnavailableError
 from tests.support.commit_loop import StartBank
 from tests.support.faulty_store import Fault
 
@@ -42,7 +42,9 @@ async def test_failed_lookup_does_not_fail_the_committed_batch(
     bank = await start_bank(max_batch=3)
     looked_up, calls = bank.store.claims, itertools.count(1)
 
-    async def fails_the_second_time(names: Any) -> Any:
+    async def fails_the_second_time(
+        names: Sequence[tuple[str, str]],
+    ) -> Mapping[tuple[str, str], Claim]:
         if next(calls) == 2:
             raise StoreUnavailableError("not now")
         return await looked_up(names)

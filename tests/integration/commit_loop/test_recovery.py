@@ -1,13 +1,13 @@
 """After a failed commit, callers get an error and the core is reloaded with backoff."""
 
 import asyncio
-from typing import Any
+from collections.abc import Awaitable
 
 import pytest
 
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason
-from intertie.ports import FencedError
+from intertie.ports import FencedError, ShardHead
 from intertie.runtime import ownership
 from intertie.runtime.effects import Replayed
 from tests.support.bank import SHARDS, DelayedTotal, Move, Notice
@@ -18,7 +18,7 @@ from tests.support.waiting import consistently, eventually
 FAILURES = [Fault.FAIL_BEFORE, Fault.FAIL_AFTER, Fault.FENCE]
 
 
-async def assert_unconfirmed(reply: Any) -> None:
+async def assert_unconfirmed(reply: Awaitable[object]) -> None:
     with pytest.raises(IntertieError) as caught:
         await reply
     assert caught.value.reason is Reason.STORE_UNAVAILABLE
@@ -96,10 +96,10 @@ async def test_calls_do_not_shorten_the_backoff(
     tries = 0
     acquire = bank.store.acquire
 
-    async def counted(shard: int, held: int) -> Any:
+    async def counted(shard: int, epoch: int) -> ShardHead:
         nonlocal tries
         tries += shard == 0
-        return await acquire(shard, held)
+        return await acquire(shard, epoch)
 
     monkeypatch.setattr(bank.store, "acquire", counted)
     monkeypatch.setattr(ownership, "MIN_BACKOFF_MS", 60_000)

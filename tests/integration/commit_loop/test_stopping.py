@@ -1,8 +1,7 @@
 """Stopping the commit loop: graceful stop, cancellation and internal errors."""
 
 import asyncio
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Awaitable, Sequence
 
 import pytest
 
@@ -13,7 +12,7 @@ from tests.support.commit_loop import RunningBank, StartBank
 from tests.support.waiting import WAIT_TIMEOUT_S, consistently
 
 
-async def assert_fails_with(reply: Any, reason: Reason) -> None:
+async def assert_fails_with(reply: Awaitable[object], reason: Reason) -> None:
     with pytest.raises(IntertieError) as caught:
         await asyncio.wait_for(reply, WAIT_TIMEOUT_S)
     assert caught.value.reason is reason
@@ -96,7 +95,7 @@ async def test_core_assertion_stops_the_loop_and_fails_its_callers(bank: Running
     broke = bank.loop.submit(Break)
     for reply in (unanswered, with_it, broke):
         await assert_fails_with(reply, Reason.INTERNAL)
-    with pytest.raises(AssertionError, match="knows no Break"):
+    with pytest.raises(AssertionError, match="unexpected event Break"):
         await ended
     assert await bank.stored_balance() == 1
 

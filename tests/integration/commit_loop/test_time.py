@@ -1,6 +1,7 @@
 """Timers of a core: under load, with a stopped clock, and after a suspend."""
 
 import asyncio
+from collections.abc import Callable
 
 import pytest
 
@@ -65,9 +66,7 @@ async def test_a_flood_of_events_does_not_starve_ticks(start_bank: StartBank) ->
         await eventually(lambda: bank.visible_balance() > 50)
         for _ in range(5):
             due_ns = SystemClock().now().boot_ns + 10 * NS_PER_MS
-            await asyncio.wait_for(
-                bank.loop.call(lambda t: DelayedTotal(t, due_ns)), WAIT_TIMEOUT_S
-            )  # noqa: B023 - made at once
+            await asyncio.wait_for(bank.loop.call(_delayed_total(due_ns)), WAIT_TIMEOUT_S)
     finally:
         flooding = False
         await flood_task
@@ -88,3 +87,7 @@ async def test_release_that_posts_events_does_not_block_the_event_loop(
     await eventually(lambda: releases > 20)
     bank.on_release = lambda effects: None
     await eventually(lambda: not bank.loop.runtime.backlog)
+
+
+def _delayed_total(due_ns: int) -> Callable[[int], DelayedTotal]:
+    return lambda correlation_id: DelayedTotal(correlation_id, due_ns)

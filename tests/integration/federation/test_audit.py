@@ -129,7 +129,7 @@ async def test_tampered_event_is_detected_and_located(
     shard = int(created[0].name.rpartition("/")[2][:2], 16)
     await asyncio.to_thread(_alter, harness.state / "store.sqlite", shard)
     (found,) = (await verified(harness, replica)).findings
-    assert (found.shard, found.seq, found.problem) == (shard, 1, "is not as it was written")
+    assert (found.shard, found.seq, found.problem) == (shard, 1, "was modified")
 
 
 def _alter(path: Path, shard: int) -> None:

@@ -15,9 +15,9 @@ ROOT = "spiffe://intertie.example/admin/root"
 def _acts(
     harness: JoinHarness, *arguments: str, config: str = "admin.toml"
 ) -> list[tuple[str, str, str]]:
-    found = harness.json("audit", "list", "--kind", "act", *arguments, config=config)["entries"]
+    found = harness.json("audit", "list", "--kind", "action", *arguments, config=config)["entries"]
     return [
-        (act["act"].partition("/")[2], act.get("actor", ""), act.get("outcome", ""))
+        (act["action"].partition("/")[2], act.get("actor", ""), act.get("outcome", ""))
         for act in found
     ]
 
@@ -84,7 +84,9 @@ def test_rewritten_log_is_detected_by_the_exchanged_heads(
 
 def _exchanged_seq(harness: JoinHarness) -> int:
     """Return the highest sequence number of the region's log that the federation received."""
-    entries = harness.json("audit", "list", "--kind", "told", "--subject", "regions/eu")["entries"]
+    entries = harness.json("audit", "list", "--kind", "peer_head", "--subject", "regions/eu")[
+        "entries"
+    ]
     return max([int(head["seq"]) for entry in entries for head in entry["heads"]], default=0)
 
 

@@ -43,7 +43,7 @@ def test_operator_ban_disconnects_only_that_node(
     assert (ban["subject"], ban["reason"]) == (f"spiffe://eu.{TD}/node/n1", "stolen")
     token = harness.token("node", config="eu.toml")
     result = harness.join_node(token, tmp_path / "again", region, "n1", expect=6)
-    assert "is banned, for good" in result.output
+    assert "is permanently banned" in result.output
     harness.join_node(token, tmp_path / "again", region, "n3")
 
 

@@ -194,6 +194,6 @@ def test_node_token_can_be_revoked(harness: JoinHarness, tmp_path: Path) -> None
     id_ = listed["name"].removeprefix("joinTokens/")
     harness.cli("token", "revoke", id_, "--reason", "printed", config="eu.toml")
     result = harness.join_node(token, tmp_path / "n1", region, "n1", expect=6)
-    assert "was taken back" in result.output
+    assert "was revoked" in result.output
     wrong = harness.join(token, "--dir", str(tmp_path / "n1"), expect=6)
     assert "nodes join at their region" in wrong.output

@@ -111,8 +111,8 @@ def test_token_is_not_sent_to_a_server_with_another_root(harness: JoinHarness) -
     other = root_pin(create_root("other.example", SystemClock().now()).cert)
     token = new_join_string(Purpose.REGION, other, SystemIds()).reveal()
     result = harness.join(token, "--dir", "x", "--jurisdiction", "DE/DE-HE/fra1", expect=6)
-    assert "its root is not the one that the token names" in result.output
-    assert "somebody may be between you and the server" in result.output
+    assert "its root does not match the token" in result.output
+    assert "the connection may be intercepted" in result.output
 
 
 def test_clock_skew_of_eleven_minutes_is_reported(harness: JoinHarness) -> None:

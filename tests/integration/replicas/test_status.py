@@ -76,7 +76,7 @@ async def test_new_leader_serves_while_a_frozen_leader_holds_the_join_port(
     assert await replicas.leader(not_=leader) == standby
     await replicas.tasks(standby).CreateTask(replicas.create(1))
     found = (await conditions(replicas, standby))["joining"]
-    assert found.have == f"{listen} is taken by another process."
+    assert found.have == f"{listen} is in use by another process."
     assert found.runbook == "Join port is unavailable"
 
     await replicas.kill(leader)

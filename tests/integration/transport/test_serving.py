@@ -118,7 +118,7 @@ async def test_a_broken_rotation_keeps_the_old_certificate(
     assert harness.metrics.counter(CERTIFICATE_ROTATIONS, "failed")._value.get() >= 1
 
 
-async def test_a_server_starts_with_a_certificate_of_200_days(harness: Any) -> None:
+async def test_a_server_starts_with_a_certificate_of_200_days(harness: TransportHarness) -> None:
     uris = ["spiffe://intertie.example/federation/r1"]
     identity = harness.pki.forge(Forgery(uris, [SERVER_NAME], expires_in_ms=200 * DAY_MS))
     channel = harness.channel(await harness.serve(identity))

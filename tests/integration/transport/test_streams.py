@@ -55,12 +55,14 @@ async def test_ban_aborts_an_idle_stream(harness: TransportHarness, method: str,
     await eventually(lambda: len(harness.servers[0].streams) == 0)
 
 
-async def test_ban_aborts_a_stream_during_its_first_response(harness: TransportHarness) -> None:
+async def test_ban_aborts_a_stream_during_its_first_response(
+    harness: TransportHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def count(*_: object) -> AsyncIterator[bytes]:
         asyncio.get_running_loop().call_soon(lambda: harness.pki.bans.ban(ids=[NODE]))
         yield b"one"
 
-    harness.echo.count = count
+    monkeypatch.setattr(harness.echo, "count", count)
     channel = harness.channel(await harness.serve(), "eu:node/n1")
     stream = channel.unary_stream("/test.Echo/Count")(b"")
     assert await stream.read() == b"one"

@@ -1,19 +1,20 @@
 """If the server ends a call while the client is writing, the client gets the real status."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import grpc
 import grpc.aio
 import pytest
 
+from intertie.transport.call import Context
 from intertie.transport.rpc_errors import preserve_status
 
 ROUNDS = 50
 
 
-async def _refuses_the_third(requests: AsyncIterator[bytes], context: Any) -> None:
+async def _refuses_the_third(requests: AsyncIterator[bytes], context: Context) -> None:
     count = 0
     async for _ in requests:
         count += 1
@@ -21,7 +22,7 @@ async def _refuses_the_third(requests: AsyncIterator[bytes], context: Any) -> No
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, "the reason")
 
 
-async def _takes_one(requests: AsyncIterator[bytes], context: Any) -> bytes:
+async def _takes_one(requests: AsyncIterator[bytes], context: Context) -> bytes:
     del context
     return await anext(requests)
 
@@ -48,7 +49,7 @@ async def channel() -> AsyncIterator[grpc.aio.Channel]:
     await server.stop(None)
 
 
-async def _write_until_it_fails(call: Callable[..., Awaitable[bytes]]) -> BaseException:
+async def _write_until_it_fails(call: "grpc.aio.StreamStreamCall[bytes, bytes]") -> BaseException:
     while True:
         try:
             await call.write(b"x")

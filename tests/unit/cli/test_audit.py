@@ -19,9 +19,9 @@ def export(tmp_path: Path) -> Path:
     """An export of three entries."""
     events, before = [], GENESIS
     for seq in (1, 2, 3):
-        body = b'{"act":"x","at_ms":1,"kind":"act"}'
-        before = link(before, AUDIT, seq, "k", "act", body)
-        events.append(StoredEvent(AUDIT, seq, "k", "act", body, before))
+        body = b'{"action":"x","at_ms":1,"kind":"action"}'
+        before = link(before, AUDIT, seq, "k", "action", body)
+        events.append(StoredEvent(AUDIT, seq, "k", "action", body, before))
     heads = (Head(AUDIT, 3, before.hex()),)
     header = ExportHeader(service="regional", id="eu", at_ms=1, heads=heads)
     file = tmp_path / "logs.jsonl"

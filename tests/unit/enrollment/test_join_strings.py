@@ -51,7 +51,7 @@ def test_the_same_request_gives_the_same_id_and_another_secret() -> None:
 
 
 @pytest.mark.parametrize(
-    ("damage", "told"),
+    ("damage", "expected"),
     [
         (lambda text: "", "is not a join string"),
         (lambda text: "hello", "is not a join string"),
@@ -66,11 +66,11 @@ def test_the_same_request_gives_the_same_id_and_another_secret() -> None:
         (lambda text: ".".join([*text.split(".")[:2], "ü" * 43, PIN]), "secret"),
     ],
 )
-def test_error_describes_the_malformed_part(damage: object, told: str) -> None:
+def test_error_describes_the_malformed_part(damage: object, expected: str) -> None:
     assert callable(damage)
     with pytest.raises(IntertieError) as caught:
         parse_join_string(damage(make().reveal()))
-    assert told in caught.value.message
+    assert expected in caught.value.message
     assert caught.value.remedy
 
 

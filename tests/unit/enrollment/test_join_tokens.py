@@ -244,13 +244,13 @@ def test_a_request_is_decided_once() -> None:
         secret_sha256="",
         jurisdiction="DE",
     )
-    told = {"decider": "root", "reason": "known", "now_ms": NOW_MS}
-    approved = apply_decision(request, JoinState.APPROVED, **told)  # type: ignore[arg-type]  # as above
+    decision: dict[str, Any] = {"decider": "root", "reason": "known", "now_ms": NOW_MS}
+    approved = apply_decision(request, JoinState.APPROVED, **decision)
     assert approved is not None
     assert approved.state is JoinState.APPROVED
-    assert apply_decision(approved, JoinState.APPROVED, **told) is None  # type: ignore[arg-type]  # same
+    assert apply_decision(approved, JoinState.APPROVED, **decision) is None
     with pytest.raises(IntertieError) as caught:
-        apply_decision(approved, JoinState.REJECTED, **told)  # type: ignore[arg-type]  # as above
+        apply_decision(approved, JoinState.REJECTED, **decision)
     assert caught.value.reason is Reason.WRONG_STATE
 
 

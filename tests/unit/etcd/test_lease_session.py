@@ -202,7 +202,7 @@ class Server:
         self.ends[lease] = now_s * self.RATE + TTL_S
 
 
-LOSSES = st.sampled_from(["nothing", "the request", "the answer"])
+LOSSES = st.sampled_from(["nothing", "the request", "the response"])
 
 
 @given(st.lists(st.tuples(st.floats(0, 3), st.floats(0, 3), LOSSES), max_size=60))
@@ -245,7 +245,7 @@ def test_key_is_never_held_after_the_server_expired_it(
                     event = LeaseGone(effect.lease)
         now_s += back_s
         check(now_s)
-        if event is not None and lost == "the answer":
+        if event is not None and lost == "the response":
             event = Failed(0 if isinstance(event, Granted) else event.lease)
         effects = session.handle(event or Woken(), at(now_s))
         check(now_s)

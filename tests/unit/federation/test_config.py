@@ -48,20 +48,20 @@ def test_paths_default_to_the_state_directory(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("flag", "part"),
     [
-        ("timing.leese=20s", "timing.leese: is no setting; the nearest is timing.lease"),
+        ("timing.leese=20s", "timing.leese: is not a known setting; the nearest is timing.lease"),
         ("timing.lease=20", "timing.lease: '20' is not a duration"),
         ("timing.lease=3s", "lease must be at least 6 heartbeats"),
         ("timing.unknown_after=1s", "unknown_after must be at least 2 heartbeats"),
         ("timing.summary_max_age=1s", "summary_max_age must be at least 2 heartbeats"),
         ("timing.offer_hold=1s", "offer_hold must be longer than offer_timeout"),
-        ("etcd.ca=ca.pem", "ca, cert and key go together"),
+        ("etcd.ca=ca.pem", "ca, cert and key must be set together"),
         ("replica=R 1", "replica: "),
         (
             "replicas.address=10.0.0.1:7443",
             "several replicas need a shared store, blobs, keys_dir, etcd.endpoints",
         ),
         ("metrics_port=99999", "metrics_port: "),
-        ("stat_dir=x", "stat_dir: is no setting; the nearest is state_dir"),
+        ("stat_dir=x", "stat_dir: is not a known setting; the nearest is state_dir"),
     ],
     ids=lambda text: text.partition("=")[0] if "=" in text else "",
 )
@@ -94,5 +94,5 @@ def test_check_validates_and_exits_without_serving(
     assert main([*good, "--check"]) == 0
     assert "valid" in capsys.readouterr().out
     assert main([*bad, "--check"]) == 2
-    assert "x: is no setting" in capsys.readouterr().err
+    assert "x: is not a known setting" in capsys.readouterr().err
     assert not (tmp_path / "s").exists()

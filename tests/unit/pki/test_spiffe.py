@@ -107,5 +107,5 @@ def test_parsed_id_formats_unchanged(tail: str) -> None:
 
 @pytest.mark.parametrize("region", ["federation", "admin", "e", "1eu", "Eu", "eu.x", ""])
 def test_invalid_or_reserved_region_id_is_rejected(region: str) -> None:
-    with pytest.raises(IntertieError, match=r"region id.*Choose another id"):
+    with pytest.raises(IntertieError, match=r"region ID.*Choose another ID"):
         region_trust_domain(region, TD)

@@ -76,7 +76,7 @@ def test_invalid_value_is_rejected_with_its_key(changes: dict[str, str], field: 
         ({"timing__agent_lease": "11s", "timing__heartbeat": "1s"}, "timing.agent_lease"),
         ({"federation__grant_keys": "[]"}, "federation.grant_keys"),
         ({"federation__witnesses": "[]"}, "federation.witnesses"),
-        ({"etcd__ca": "ca.pem"}, "etcd: is no setting"),
+        ({"etcd__ca": "ca.pem"}, "etcd: is not a known setting"),
     ],
 )
 def test_inconsistent_values_are_rejected(changes: dict[str, str], word: str) -> None:

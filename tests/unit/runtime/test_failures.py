@@ -1,17 +1,16 @@
 """A failed or unconfirmed commit discards the core and fails all waiting callers."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
 
 import pytest
 
 from intertie.errors import Reason
 from intertie.runtime.effects import Fail, Tick
-from tests.support.bank import ACCOUNT, Account, DelayedTotal
+from tests.support.bank import ACCOUNT, Account, DelayedTotal, Moved
 from tests.support.runtime import RuntimeStepper
 
 
-def failed_ids(fails: Any) -> list[int]:
+def failed_ids(fails: Sequence[Fail]) -> list[int]:
     assert all(isinstance(fail, Fail) for fail in fails)
     assert all(fail.error.reason is Reason.STORE_UNAVAILABLE for fail in fails)
     return [fail.correlation_id for fail in fails]
@@ -38,7 +37,8 @@ def test_nothing_of_a_failed_batch_is_released_later(
     stepper.move(2, 7)
     released = stepper.run_batch()
     assert replies(released.effects) == {2: 7}
-    assert [(entry.key, entry.value.amount) for entry in released.logged] == [
+    moves = [entry.value for entry in released.logged if isinstance(entry.value, Moved)]
+    assert [(move.account, move.amount) for move in moves] == [
         ("ann", -7),
         ("bob", 7),
     ]

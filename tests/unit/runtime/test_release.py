@@ -1,7 +1,6 @@
 """The runtime releases effects in order, and only after their commit."""
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import pytest
 
@@ -41,7 +40,7 @@ def scripted() -> Runtime:
     return runtime
 
 
-def decide(runtime: Runtime) -> Any:
+def decide(runtime: Runtime) -> Sequence[ShardCommit]:
     runtime.begin_batch()
     return runtime.decide({}, FakeClock().now())
 
@@ -83,7 +82,7 @@ def test_a_snapshot_of_the_view_survives_later_commits(stepper: RuntimeStepper) 
     values = stepper.runtime.view.values(ACCOUNT)
     stepper.runtime.push(Close(2, "bob"))
     stepper.run_batch()
-    assert {account.name for account in values} == {"ann", "bob"}
+    assert {account.name for account in values if isinstance(account, Account)} == {"ann", "bob"}
     assert stepper.runtime.view.get(ACCOUNT, "bob") is None
 
 
@@ -202,7 +201,7 @@ def test_hidden_kinds_are_stored_but_not_in_the_view(
 def test_hidden_kinds_are_loaded_into_the_core_but_not_the_view(stepper: RuntimeStepper) -> None:
     seen: list[LoadedRow] = []
 
-    def make(rows: Any, now: Now) -> Scripted:
+    def make(rows: Iterable[LoadedRow], now: Now) -> Scripted:
         seen.extend(rows)
         return Scripted()
 

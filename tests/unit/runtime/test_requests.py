@@ -16,7 +16,7 @@ def test_a_batch_looks_up_each_name_once(stepper: RuntimeStepper) -> None:
     stepper.move(2, 5, "m2")
     stepper.move(3, 5, "m1")
     stepper.move(4, 5)
-    assert list(stepper.runtime.begin_batch()) == [(SPACE, "m1"), (SPACE, "m2")]
+    assert stepper.runtime.begin_batch() == [(SPACE, "m1"), (SPACE, "m2")]
 
 
 def test_retry_after_the_commit_returns_the_first_result(
