@@ -179,7 +179,7 @@ class Config(Settings):
         ge=0,
         description=(
             "First user ID for tasks. Agents on one machine need disjoint ranges. If it is 0 or "
-            "the agent is not root, tasks run as the agent's user and are not isolated from each other."
+            "the agent is not root, tasks run as the agent's user, without isolation."
         ),
     )
     uid_count: int = Field(
