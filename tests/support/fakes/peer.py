@@ -38,7 +38,8 @@ class PendingReads(Generic[Chunk]):
     async def request(self, send: Callable[[int], None]) -> Chunk:
         """Call `send` with a new request ID and wait for the response."""
         request_id = next(self._ids)
-        future = self._futures[request_id] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Chunk] = asyncio.get_running_loop().create_future()
+        self._futures[request_id] = future
         send(request_id)
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             return await future
