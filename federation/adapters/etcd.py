@@ -100,7 +100,7 @@ def start_etcd_session(
     on_taken: Callable[[], None],
     body: bytes = b"",
 ) -> ReplicaSession:
-    """Register this replica in etcd and watch the ban list. See `ReplicaSession` for the arguments."""
+    """Register this replica in etcd and watch the ban list."""
     etcd = config.etcd
     session = ReplicaSession(
         connect_etcd(config),

@@ -119,7 +119,7 @@ def _batches(keys: Iterable[str]) -> list[tuple[str, ...]]:
 def make_sweepers(
     config: Config, commit_loop: CommitLoop, blobs: BlobStore, let_go: ReleaseBlob, clock: Clock
 ) -> tuple[Sweeper, ...]:
-    """Create the sweepers, without starting them. `release_blob` decides if a blob can be deleted."""
+    """Create the sweepers, not started. `release_blob` decides if a blob can be deleted."""
     collector = BlobCollector(
         blobs,
         clock,

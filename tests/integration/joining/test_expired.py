@@ -81,7 +81,7 @@ def test_region_with_an_expired_ca_logs_how_to_rejoin(
     write_certificates(tmp_path / "eu" / "ca", over)
     expire(tmp_path / "eu" / "identity", tmp_path / "eu" / "ca")
     region = harness.serve_region(tmp_path / "eu")
-    expected = "The certificate of the CA of eu ended"
+    expected = "The certificate of the CA of eu expired"
     eventually_sync(lambda: expected in log_file.read_text(), what="why it is unreachable")
     assert "intertie rejoin --endpoint HOST:PORT --dir DIR" in log_file.read_text()
     harness.stop_region(region)

@@ -69,7 +69,7 @@ def test_directory_of_another_region_is_rejected(harness: JoinHarness, tmp_path:
     )
     other = harness.token("region", "--region", "us", "--pre-approved")
     result = harness.join_region(other, tmp_path / "eu", expect=2)
-    assert "holds region eu, and the token is for us" in result.output
+    assert "belongs to region eu, but the token is for us" in result.output
     harness.join_region(other, tmp_path / "us")
 
 
@@ -79,7 +79,7 @@ def test_repeated_join_cannot_change_the_jurisdiction(harness: JoinHarness, tmp_
     harness.cli("region", "approve", "eu")
     elsewhere = ("--dir", str(tmp_path / "eu"), "--jurisdiction", "DE/DE-BY/muc")
     result = harness.join(token, *elsewhere, expect=2)
-    assert "DE/DE-BY/muc is not DE/DE-HE/fra1, for which eu asked with this token" in result.output
+    assert "DE/DE-BY/muc differs from DE/DE-HE/fra1, which eu already requested" in result.output
     assert not (tmp_path / "eu" / "config.toml").exists()
     harness.join_region(token, tmp_path / "eu")
 

@@ -33,9 +33,7 @@ def test_region_that_lost_its_ca_rejoins_with_its_log_key(
     (tmp_path / "eu" / "ca" / "ca-key.pem").unlink()
     shutil.rmtree(tmp_path / "eu" / "identity")
     wider = rejoin(harness, tmp_path / "eu", expect=6, host="gw.bank.example")
-    assert "was not approved for gw.bank.example" in wider, (
-        "its CA may vouch for no more than before"
-    )
+    assert "was not approved for gw.bank.example" in wider, "a rejoin must not add hosts"
     assert "has a new CA certificate" in rejoin(harness, tmp_path / "eu")
     harness.serve_region(tmp_path / "eu")
     eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
@@ -70,7 +68,7 @@ def test_operator_can_cordon_only_its_own_region(harness: JoinHarness, tmp_path:
     assert (own["state"], own["state_reason"]) == ("REGION_STATE_CORDONED", "cooling")
     assert own["state_actor"] == "spiffe://eu.intertie.example/operator/owner"
     result = harness.cli("region", "cordon", "us", "--reason", "x", config="eu.toml", expect=6)
-    assert "only regions/eu is its own" in result.output
+    assert "it is limited to regions/eu" in result.output
     harness.cli("region", "remove", "eu", "--reason", "x", "--yes", config="eu.toml", expect=6)
     harness.cli("region", "uncordon", "eu", "--reason", "cool again", config="eu.toml")
 
@@ -96,7 +94,7 @@ def test_drain_waits_for_guests_and_can_be_cancelled(harness: JoinHarness, tmp_p
     assert "is being drained" in result.output
     cancelled = harness.cli("region", "cancel-drain", started["name"], "--reason", "not today")
     assert "CANCELLED" in cancelled.stdout
-    assert "still there" not in cancelled.stdout, "nobody counts any more, and the task runs on"
+    assert "still there" not in cancelled.stdout, "a cancelled drain shows no count"
     assert "next: intertie region uncordon eu --reason" in cancelled.stderr
     assert started["name"] in cancelled.stdout
     [listed] = harness.json("region", "drains", "regions/eu")["drains"]

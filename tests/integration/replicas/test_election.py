@@ -29,7 +29,7 @@ def clock() -> FakeClock:
 
 @pytest.fixture
 def etcd(clock: FakeClock, monkeypatch: pytest.MonkeyPatch) -> MemoryEtcd:
-    monkeypatch.setattr(module, "LOOK_MS", 10)
+    monkeypatch.setattr(module, "POLL_INTERVAL_MS", 10)
     return MemoryEtcd(clock)
 
 

@@ -51,8 +51,8 @@ async def test_status_names_an_unreachable_etcd_member(
     node.kill()
     try:
         found = await conditions(replicas, leader)
-        assert found["etcd members"].have == f"0 of 1; not {node.endpoint}"
-        assert "replicas" not in found, "nobody can say who stands by"
+        assert found["etcd members"].have == f"0 of 1; unreachable: {node.endpoint}"
+        assert "replicas" not in found, "the replicas are unknown without etcd"
     finally:
         replicas.etcd.start_node(node)
 
