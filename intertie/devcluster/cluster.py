@@ -155,7 +155,7 @@ class Cluster:
             raise error(
                 Reason.ALREADY_EXISTS,
                 (
-                    f"{self.layout.root} contains the regions {', '.join(existing)}, but the plan has "
+                    f"{self.layout.root} has the regions {', '.join(existing)}, but the plan has "
                     f"{', '.join(requested)}."
                 ),
                 remedy="Omit --regions to start it, or choose another --state directory.",

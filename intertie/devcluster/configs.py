@@ -174,7 +174,7 @@ def _replicas(description: Description, ports: Ports) -> dict[str, Table]:
 
 
 def _federation_enrollment(layout: Layout, description: Description, name: str) -> dict[str, Table]:
-    """Return a replica's enrollment settings. They list all replicas, since any may be the leader."""
+    """Return a replica's enrollment settings. They list all replicas, since any may lead."""
     if name not in description.joins:
         return {}
     listen = f"127.0.0.1:{description.joins[name]}"

@@ -48,7 +48,7 @@ def write_delays(layout: Layout, description: Description) -> None:
 
 
 def write_latencies(layout: Layout, description: Description) -> None:
-    """Write upper bounds on round-trip times, which the federation uses until it has measurements."""
+    """Write upper bounds on round-trip times, which the federation uses until it measures them."""
     pairs = [
         {"from": origin, "to": place, "p95_ms": rtt.ms + 2 * rtt.jitter_ms}
         for rtt in description.rtts

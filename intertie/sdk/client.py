@@ -696,7 +696,7 @@ class Client(ServiceClient):
         )
 
     async def list_rtts(self) -> AsyncIterator[Rtt]:
-        """Yield the round-trip times of all ordered pairs of regions, including unmeasured pairs."""
+        """Yield the round-trip times of all ordered pairs of regions, even unmeasured ones."""
         request = region_service_pb2.ListRttsRequest(page_size=PAGE)
         stub = region_service_pb2_grpc.RegionServiceStub
         async for page in self.connection.pages(stub, "ListRtts", request):

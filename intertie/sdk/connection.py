@@ -172,7 +172,7 @@ class Connection:
     async def stream(
         self, stub_class: StubFactory, method: str, request: object
     ) -> AsyncGenerator[Any, None]:
-        """Call a server-streaming method, without retries. Closing the iterator cancels the call."""
+        """Call a server-streaming method, without retries. Closing the iterator cancels it."""
         call = getattr(self._stub(stub_class), method)(request, metadata=clock_metadata(self.clock))
         try:
             async for message in call:

@@ -10,7 +10,7 @@ FIELDS: Mapping[str, str] = {
     "TaskSpec.name": "Display name. Does not have to be unique.",
     "TaskSpec.project": "Project that owns the task. Defaults to the project in your certificate.",
     "TaskSpec.labels": "Key-value pairs for filtering tasks.",
-    "TaskSpec.array": "Number of copies to run. Each gets its own INTERTIE_ARRAY_INDEX (0, 1, ...).",
+    "TaskSpec.array": "Number of copies to run. Each gets an INTERTIE_ARRAY_INDEX (0, 1, ...).",
     "TaskSpec.kind": "Kind of workload. Only affects defaults.",
     "TaskSpec.run": "The program to run and its files.",
     "TaskSpec.resources": "Resources requested on each node.",
@@ -20,7 +20,7 @@ FIELDS: Mapping[str, str] = {
     "TaskSpec.latency": "Limit on the network round-trip time to the region.",
     "TaskSpec.data": "Input data.",
     "TaskSpec.model_weights": "Input model weights.",
-    "TaskSpec.resume_from": "ID of a task in the same project. This task starts from its checkpoint.",
+    "TaskSpec.resume_from": "ID of a task in the same project whose checkpoint to start from.",
     "TaskSpec.checkpoint": "Checkpoint settings, so that the task can resume on another node.",
     "TaskSpec.outputs": (
         "Results that the region stores for download, up to 100,000 files. Defaults to all of "
@@ -101,7 +101,7 @@ FIELDS: Mapping[str, str] = {
         "project uploaded. Other schemes are not supported yet."
     ),
     "DataItem.size": "Size of the data, used for routing and staging. Required with sha256:.",
-    "DataItem.at": "Regions that already have a copy. Routing favours them because they need no transfer.",
+    "DataItem.at": "Regions that already have a copy. Routing favours them.",
     "DataItem.data_class": (
         "Data class, which selects the transfer rules for moving the data from the federation. "
         "Defaults to residency.data_class."
@@ -125,21 +125,21 @@ FIELDS: Mapping[str, str] = {
     "Residency.not_within": "Forbidden jurisdictions.",
     "Residency.data_class": "Data class, which selects the transfer rules.",
     "Residency.allow_relay": (
-        "Allow federation replicas outside these jurisdictions to store the command, environment and "
-        "files, and to relay logs and outputs."
+        "Allow federation replicas outside these jurisdictions to store the command, environment "
+        "and files, and to relay logs and outputs."
     ),
     "Residency.transfer_basis": "Legal basis for transferring the data.",
     "TransferBasis.basis": "Name of the legal basis.",
     "TransferBasis.reference": "Reference to the supporting document.",
     "TransferBasis.expires": "Expiry date.",
     "Tolerance.interruptible": (
-        "The task may be preempted and resumed elsewhere. It can use regions whose lending hours end "
-        "before it finishes, and it is evicted first in a reclaim."
+        "The task may be preempted and resumed elsewhere. It can use regions whose lending hours "
+        "end before it finishes, and it is evicted first in a reclaim."
     ),
     "Tolerance.on_disconnect": (
         "What to do when the node is unreachable. stay: wait, and never run twice. move: restart "
-        "elsewhere after move_after. duplicate: start a second run in another region as soon as the "
-        "node or region is unreachable; the first result counts and both runs are billed."
+        "elsewhere after move_after. duplicate: start a second run in another region as soon as "
+        "the node or region is unreachable; the first result counts and both runs are billed."
     ),
     "Tolerance.move_after": "How long the node may be unreachable before the task moves.",
     "Tolerance.max_attempts": "Maximum number of attempts, including the first.",

@@ -92,7 +92,7 @@ async def policy(demo: Demo) -> None:
         reporter.command("intertie policy set NEW.yaml --reason 'contract ended'")
         updated = await policies.set(_without_west(old), etag=current.etag, reason="contract ended")
         reporter.info(
-            f"revision {updated.revision}: {ZONE} contains only {LEFT}, sha256 {updated.sha256[:12]}"
+            f"revision {updated.revision}: {ZONE} is only {LEFT}, sha256 {updated.sha256[:12]}"
         )
         after = await demo.plan(CONTRACTED)
         show_verdicts(reporter, after)

@@ -162,7 +162,7 @@ def replace(
                 print_notice(
                     f"{rehearsal.total} verdicts about {rehearsal.tasks} active tasks change; "
                     f"{count} tasks are in a region that is no longer allowed. Those that are "
-                    f"queued are rerouted, and those that are running {_ON_DENY_TEXT[policy.on_deny]} "
+                    f"queued are rerouted, and running ones {_ON_DENY_TEXT[policy.on_deny]} "
                     "(intertie policy rehearse)."
                 )
             return await client.set(policy, etag=current_etag, reason=reason)

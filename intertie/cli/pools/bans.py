@@ -57,7 +57,7 @@ def revoke(
 
 
 def bans(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the bans that this region issued. The federation's bans also apply but are not listed."""
+    """List the bans that this region issued. The federation's bans apply too."""
 
     async def call() -> list[Ban]:
         async with open_operator(ctx) as client:

@@ -32,11 +32,13 @@ CIRCUIT_BREAKER: View[CircuitBreakerStatus] = View(
 
 regions = typer.Typer(
     no_args_is_help=True,
-    help="Circuit breaker that pauses rescheduling when many regions become unreachable.",
+    help="Show or acknowledge the circuit breaker. It pauses rescheduling when many "
+    "regions become unreachable at once.",
 )
 nodes = typer.Typer(
     no_args_is_help=True,
-    help="Circuit breaker that pauses rescheduling when many nodes become unreachable.",
+    help="Show or acknowledge the circuit breaker. It pauses rescheduling when many "
+    "nodes become unreachable at once.",
 )
 
 

@@ -57,7 +57,8 @@ def _show(result: ServiceStatus, output: Format) -> None:
     )
     print_lines(
         [
-            f"{result.service} {result.id}: {summary} ({result.software}, up {format_age(result.started_ms)})",
+            f"{result.service} {result.id}: {summary} "
+            f"({result.software}, up {format_age(result.started_ms)})",
             "",
         ]
     )

@@ -55,7 +55,8 @@ def _queue(region: Region) -> str:
 
 def _kinds(region: Region) -> str:
     kinds = [
-        f"{node_class.nodes} x {node_class.model or node_class.architecture} (up to {node_class.max_devices} devices)"
+        f"{node_class.nodes} x {node_class.model or node_class.architecture} "
+        f"(up to {node_class.max_devices} devices)"
         if node_class.max_devices
         else f"{node_class.nodes} x {node_class.architecture}"
         for node_class in _classes(region)

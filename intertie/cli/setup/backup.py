@@ -28,7 +28,7 @@ Backup = Annotated[Path, typer.Argument(metavar="FILE", show_default=False)]
 
 _NEXT_STEPS = {
     "federation": (
-        "Tasks acknowledged after the backup are not included. Before you start the federation, run "
+        "Tasks acknowledged after the backup are not included. Before starting the federation, run "
         "`intertie federation restore` (docs/operations.md, Restore)."
     ),
     "regional": (

@@ -26,7 +26,7 @@ def new_request_id() -> UUID:
 
 
 def derive_request_ids(first: UUID, count: int) -> list[str]:
-    """Derive `count` IDs deterministically. They share a prefix, so the store keeps them adjacent."""
+    """Derive `count` IDs deterministically. A shared prefix keeps them adjacent in the store."""
     ends = (uuid5(first, str(n)).bytes[8:] for n in range(count))
     return [str(UUID(bytes=first.bytes[:8] + end)) for end in ends]
 

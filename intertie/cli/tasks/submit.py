@@ -169,7 +169,8 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
         return []
     if not submission.quiet:
         print_notice(
-            f"submitted {', '.join(submission.names[:3])}{', ...' if len(submission.names) > 3 else ''}"
+            f"submitted {', '.join(submission.names[:3])}"
+            f"{', ...' if len(submission.names) > 3 else ''}"
         )
     ended = await (_follow if submission.follow else _wait)(client, submission)
     if not submission.follow or output is not Format.TABLE:

@@ -216,7 +216,8 @@ def runs(
     RUNS.print_list(task_runs, output)
     if task_runs and task_runs[-1].n > len(task_runs):
         print_notice(
-            f"Showing {len(task_runs)} of {task_runs[-1].n} runs. For older ones: intertie task events."
+            f"Showing {len(task_runs)} of {task_runs[-1].n} runs. "
+            "For older ones: intertie task events."
         )
 
 

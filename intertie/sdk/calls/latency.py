@@ -60,7 +60,7 @@ def with_measurements(spec: TaskSpec, measurements: Mapping[str, Stats]) -> Task
             Reason.UNREACHABLE,
             "Cannot measure latency: no region's beacon responds from this machine.",
             remedy=(
-                "Set latency.origin to the region nearest to you. To see which beacons respond, run "
+                "Set latency.origin to the nearest region. To see which beacons respond, run "
                 "`intertie region rtt --from here`."
             ),
         )

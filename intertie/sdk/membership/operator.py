@@ -71,7 +71,7 @@ class OperatorClient(ServiceClient):
         return TOKEN.from_pb(await self._unary("RevokeNodeToken", request))
 
     async def revoke(self, *, subject: str = "", serial: str = "", reason: str) -> Ban:
-        """Ban a subject (`nodes/ID` or a SPIFFE ID in this region) or a certificate serial (hex)."""
+        """Ban a subject (`nodes/ID` or a regional SPIFFE ID) or a certificate serial (hex)."""
         request = pb.RevokeIdentityRequest(
             subject=subject, serial=serial, reason=reason, request_id=self._ids.uuid7()
         )

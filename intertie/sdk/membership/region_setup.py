@@ -124,8 +124,8 @@ async def _check_directory(joiner: JoinClient, plan: RegionSettings, csr_pem: by
         raise error(
             Reason.CONFIG_INVALID,
             (
-                f"{plan.directory} belongs to region {existing_region or 'unknown'}, but the token is for "
-                f"{token_join.region}."
+                f"{plan.directory} belongs to region {existing_region or 'unknown'}, "
+                f"but the token is for {token_join.region}."
             ),
             remedy="Use a different --dir. Each region needs its own CA.",
         )

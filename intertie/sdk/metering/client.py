@@ -92,7 +92,7 @@ class MeteringClient:
                     raise error(
                         Reason.OFFSET_MISMATCH,
                         (
-                            f"{origin}: requested entries {at} to {end}, but received {len(leaves)} "
+                            f"{origin}: requested entries {at} to {end}, but got {len(leaves)} "
                             f"entries starting at {response.start}."
                         ),
                         remedy="Pull again. If the error persists, do not trust this server.",

@@ -197,7 +197,7 @@ def policy_schema() -> dict[str, Any]:
     text = {"type": "string"}
     rule = {
         "type": "object",
-        "description": "Allows transfers of some data classes. Transfers that match no rule are refused.",
+        "description": "An allowed transfer. Transfers that match no rule are refused.",
         "additionalProperties": False,
         "required": ["name", "data", "from", "to"],
         "properties": {

@@ -79,7 +79,7 @@ def _subcommand(group: TyperGroup, name: str) -> Command | None:
 
 
 def usage_errors(line: str, command: Command = CLI, *, complete: bool = False) -> Iterator[str]:
-    """Yield the errors that the CLI would report. Upper case is a placeholder; `a|b` is a choice."""
+    """Yield the CLI's usage errors. Upper case is a placeholder; `a|b` is a choice."""
     words = re.sub(r"\"[^\"]*\"|'[^']*'", "X", line).replace("\\|", "|").split()
     params = command.get_params(typer.Context(command, help_option_names=["-h", "--help"]))
     options = {flag: param for param in params for flag in (*param.opts, *param.secondary_opts)}
