@@ -106,7 +106,7 @@ def test_force_fenced_run_restarts_elsewhere_and_is_stopped_when_its_node_return
     assert world.nodes_running(_name(task)) == [name], "a `stay` run is not rescheduled"
     output = world.wait_of(task.id)
     assert output is not None
-    assert "vouches" in output.next
+    assert "attests" in output.next
     world.region_request(
         lambda correlation_id: FenceRun(
             correlation_id=correlation_id,

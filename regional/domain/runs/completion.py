@@ -187,6 +187,7 @@ def _may_abandon(run: RegionRun) -> bool:
 
 def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Failure | None:
     """Describe a failed or lost placement. Only a signature of its output leaves the region."""
+    assert run.node, "a queued run has no placement that could end"
     if cause.outcome not in (Outcome.FAILED, Outcome.LOST):
         return None
     digest = ""

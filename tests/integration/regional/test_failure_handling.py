@@ -62,7 +62,7 @@ async def test_operator_can_force_fence_a_run_of_an_unreachable_node(
     node_state = await eventually(unknown_node, what="the node as UNKNOWN")
     assert "1 run waits" in node_state.next
     (run,) = (await pool.ListRuns(pb.ListRunsRequest(live_only=True))).runs
-    assert "vouches" in run.wait.next
+    assert "attests" in run.wait.next
     fenced = await pool.FenceRun(attestation)
     assert fenced.attestation.reason == "I pulled the plug myself"
     assert [failure.node for failure in fenced.failures] == ["n1"]

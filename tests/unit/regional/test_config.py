@@ -70,7 +70,7 @@ def test_invalid_value_is_rejected_with_its_key(changes: dict[str, str], field: 
 
 
 @pytest.mark.parametrize(
-    ("changes", "word"),
+    ("changes", "fragment"),
     [
         ({"timing__heartbeat": "20s"}, "timing.heartbeat"),
         ({"timing__agent_lease": "11s", "timing__heartbeat": "1s"}, "timing.agent_lease"),
@@ -79,8 +79,8 @@ def test_invalid_value_is_rejected_with_its_key(changes: dict[str, str], field: 
         ({"etcd__ca": "ca.pem"}, "etcd: is not a known setting"),
     ],
 )
-def test_inconsistent_values_are_rejected(changes: dict[str, str], word: str) -> None:
-    assert word in str(_refusal(**changes))
+def test_inconsistent_values_are_rejected(changes: dict[str, str], fragment: str) -> None:
+    assert fragment in str(_refusal(**changes))
 
 
 def test_unknown_key_gets_a_suggestion() -> None:

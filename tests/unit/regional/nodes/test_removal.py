@@ -89,7 +89,7 @@ def test_returning_node_stops_its_old_run_before_getting_work(
     assert region.core.pool.nodes["n1"].free_devices() == []
     assert region.run(waiting).state is RunState.QUEUED
     out = region.report_ended("n1", start, exit_code=None, signal=9)
-    assert [start.task for start in sent(out, StartRun, "n1")] == [waiting]
+    assert [new.task for new in sent(out, StartRun, "n1")] == [waiting]
     assert _rows(region, "removed") == _rows(region, "unfenced") == []
 
 
