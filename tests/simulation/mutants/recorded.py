@@ -70,7 +70,7 @@ DETECTIONS: Mapping[str, Detection] = {
     "check_epoch_without_lock": Detection("I5", "failover_keeps_acknowledged_commits"),
     "grant_lease_without_shard": Detection("I2a", "stale_leader_grants_no_lease"),
     "skip_assignment_resend": Detection("L2", "unknown_commit_outcome"),
-    "start_before_nodes_report": Detection("I6"),
+    "start_before_nodes_report": Detection("I13"),
     "accept_stale_placement_update": Detection("L3", "gang_loses_a_node"),
     "place_on_quarantined_node": Detection("I12", "quarantined_node_gets_no_work"),
     "reuse_task_epoch": Detection("I5", "partitioned_region_stops_move_run_first"),

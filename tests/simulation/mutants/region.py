@@ -43,7 +43,7 @@ MUTANTS = (
     Mutant(
         "start_before_nodes_report",
         "A restored region starts no older run until its nodes have reported their runs",
-        ("I2a", "I6"),
+        ("I2a", "I6", "I13"),
         (
             Cut(
                 "regional.domain.restore.reconciler:RestoreReconciler.on_resync_done",
