@@ -84,7 +84,7 @@ def plan_table(plan: Plan) -> tuple[Sequence[str], list[Sequence[str]]]:
         plan.verdicts, key=lambda v: (not v.feasible, -weights[v.region], _failed(v), v.region)
     )
     is_unassigned = plan.state in (None, TaskState.PENDING)
-    titles = ("", "REGION", "VERDICT", "START", "DONE", "QUOTE", "CHANCE", "REASON")
+    titles = ("", "REGION", "VERDICT", "START", "DONE", "QUOTE", "WEIGHT", "REASON")
     return titles, [
         (
             "*" if verdict.region == plan.chosen else "",
