@@ -20,7 +20,7 @@ from pathlib import Path
 from bench.harness import Figure, Report, quantile, report
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.router import Router
-from federation.domain.routing.sampling import draw_cumulated
+from federation.domain.routing.sampling import sample_cumulative
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.timing import Timing
 from intertie.clock import SystemClock
@@ -183,12 +183,12 @@ class Setup:
         sent: dict[int, int] = {}
         routable = 0
         for scheduling_class, tasks in by_class.items():
-            found = router.set_of(scheduling_class, self.now)
-            safe = router.safe(scheduling_class, found.rows, self.now)
+            found = router.candidate_set(scheduling_class, self.now)
+            safe = router.low_risk_rows(scheduling_class, found.rows, self.now)
             is_all = safe is found.rows
             ends = found.ends if is_all else found.weight[safe].cumsum().data
             for _ in tasks:
-                sampled = draw_cumulated(ends, rng.getrandbits(63), 2)
+                sampled = sample_cumulative(ends, rng.getrandbits(63), 2)
                 if sampled:
                     routable += 1
                     row = safe.item(sampled[0])
@@ -239,7 +239,7 @@ def cold(out: Report, regions: int, metric: str, target: str, count: int = COLD)
         setup.on_summary(summary_of(rng.randrange(regions), number, rng))
         started, cpu = time.perf_counter(), time.process_time()
         scheduling_class = setup.router.classes.of(fresh)
-        setup.router.draw(scheduling_class, setup.now)
+        setup.router.sample(scheduling_class, setup.now)
         took.append((time.perf_counter() - started) * 1_000)
         used.append((time.process_time() - cpu) * 1_000)
     out.add(Figure(metric, quantile(took, 0.99), "ms", target))
@@ -254,7 +254,7 @@ def memory(out: Report) -> None:
         setup = Setup(regions)
         tracemalloc.start()
         for spec in wanted:
-            setup.router.set_of(setup.router.classes.of(spec), setup.now)
+            setup.router.candidate_set(setup.router.classes.of(spec), setup.now)
             if setup.router.stats()["sets"] >= 64:
                 break
         used = tracemalloc.get_traced_memory()[0]

@@ -424,7 +424,7 @@ class Application(BaseApplication):
             place=self.config.jurisdiction,
             is_shared=self.config.is_shared,
             mark_key=key,
-            clock_holds=self._is_clock_trusted,
+            is_clock_confirmed=self._is_clock_trusted,
         )
 
     def _regions(self) -> Iterator[RegionRecord]:

@@ -165,8 +165,8 @@ class Study:
         """Sample two regions and request an offer from each."""
         free = np.array(self.seen[router])
         under_way = np.array(self.inflight[router], dtype=float)
-        free_slots = weights.room(free, under_way, np.full(REGIONS, float(SLOTS)))
-        sampled = sampling.draw(free_slots.tolist(), self.rng.getrandbits(sampling.SEED_BITS), 2)
+        free_slots = weights.available_units(free, under_way, np.full(REGIONS, float(SLOTS)))
+        sampled = sampling.sample(free_slots.tolist(), self.rng.getrandbits(sampling.SEED_BITS), 2)
         offers: dict[int, tuple[bool, int]] = {}
         for region in sampled:
             delay = self.rtts[router][region]
@@ -218,7 +218,7 @@ class Study:
             lots.append(
                 OfferPart(region="", units=1, wait_ms=wait_ms, expected_ms=wait_ms, success=1.0)
             )
-        return bool(ranking.bearable(lots, len(offers)))
+        return bool(ranking.drop_long_waits(lots, len(offers)))
 
     def release(self, region: int) -> None:
         """Release a held slot."""

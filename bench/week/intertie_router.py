@@ -14,7 +14,7 @@ from bench.week.world import EU, NODE_DEVICES, Job, Site, is_allowed, is_near
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
-from federation.domain.routing.ranking import bearable, ranked
+from federation.domain.routing.ranking import drop_long_waits, rank
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.timing import Timing
@@ -125,11 +125,11 @@ class IntertieRouter:
         router = self._routers[attempt.replica]
         scheduling_class = router.classes.of_task(self._task(attempt))
         waited_ms = round(1000 * (self._week.now - attempt.since_s))
-        sampled = router.draw(scheduling_class, self.now, waited_ms=waited_ms)
+        sampled = router.sample(scheduling_class, self.now, waited_ms=waited_ms)
         if not sampled.regions:
             self._back_off(attempt)
             return
-        current = Round(scheduling_class, len(sampled.regions), sampled.spared)
+        current = Round(scheduling_class, len(sampled.regions), sampled.deferred)
         for name in sampled.regions:
             delay = self._half(attempt, name)
             self._week.after(delay, partial(self._make_offer, attempt, name, current))
@@ -166,16 +166,16 @@ class IntertieRouter:
         lots = [
             lot
             for name, (offer, _) in current.offers.items()
-            for lot in router.lots(scheduling_class, fleet.members[name], offer, now)
+            for lot in router.rate_offer(scheduling_class, fleet.members[name], offer, now)
         ]
-        lots = bearable(lots, current.asked + current.spared)
-        best = next(iter(ranked(lots, scheduling_class.objective, scheduling_class.work.ms)), None)
+        lots = drop_long_waits(lots, current.asked + current.spared)
+        best = next(iter(rank(lots, scheduling_class.objective, scheduling_class.work.ms)), None)
         for name, (offer, node) in current.offers.items():
             if best is not None and name == best.region:
-                router.rejections.forgive(scheduling_class, name)
+                router.rejections.clear(scheduling_class, name)
                 continue
             if not offer.units_now:
-                router.rejections.note(scheduling_class, name, now.boot_ns)
+                router.rejections.record(scheduling_class, name, now.boot_ns)
             if node >= 0:
                 release = partial(self._week.release, name, node, attempt.job.devices)
                 self._week.after(self._half(attempt, name), release)
@@ -220,7 +220,7 @@ class IntertieRouter:
         )
         number = attempt.job.number
         self._runs[number] = (*self._runs.get(number, ()), run)
-        router.learned(self._task(attempt), now)
+        router.record_run(self._task(attempt), now)
 
     def _task(self, attempt: Attempt) -> Task:
         """Return the attempt's job as a `Task`."""

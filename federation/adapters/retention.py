@@ -7,7 +7,7 @@ from itertools import islice
 
 from federation.config import Config
 from federation.domain.events import PurgeDecisions, PurgeTasks
-from federation.domain.routing.decisions import DECISION, KEEP_MS
+from federation.domain.routing.decisions import DECISION, DECISION_RETENTION_MS
 from federation.domain.rows import DONE, REQUESTS, SPEC
 from federation.domain.tasks.purge import created_ms_of
 from intertie.blobs.collector import BlobCollector, ReleaseBlob
@@ -49,7 +49,7 @@ class TaskRetention:
             [await self._sweep_tasks(shard, now_ms - self._retention_ms) for shard in shards]
         )
         return purged + sum(
-            [await self._sweep_decisions(shard, now_ms - KEEP_MS) for shard in shards]
+            [await self._sweep_decisions(shard, now_ms - DECISION_RETENTION_MS) for shard in shards]
         )
 
     async def _sweep_decisions(self, shard: int, before_ms: int) -> int:

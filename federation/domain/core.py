@@ -33,7 +33,7 @@ from federation.domain.restore.federation_resync import FederationResync
 from federation.domain.restore.generation import GENERATION, Generation, Generations
 from federation.domain.restore.region_resync import RegionResync
 from federation.domain.restore.resync_tracker import ResyncTracker
-from federation.domain.routing.history import Record
+from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HistoryWriter
 from federation.domain.routing.latency import UNMEASURED, Latencies
 from federation.domain.routing.offers import OfferRounds
@@ -88,7 +88,7 @@ class FederationCore:
         place: Jurisdiction path of this replica and its blobs, or empty if none is declared.
         is_shared: Whether another replica can take over the store while this one is running.
         mark_key: HMAC key for the store's high-water marks.
-        clock_holds: Returns whether a peer has confirmed the wall clock since the start.
+        is_clock_confirmed: Returns whether a peer has confirmed the wall clock since the start.
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class FederationCore:
         place: str = "",
         is_shared: bool = False,
         mark_key: bytes = b"",
-        clock_holds: Callable[[], bool] = lambda: True,
+        is_clock_confirmed: Callable[[], bool] = lambda: True,
     ) -> None:
         # State that several components use.
         self.fleet = fleet = Fleet(now, timing)
@@ -131,7 +131,7 @@ class FederationCore:
         region_resync = RegionResync(effects, timing, fleet)
 
         # From the queue to a region.
-        self._deadlines = Deadlines(effects, tasks, resync.blocks, clock_holds)
+        self._deadlines = Deadlines(effects, tasks, resync.blocks, is_clock_confirmed)
         self._enqueuer = enqueuer = Enqueuer(
             effects, rng, tasks, queue, router, self._deadlines, resync, breaker.try_release
         )
@@ -241,7 +241,7 @@ class FederationCore:
                     self.fleet.assume_lease_at_start(record.id, record.lease_ms)
                 case Drain() as drain:
                     self.drains.load(drain)
-                case Record() as history:
+                case HistoryRecord() as history:
                     self.router.history.load(history)
                 case Reservation() | Spent() as entry:
                     self.ledger.load(entry)
@@ -284,7 +284,7 @@ class FederationCore:
             self._enqueuer.requeue(task_id)
         return effects
 
-    def _dispatch(self, event: events.Event | Tick) -> None:
+    def _dispatch(self, event: events.Event | Tick) -> None:  # noqa: C901 - one case per type
         # Cases are tried in order, so the most frequent events come first.
         match event:
             case events.CreateTask():
@@ -339,7 +339,7 @@ class FederationCore:
             case _:
                 assert_never(event)
 
-    def _dispatch_message(self, event: events.MessageReceived) -> None:
+    def _dispatch_message(self, event: events.MessageReceived) -> None:  # noqa: C901 - one case per type
         if not self._sessions.accept_message(event):
             return
         region, message = event.region, event.message

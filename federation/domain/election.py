@@ -1,20 +1,18 @@
-"""Which of several replicas serves the shards: what each does next, decided in one place.
+"""Leader election among federation replicas, as a pure state machine.
 
-                  the key is free            it is ours
-    LOOK -------------------------> SEEK -----------------> SERVE
-     ^  ^                            |                        |
-     |  +--- somebody was first -----+                        | fenced, or a rival has the key
-     +------------------- STAND BY <--------------------------+
+                  key is free                 Won
+    ReadKey ----------------------> Campaign ------> Serve
+     ^  ^                              |               |
+     |  +------------ Lost ------------+               | Deposed, StoreUnavailable
+     +------------------- StandBy <--------------------+
 
-The key is one in etcd, and its value says where its holder is reached: whoever stands by passes its
-calls on to there. etcd only says who may try: the epoch of each shard in the store says who owns,
-so silence of etcd moves nobody, neither the owner nor those who stand by. Pure;
-`federation.adapters.election` and the simulator carry the steps out, one at a time, and tell what
-came of each.
+`federation.adapters.election` and the simulator execute one step at a time and report its result.
+The key in etcd holds the leader's address, to which standby replicas forward calls. The key only
+decides who may try to lead; the shard epochs in the store decide who does. An etcd outage therefore
+changes no replica's role.
 
-Two replicas may take the shards from each other in turn: each is cut off from etcd now and then, or
-asks another etcd. So whoever is overtaken soon after it took them leaves a free key to others for a
-while: each time about twice as long, and no two replicas equally long.
+Two replicas could keep deposing each other, for example if they lose etcd in turn or use different
+etcd clusters. So a replica that is deposed soon after winning backs off exponentially, with jitter.
 """
 
 import random
@@ -24,40 +22,39 @@ from intertie.values import Value
 
 KEY = "federation/owner"
 POLL_INTERVAL_MS = 250
-"""How often those who stand by look whether the key is free: an owner that ends is followed that
-soon."""
+"""How often standby replicas read the key. This bounds the delay of a failover."""
 MIN_BACKOFF_MS = 1_000
-"""How long a replica that has lost the shards leaves them to others, at least."""
+"""The minimum wait of a replica that has lost the leadership."""
 MAX_BACKOFF_MS = 30_000
-"""And at most: the others may be dead."""
+"""The maximum wait. It is limited because the other replicas may be dead."""
 BACKOFF_RESET_MS = 300_000
-"""Who was overtaken after that time was not overtaken soon."""
+"""Leading for this long resets the backoff."""
 
 
 class ReadKey(Value, frozen=True):
-    """Read the key after a while. Comes back: `KeyRead`, or `EtcdUnreachable`."""
+    """Read the key after `after_ms`. The result is `KeyRead` or `EtcdUnreachable`."""
 
     after_ms: int = 0
 
 
 class Campaign(Value, frozen=True):
-    """Take the key, under a lease. Comes back: `Won` or `Lost`."""
+    """Try to take the key, under an etcd lease. The result is `Won` or `Lost`."""
 
 
 class Serve(Value, frozen=True):
-    """Take the shards and serve. Comes back: `StoreUnavailable`."""
+    """Acquire the shards and serve. The result is `StoreUnavailable` or `Deposed`."""
 
 
 class StandBy(Value, frozen=True):
-    """Let go of the key and end what is served, then pass calls on. Comes back: `Ready`."""
+    """Release the key, stop serving and forward calls. The result is `Ready`."""
 
 
 class Ready(Value, frozen=True):
-    """It stands by."""
+    """The replica is on standby."""
 
 
 class KeyRead(Value, frozen=True):
-    """What stands under the key: where its holder is reached, "" = nobody."""
+    """The key's value: the address of its holder, or "" if it is free."""
 
     holder: str
 
@@ -67,21 +64,21 @@ class EtcdUnreachable(Value, frozen=True):
 
 
 class Won(Value, frozen=True):
-    """The key is ours."""
+    """The replica now holds the key."""
 
 
 class Lost(Value, frozen=True):
-    """Somebody was first; where they are reached."""
+    """Another replica, at the address `holder`, took the key first."""
 
     holder: str
 
 
 class StoreUnavailable(Value, frozen=True):
-    """We cannot serve: the store does not answer us."""
+    """The replica cannot serve, because the store does not respond."""
 
 
 class Deposed(Value, frozen=True):
-    """Another replica has the shards, or the key, after we had them for so long."""
+    """Another replica took the shards or the key after this one had led for `after_ms`."""
 
     after_ms: int
 
@@ -97,30 +94,30 @@ _EXPECTED_EVENTS: Mapping[type, tuple[type, ...]] = {
 
 
 class Election:
-    """See the module's text. One for the life of a process that is reached at `address`."""
+    """The election state of one process. Other replicas reach that process at `address`."""
 
     def __init__(self, address: str) -> None:
-        assert address, "the others must be able to pass calls on"
+        assert address, "other replicas need an address to forward calls to"
         self._address = address
         self._step: Step = StandBy()
         self._holder = ""
         self._pause_ms = 0
         self._backoff_ms = 0
         self._backoff_left_ms = 0.0
-        # Seeded by what no other replica has, so no two draw alike.
+        # Addresses are unique, so each replica gets different jitter.
         self._rng = random.Random(address)
 
     @property
     def leader(self) -> str:
-        """Where the owner is reached, as last seen; "" if there is none, or it is us."""
+        """The last known address of the leader, or "" if there is none or it is this replica."""
         return "" if self._holder == self._address else self._holder
 
     def handle(self, event: Event) -> Step:
-        """Take what came of the last step; returns the next one."""
+        """Apply the result of the previous step, and return the next step."""
         step_type = type(self._step)
         assert isinstance(event, _EXPECTED_EVENTS[step_type]), f"{event} after {step_type.__name__}"
         self._step = self._next(event)
-        assert self.leader != self._address, "an owner passes nothing on to itself"
+        assert self.leader != self._address, "a leader must not forward calls to itself"
         return self._step
 
     def _next(self, event: Event) -> Step:
@@ -133,7 +130,7 @@ class Election:
             case KeyRead(holder=holder):
                 self._holder = holder
                 self._backoff_left_ms -= POLL_INTERVAL_MS
-                # Our own address: what an earlier life of ours left there is ours to take.
+                # A key with our own address was left by an earlier incarnation.
                 is_free = holder in ("", self._address)
                 return (
                     Campaign()

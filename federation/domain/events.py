@@ -4,7 +4,7 @@ They come from clients, administrators, region sessions and background jobs. An 
 `correlation_id` is a request: the core answers it with a `Reply` or a `Fail` that has the same ID.
 """
 
-from federation.domain.routing.what_if import NOTHING, WhatIf
+from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import TaskSpec
@@ -80,7 +80,7 @@ class PlanTask(Value, frozen=True, kw_only=True):
     correlation_id: int
     spec: TaskSpec
     project: str = ""
-    what_if: WhatIf = NOTHING
+    what_if: WhatIf = NO_WHAT_IF
 
 
 class GrantRead(Value, frozen=True, kw_only=True):
@@ -248,7 +248,7 @@ class EtcdObserved(Value, frozen=True, kw_only=True):
 
 
 class PlannedStop(Value, frozen=True, kw_only=True):
-    """This replica is about to stop. The reply is the number of leases that were extended."""
+    """The replica is about to stop. The reply is the number of leases that were extended."""
 
     correlation_id: int
 

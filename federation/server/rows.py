@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from federation.domain.regions.drains import DRAIN, Drain
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.restore.generation import GENERATION, Generation
-from federation.domain.routing.history import Record
+from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.rows import LIVE, PROJECT, REGION, SPEC
 from federation.domain.tasks.ledger import RESERVATION, SPENT, Reservation, Spent
@@ -20,7 +20,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     REGION: decoder(RegionRecord),
     DRAIN: decoder(Drain),
     PROJECT: decoder(ProjectRecord),
-    HISTORY: decoder(Record),
+    HISTORY: decoder(HistoryRecord),
     GENERATION: decoder(Generation),
     RESERVATION: decoder(Reservation),
     SPENT: decoder(Spent),

@@ -52,7 +52,7 @@ def test_task_with_the_same_failure_on_two_nodes_is_held_until_retried(
     after = world.task(task.id)
     assert after.state is TaskState.HELD, "two of three attempts, but the same failure"
     assert after.held is not None
-    assert "it is the task" in after.held.reason
+    assert "the cause is the task" in after.held.reason
     assert {failure.node for failure in after.held.failures} == {first, second}
     world.restart_federation()
     world.run(60_000)

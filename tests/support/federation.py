@@ -1,4 +1,4 @@
-"""The federation's core under a fake clock: events in, instructions out, no event loop."""
+"""Run the federation's core under a fake clock, without an event loop or a real store."""
 
 import random
 from collections import Counter
@@ -11,6 +11,7 @@ from federation.domain.effects import ReadGrant, Send, SendAssignment
 from federation.domain.events import (
     CancelTask,
     CreateTask,
+    Event,
     GrantRead,
     MessageReceived,
     SessionClosed,
@@ -25,6 +26,7 @@ from intertie.billing.prices import PriceList
 from intertie.model.federation_session import (
     AssignAck,
     FederationHello,
+    FromRegion,
     InventoryEntry,
     InventoryRequest,
     LeaseRenew,
@@ -84,7 +86,7 @@ def make_node_class(**changes: Any) -> NodeClass:
 
 @dataclass
 class CoreHarness:
-    """A core with everything that it has said so far, and what the store would hold of it."""
+    """A core, all the effects that it has returned, and the rows that a store would hold."""
 
     timing: Timing = TIMING
     max_open: int = 1_000
@@ -107,10 +109,10 @@ class CoreHarness:
         self._ids = SeededIds(self.seed, self.clock)
         self.restart()
 
-    # --- the crank -------------------------------------------------------------------------------
+    # --- runtime ---
 
     def restart(self) -> None:
-        """A new process over what is durable; no link stands."""
+        """Create a new core from the stored rows. All sessions are lost."""
         loaded = [LoadedRow(kind, key, value) for (kind, key), value in self.rows.items()]
         self.sessions.clear()
         self.core = FederationCore(
@@ -123,12 +125,12 @@ class CoreHarness:
             spec_digest=spec_sha256,
             max_open=self.max_open,
             replica="r1",
-            clock_holds=lambda: self.is_clock_confirmed,
+            is_clock_confirmed=lambda: self.is_clock_confirmed,
             shard_epochs=dict.fromkeys(range(64), 1),
         )
 
-    def handle(self, event: object) -> list[object]:
-        """Handle one event; what follows from it."""
+    def handle(self, event: Event | Tick) -> list[object]:
+        """Handle an event, apply its writes, answer grant reads, and return all effects."""
         effects: list[object] = list(self.core.handle(event, self.clock.now()))
         for effect in effects:
             match effect:
@@ -137,18 +139,18 @@ class CoreHarness:
                 case Erase():
                     del self.rows[effect.kind, effect.key]
         self.effects += effects
-        for requests in all_of(effects, ReadGrant):
-            effects += self.handle(self.read_grant(requests))
+        for request in all_of(effects, ReadGrant):
+            effects += self.handle(self.read_grant(request))
         return effects
 
     def read_grant(self, request: ReadGrant) -> GrantRead:
-        """What the store answers."""
+        """Answer a grant read from the stored rows."""
         grant = self.rows[GRANT, request.sha256]
         assert isinstance(grant, bytes)
         return GrantRead(task=request.task, epoch=request.epoch, grant=grant)
 
     def advance(self, seconds: float) -> list[object]:
-        """Let time pass, with a Tick at every deadline on the way."""
+        """Advance the clock, with a tick at every deadline, and return the effects."""
         effects: list[object] = []
         until = self.clock.now().boot_ns + round(seconds * 1e9)
         for _ in range(10_000):
@@ -187,7 +189,7 @@ class CoreHarness:
         )
 
     def submit(self, spec: TaskSpec | None = None, **more: Any) -> Task:
-        """Create a task; the first one of an array."""
+        """Create a task and return it. For an array, return the first member."""
         return reply(self.create(spec, **more), Task)
 
     def cancel(self, task: Task, *, etag: str = "", project: str = PROJECT) -> list[object]:
@@ -210,13 +212,13 @@ class CoreHarness:
     def connect(
         self, region: str = "eu", *, jurisdiction: str = "DE/DE-HE/fra1", **summary: Any
     ) -> list[object]:
-        """A region says hello and what it has."""
+        """Open a session and send a summary."""
         effects = self.open_session(region, jurisdiction)
         return effects + self.send_summary(region, jurisdiction=jurisdiction, **summary)
 
     def open_session(self, region: str, jurisdiction: str = "DE/DE-HE/fra1") -> list[object]:
-        """A region attaches by a new link."""
-        link = self.sessions[region] = max(self.sessions.values(), default=0) + 1 + self._count
+        """Open a new session of a region."""
+        session = self.sessions[region] = max(self.sessions.values(), default=0) + 1 + self._count
         self._count += 1
         hello = RegionHello(
             region=region,
@@ -229,7 +231,7 @@ class CoreHarness:
         )
         welcome = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
         return self.handle(
-            SessionOpened(correlation_id=link, session=link, hello=hello, welcome=welcome)
+            SessionOpened(correlation_id=session, session=session, hello=hello, welcome=welcome)
         )
 
     def send_summary(self, region: str = "eu", **changes: Any) -> list[object]:
@@ -242,13 +244,13 @@ class CoreHarness:
         summary = Summary(region=region, incarnation=f"{region}-1", **(fields | changes))
         return self.receive(summary, region)
 
-    def receive(self, message: Any, region: str = "eu") -> list[object]:
+    def receive(self, message: FromRegion, region: str = "eu") -> list[object]:
         return self.handle(
             MessageReceived(session=self.sessions[region], region=region, message=message)
         )
 
     def disconnect(self, region: str = "eu") -> list[object]:
-        """The region's stream ends."""
+        """Close the region's session."""
         return self.handle(SessionClosed(session=self.sessions[region], region=region))
 
     def renew(self, region: str = "eu", seq: int = 1) -> list[object]:
@@ -265,24 +267,24 @@ class CoreHarness:
         return self.receive(Offer(id=request.id, **(fields | changes)), region)
 
     def place(self, region: str = "eu") -> list[SendAssignment]:
-        """Answer the offers that the region is asked for; the assignments that follow."""
+        """Answer the region's open offer requests, and return the resulting assignments."""
         self.advance(0.001)
-        given: list[object] = []
+        effects: list[object] = []
         for to, request in messages(self.effects, OfferRequest):
             if to == region and request.id not in self._answered:
                 self._answered.add(request.id)
-                given += self.offer(request, region)
-        return all_of(given, SendAssignment)
+                effects += self.offer(request, region)
+        return all_of(effects, SendAssignment)
 
     def place_after_backoff(self, region: str = "eu") -> list[SendAssignment]:
-        """Let the time pass for which a task that was sent back waits, and place it."""
+        """Wait for the longest backoff of a task, then call `place`."""
         self.advance(61)
         self.send_summary(region)
-        self.advance(1)  # at the latest then, its news have let the class look again
+        self.advance(1)  # A summary wakes a class within one second.
         return self.place(region)
 
     def run_task(self, spec: TaskSpec | None = None, region: str = "eu") -> Task:
-        """A task that runs at a region."""
+        """Submit a task and bring it to RUNNING at a region."""
         if region not in self.sessions:
             self.connect(region)
         task = self.submit(spec)
@@ -323,16 +325,16 @@ class CoreHarness:
     def send_inventory(
         self, effects: Iterable[object], runs: Sequence[InventoryEntry] = (), region: str = "eu"
     ) -> list[object]:
-        """Answer the digest that was asked for in these effects."""
+        """Answer the last inventory request among `effects`."""
         requests = [r for to, r in messages(effects, InventoryRequest) if to == region]
         return self.receive(
             RunInventory(id=requests[-1].id, entries=tuple(runs), last=True), region
         )
 
-    # --- what stands -----------------------------------------------------------------------------
+    # --- queries ---
 
     def task(self, task: Task) -> Task:
-        """The task as the core has it, or as it ended."""
+        """Return the current version of a live or final task."""
         live = self.core.tasks.live.get(task.id)
         if live is not None:
             return live
@@ -340,8 +342,14 @@ class CoreHarness:
         assert isinstance(done, Task)
         return done
 
+    def row(self, kind: str, key: str, of: type[T]) -> T:
+        """Return a stored row, which must have the given type."""
+        value = self.rows[kind, key]
+        assert isinstance(value, of), value
+        return value
+
     def wait_of(self, task: Task) -> Wait | None:
-        """Why a task waits, as reads tell it."""
+        """Return why a task waits, as the API reports it."""
         return self.core.explainer.wait_of(self.task(task), self.clock.now())
 
     def state(self, task: Task) -> TaskState:
@@ -352,7 +360,7 @@ class CoreHarness:
         return [r.value for r in records if isinstance(r.value, TaskEvent)]
 
     def check_invariants(self) -> None:
-        """What must hold after every event."""
+        """Assert that the core's indexes agree with its tasks and with the stored rows."""
         core = self.core
         stored = {key for kind, key in self.rows if kind == LIVE}
         assert stored == set(core.tasks.live)
@@ -382,19 +390,19 @@ def _digests(task: Task) -> set[str]:
 
 
 def all_of(effects: Iterable[object], of: type[T]) -> list[T]:
-    """The effects of one type."""
+    """Return the effects of one type."""
     return [effect for effect in effects if isinstance(effect, of)]
 
 
 def one(effects: Iterable[object], of: type[T]) -> T:
-    """The only effect of one type."""
+    """Return the only effect of one type."""
     matching = all_of(effects, of)
     assert len(matching) == 1, f"{len(matching)} of {of.__name__} in {effects}"
     return matching[0]
 
 
 def messages(effects: Iterable[object], of: type[T]) -> list[tuple[str, T]]:
-    """Messages of one type, with the region that each goes to."""
+    """Return the sent messages of one type, each with its region."""
     return [(s.region, s.message) for s in all_of(effects, Send) if isinstance(s.message, of)]
 
 
@@ -402,4 +410,10 @@ def reply(effects: Iterable[object], of: type[T]) -> T:
     """Return the value of the only reply, which must have the given type."""
     value = one(effects, Reply).value
     assert isinstance(value, of), value
+    return value
+
+
+def present(value: T | None) -> T:
+    """Return a value that must not be None."""
+    assert value is not None
     return value

@@ -1,6 +1,6 @@
-"""A deliberately dumb router: loops and comparisons, no classes, columns or caches.
+"""A simple reference router for property tests: plain loops, no classes, arrays or caches.
 
-It is written from routing.md and tasks.md, and shares no code with the router but the values.
+It follows docs/routing.md and shares only value types with the real router.
 """
 
 from collections.abc import Mapping
@@ -15,12 +15,12 @@ MAX_AGE_MS = 30_000
 
 @dataclass
 class Region:
-    """What the dumb router is told of one region."""
+    """The state of one region."""
 
     id: str
     place: str
     active: bool
-    linked: bool
+    connected: bool
     age_ms: float
     inflight: int
     summary: Summary | None
@@ -28,7 +28,7 @@ class Region:
 
 @dataclass
 class World:
-    """Everything that a verdict may rest on."""
+    """All inputs of a verdict."""
 
     regions: list[Region]
     rtts: Mapping[tuple[str, str], tuple[float, bool]] = field(default_factory=dict)
@@ -36,7 +36,7 @@ class World:
     prices: PriceList | None = None
 
 
-def _holds_software(condition: str, software: Mapping[str, str]) -> bool:
+def _has_software(condition: str, software: Mapping[str, str]) -> bool:
     name, _, need = condition.partition(">=")
     if name not in software:
         return False
@@ -66,7 +66,7 @@ def _node_fits(spec: TaskSpec, variant: int, c: NodeClass) -> bool:
         if when is not None and when.vendor and c.vendor not in when.vendor:
             return False
     if when is not None:
-        return all(_holds_software(condition, c.software) for condition in when.software)
+        return all(_has_software(condition, c.software) for condition in when.software)
     return True
 
 
@@ -76,13 +76,13 @@ def _variants(spec: TaskSpec) -> list[int]:
 
 def _node_of(spec: TaskSpec, region: Region) -> tuple[int, NodeClass] | None:
     for variant in _variants(spec):
-        able = [
+        fitting = [
             c
             for c in (region.summary.classes if region.summary else ())
             if _node_fits(spec, variant, c)
         ]
-        if able and sum(c.nodes for c in able) >= _nodes(spec):
-            return variant, able[0]
+        if fitting and sum(c.nodes for c in fitting) >= _nodes(spec):
+            return variant, fitting[0]
     return None
 
 
@@ -90,7 +90,7 @@ def _nodes(spec: TaskSpec) -> int:
     return spec.gang.nodes if spec.gang else 1
 
 
-def _room(spec: TaskSpec, region: Region, variant: int) -> tuple[float, float]:
+def _free_and_capacity(spec: TaskSpec, region: Region, variant: int) -> tuple[float, float]:
     resources = spec.resources
     if variant >= 0:
         resources = spec.run.variants[variant].resources or resources
@@ -100,15 +100,15 @@ def _room(spec: TaskSpec, region: Region, variant: int) -> tuple[float, float]:
         if not _node_fits(spec, variant, c):
             continue
         units = min(c.free_cpu // resources.cpu, c.free_memory // resources.memory)
-        most = min(c.max_cpu // resources.cpu, c.max_memory // resources.memory)
+        per_node = min(c.max_cpu // resources.cpu, c.max_memory // resources.memory)
         count = resources.accelerators.count
         if count:
             blocks = 0
             for size, nodes in c.free_blocks.items():
                 blocks += nodes * (size // count)
-            units, most = min(units, blocks), min(most, c.max_devices // count)
+            units, per_node = min(units, blocks), min(per_node, c.max_devices // count)
         free += units
-        capacity += c.nodes * most
+        capacity += c.nodes * per_node
     return float(free // _nodes(spec)), float(capacity // _nodes(spec))
 
 
@@ -117,41 +117,46 @@ def _inside(path: str, area: str) -> bool:
 
 
 def failing(world: World, spec: TaskSpec, region: Region, excluded: tuple[str, ...]) -> set[str]:
-    """The names of the filters that a region fails."""
-    found = set()
+    """Return the names of the filters that a region fails."""
+    result = set()
     if not region.active:
-        found.add("state")
+        result.add("state")
     summary = region.summary
-    if not region.linked or summary is None or not summary.accepting or region.age_ms > MAX_AGE_MS:
-        found.add("reachable")
+    if (
+        not region.connected
+        or summary is None
+        or not summary.accepting
+        or region.age_ms > MAX_AGE_MS
+    ):
+        result.add("reachable")
     placement = spec.placement
     named = not placement.only or region.id in placement.only
     if not named or region.id in placement.never or region.id in excluded:
-        found.add("placement")
+        result.add("placement")
     within, not_within = spec.residency.within, spec.residency.not_within
     if within and not any(_inside(region.place, area) for area in within):
-        found.add("residency")
+        result.add("residency")
     if any(_inside(region.place, area) for area in not_within):
-        found.add("residency")
+        result.add("residency")
     if any(not item.uri and region.id not in item.at for item in spec.data):
-        found.add("data")
+        result.add("data")
     node = _node_of(spec, region)
     if node is None:
-        found.add("capability")
+        result.add("capability")
     if spec.latency is not None:
-        p95, estimated = _way(world, spec, region).get(region.id, (1e9, False))
+        p95, estimated = _round_trips(world, spec, region).get(region.id, (1e9, False))
         if p95 > spec.latency.max_rtt or (estimated and not spec.latency.allow_estimated):
-            found.add("latency")
+            result.add("latency")
     if spec.budget is not None and not _affordable(world, spec, node[0] if node else -1):
-        found.add("budget")
+        result.add("budget")
     deadline = spec.tolerance.deadline
     if deadline and _expected_ms(world, spec, region) > deadline:
-        found.add("deadline")
-    return found
+        result.add("deadline")
+    return result
 
 
-def _way(world: World, spec: TaskSpec, region: Region) -> dict[str, tuple[float, bool]]:
-    """Round trips from where the task is bound to."""
+def _round_trips(world: World, spec: TaskSpec, region: Region) -> dict[str, tuple[float, bool]]:
+    """Return the round-trip times from the task's origin."""
     assert spec.latency is not None, "asked for a bound"
     if spec.latency.origin == "here":
         return {rtt.region: (float(rtt.p95), False) for rtt in spec.latency.measured}
@@ -164,14 +169,14 @@ def _moved(spec: TaskSpec, region: Region) -> int:
 
 
 def _expected_ms(world: World, spec: TaskSpec, region: Region) -> float:
-    """Transfer, work and rework of a region that nothing is known of, where speeds are alike."""
+    """Return transfer, work and rework time for a region without history and with speed 1."""
     work = _work_ms(spec)
     transfer = 1e3 * _moved(spec, region) / world.bandwidths.get(region.id, 125e6)
     return transfer + work * (1 + 2.7e-4 * (work / 2 + 30e3) / 3.6e6)
 
 
 def _work_ms(spec: TaskSpec) -> int:
-    """How long it runs: no longer than it may."""
+    """Return the duration of the work, capped by its timeout."""
     work = spec.estimate.duration if spec.estimate else 600_000
     return min(work, spec.run.timeout) if spec.run.timeout else work
 
@@ -199,14 +204,14 @@ def _affordable(world: World, spec: TaskSpec, variant: int) -> bool:
 
 
 def weight(world: World, spec: TaskSpec, region: Region) -> float:
-    """The weight of a region that nothing is known of from history."""
+    """Return the weight of a region without history."""
     node = _node_of(spec, region)
     assert node is not None
     assert region.summary is not None
-    free, capacity = _room(spec, region, node[0])
+    free, capacity = _free_and_capacity(spec, region, node[0])
     value = max(free - region.inflight, 0.05 * capacity) * 0.1 * region.summary.health
     if spec.latency is not None:
-        p95, _ = _way(world, spec, region)[region.id]
+        p95, _ = _round_trips(world, spec, region)[region.id]
         bound = spec.latency.max_rtt
         value *= min(1.0, max(0.05, (bound - p95) / bound))
     moved = _moved(spec, region)
@@ -216,7 +221,7 @@ def weight(world: World, spec: TaskSpec, region: Region) -> float:
 
 @dataclass
 class Past:
-    """Runs that ended in a region: how many well, how many not, in how many hours."""
+    """The successful and failed runs of a region, and their total hours."""
 
     good: int
     bad: int
@@ -224,11 +229,11 @@ class Past:
 
 
 def lost(past: Past, others: list[Past], work_h: float, attempts: int) -> float:
-    """The chance that every attempt fails that a task has left."""
+    """Return the probability that all remaining attempts fail."""
     good, bad = sum(p.good for p in others), sum(p.bad for p in others)
     usual = (9 + good) / (10 + good + bad)
     share = (2 * usual + past.good) / (2 + past.good + past.bad)
-    # A rate whose belief is Gamma(failures, hours) leaves this chance of a time without any.
+    # The probability of no failure if the rate follows Gamma(failures, hours).
     quiet = ((720 + past.hours) / (720 + past.hours + work_h)) ** (2.7e-4 * 720 + past.bad)
     chance = 1.0
     for _ in range(attempts):
@@ -237,10 +242,10 @@ def lost(past: Past, others: list[Past], work_h: float, attempts: int) -> float:
 
 
 def safe(chances: dict[str, float], work_h: float, waited_h: float) -> set[str]:
-    """Where a task may go by now: near the best, or if it has waited for as long as it may lose."""
-    found = set()
+    """Return the regions whose extra risk is small, or is covered by the time already waited."""
+    result = set()
     for region, chance in chances.items():
         more = chance - min(chances.values())
         if more <= 0.05 or work_h * more <= waited_h:
-            found.add(region)
-    return found
+            result.add(region)
+    return result

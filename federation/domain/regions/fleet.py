@@ -1,8 +1,7 @@
-"""The regions as this replica sees them: links, leases, summaries, reachability.
+"""The observed state of regions: sessions, summaries, reachability and lease expiry.
 
-Everything here is observed, nothing is durable: a restarted replica does not know when it granted a
-lease, so it counts the longest one that it ever granted to a region (which is durable, see
-`region_record`) as granted at its own start (safety.md: a restarted grantor waits L_max).
+None of this is stored. A restarted replica cannot know when the last lease was granted, so it
+assumes that the longest lease in the region's record was granted at its own start (docs/safety.md).
 """
 
 from federation.domain.timing import Timing
@@ -15,11 +14,16 @@ from intertie.values import Value, changed
 _IGNORED_BY_ROUTING = frozenset(
     {"last_seen_ns", "inventory_id", "inventory_requested_ns", "unreachable_since_ns", "is_unknown"}
 )
-"""Fields of a member that change often and that no verdict looks at."""
+"""Fields of a member that change often and do not affect routing."""
 
 
 class Member(Value, frozen=True, kw_only=True):
-    """One region. Instants in boot_ns. `session` 0 = not attached."""
+    """A region that has connected since this replica started. Times are boot_ns.
+
+    `session` is 0 while it is disconnected. `inflight` counts assignments since its last summary.
+    `inventory_id` identifies the last inventory request. `is_unknown` is set once it has been
+    unreachable for `unknown_after_ms`.
+    """
 
     hello: RegionHello
     session: int
@@ -36,19 +40,14 @@ class Member(Value, frozen=True, kw_only=True):
 
     @property
     def reachability(self) -> Reachability:
-        """What is observed of the region."""
+        """The region's reachability, as the API reports it."""
         if self.session:
             return Reachability.REACHABLE
         return Reachability.UNKNOWN if self.is_unknown else Reachability.UNREACHABLE
 
 
 class Fleet:
-    """All members by region id.
-
-    Args:
-        started: when this life of the replica began.
-        timing: intervals.
-    """
+    """The members by region ID. `started` is the start time of this replica's core."""
 
     def __init__(self, started: Now, timing: Timing) -> None:
         self.members: dict[str, Member] = {}
@@ -59,10 +58,10 @@ class Fleet:
         self._lease_expiry: dict[str, int] = {}
 
     def attach(self, session: int, hello: RegionHello, now: Now) -> Member:
-        """A region said hello; an earlier link of it counts no more."""
-        assert session > 0, "0 means that there is no link"
+        """Register a region's new session, which replaces any earlier one."""
+        assert session > 0, "session 0 means disconnected"
         before = self.members.get(hello.region)
-        assert before is None or session > before.session, "links are numbered in their order"
+        assert before is None or session > before.session, "session numbers must increase"
         member = Member(hello=hello, session=session, last_seen_ns=now.boot_ns)
         if before is not None and before.hello.incarnation == hello.incarnation:
             member = changed(member, summary=before.summary, summary_ns=before.summary_ns)
@@ -71,9 +70,10 @@ class Fleet:
         return member
 
     def detach(self, session: int, region: str) -> bool:
-        """A stream ended; false if a newer one has taken its place.
+        """End a session. Return False if a newer session has replaced it.
 
-        The region is unreachable since it was last heard, which a frozen one was long before.
+        The region counts as unreachable since its last message, which can be long ago if it was
+        frozen.
         """
         member = self.members.get(region)
         if member is None or member.session != session:
@@ -82,8 +82,10 @@ class Fleet:
         return True
 
     def update(self, member: Member, **changes: object) -> Member:
-        """Replace a member by a changed one."""
-        assert self.members.get(member.hello.region) is member, "a change of an outdated member"
+        """Change fields of a member, note the change for routing, and return the new member."""
+        assert self.members.get(member.hello.region) is member, (
+            "the change is based on a stale member"
+        )
         after = changed(member, **changes)
         self.members[member.hello.region] = after
         if not changes.keys() <= _IGNORED_BY_ROUTING:
@@ -105,13 +107,15 @@ class Fleet:
         return True
 
     def mark_changed(self, region: str) -> None:
-        """Something of a region changed that routing looks at."""
+        """Make routing evaluate a region again."""
         if region in self.members:
             self._changed.add(region)
 
     def take_changes(self) -> tuple[list[str], list[str]]:
-        """The regions that changed since this was last asked, and those of which only the sends
-        under way and the age of their summary did; each in the order of their ids.
+        """Return and clear two sorted lists of changed regions.
+
+        The first has those that routing must evaluate again. The second has those of which only the
+        in-flight count or the summary time has changed.
         """
         modified, load_changed = sorted(self._changed), sorted(self._load_changed - self._changed)
         self._changed.clear()
@@ -119,25 +123,25 @@ class Fleet:
         return modified, load_changed
 
     def session_of(self, region: str) -> int:
-        """The number of the region's link, 0 if it has none."""
+        """Return the number of the region's session, or 0 if it has none."""
         member = self.members.get(region)
         return member.session if member is not None else 0
 
     def assume_lease_at_start(self, region: str, lease_ms: int) -> None:
-        """An earlier life granted leases of up to this length, the last just before it ended."""
+        """Assume that the previous leader granted a lease of `lease_ms` just before this start."""
         self._record_lease(region, self.started_ns, max(lease_ms, self._timing.lease_ms))
 
     def record_lease(self, region: str, now: Now) -> None:
-        """A lease is granted; an earlier, longer one may still outlive it."""
+        """Record a granted lease. An earlier, longer lease may still expire later."""
         self._record_lease(region, now.boot_ns, self._timing.lease_ms)
 
     def record_extended_lease(self, region: str, now: Now, lease_ms: int) -> None:
-        """A longer lease than usual is granted."""
-        assert lease_ms >= self._timing.lease_ms, "a lease is made longer"
+        """Record a lease that is longer than usual."""
+        assert lease_ms >= self._timing.lease_ms, "an extended lease cannot be shorter"
         self._record_lease(region, now.boot_ns, lease_ms)
 
     def lease_expiry_ns(self, region: str) -> int:
-        """The boot_ns from which no run of the region that obeys its lease can still live."""
+        """Return the time (boot_ns) by which all of the region's leases have certainly expired."""
         expiry_ns = self._lease_expiry.get(region)
         if expiry_ns is None:
             return self.started_ns + self._timing.lease_wait_ms(self._timing.lease_ms) * NS_PER_MS
@@ -148,7 +152,7 @@ class Fleet:
         self._lease_expiry[region] = max(expiry_ns, self.lease_expiry_ns(region))
 
     def unreachable_since(self, region: str) -> int | None:
-        """Since when the region is unreachable (boot_ns), None if it is attached."""
+        """Return since when (boot_ns) a region is unreachable, or None if it is connected."""
         member = self.members.get(region)
         if member is None:
             return self.started_ns
@@ -156,7 +160,7 @@ class Fleet:
 
 
 def _routing_inputs(member: Member) -> object:
-    """What candidate sets judge a member by. Most summaries say the same as the one before."""
+    """Return the values that routing reads. Most summaries do not change them."""
     summary = member.summary
     summary_inputs = summary and (
         summary.accepting,

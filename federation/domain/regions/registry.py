@@ -1,7 +1,7 @@
-"""What is durable about a region: that it joined, where it is, its log keys, its longest lease.
+"""The stored state of regions: membership, jurisdiction, log keys and longest lease.
 
-A region is one site (contract.md): where it is cannot change under its name, for runs and data were
-sent there because of it.
+A region is one site. Its jurisdiction cannot change, because runs and data were sent there based on
+it.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,14 +16,16 @@ from intertie.values import Value, changed
 
 
 class RegionRecord(Value, frozen=True, kw_only=True):
-    """A region that was admitted or has attached. Instants in UTC ms.
+    """A region that was admitted or has connected. Times are UTC ms.
 
-    `log_vkeys` are the keys of its metering log, the newest last; none is ever taken away.
-    `lease_ms` is the longest lease that it may hold: it grows before such a lease is granted, and
-    shrinks when every longer one is over. `until_ms` is when a cordon ends by itself, 0 = never.
-    `resynced_generation` is the newest generation of the store in which it has told all that it was
-    assigned, `admitted_generation` the one in which it was admitted. `restricted_by` is the
-    administrator whose cordon or drain is in force, if any.
+    Attributes:
+        log_vkeys: The keys of its metering log, newest last. Keys are never removed.
+        lease_ms: The longest lease that it may hold. It grows before such a lease is granted, and
+            shrinks after all longer leases have expired.
+        until_ms: When its cordon expires, or 0 for never.
+        resynced_generation: The newest store generation in which it has completed a resync.
+        admitted_generation: The store generation in which it was admitted.
+        restricted_by: The administrator whose cordon or drain is in force, if any.
     """
 
     id: str
@@ -83,32 +85,34 @@ def membership_error(record: RegionRecord | None) -> IntertieError | None:
 
 
 def region_not_found(region: str, known: Iterable[str], name: str = "") -> IntertieError:
-    """NOT_FOUND for a region, or for `name` of it; the nearest that there is is named."""
+    """Return NOT_FOUND for a region or its resource `name`, suggesting a similar known region."""
     hint = suggestion(region, tuple(known))
     return error(
         Reason.NOT_FOUND,
         f"There is no {name or f'regions/{region}'}{hint}.",
-        remedy="List what there is (intertie region list).",
+        remedy="List the regions with intertie region list.",
         metadata={"resource": name or f"regions/{region}"},
     )
 
 
 def identity_error(record: RegionRecord | None, hello: RegionHello) -> IntertieError | None:
-    """Why a hello is not believed: the region had another log key, or was elsewhere, before."""
+    """Return an error if a hello has another log key or jurisdiction than the region's record."""
     if record is None:
         return None
     if record.log_vkeys and hello.log_vkey not in ("", *record.log_vkeys):
         return error(
             Reason.PERMISSION_DENIED,
-            f"{hello.region} comes with another log key than it had.",
-            remedy="Restore the region's log key; a log that starts again under a name is a fork.",
+            f"{hello.region} presents another log key than it had.",
+            remedy="Restore the region's log key. A new log under the same name is a fork.",
             metadata={"region": hello.region},
         )
     if record.jurisdiction and hello.jurisdiction != record.jurisdiction:
         return error(
             Reason.PERMISSION_DENIED,
-            f"{hello.region} says that it is in {hello.jurisdiction}; "
-            f"it joined in {record.jurisdiction}.",
+            (
+                f"{hello.region} reports that it is in {hello.jurisdiction}; it joined in "
+                f"{record.jurisdiction}."
+            ),
             remedy=f"Set its jurisdiction back to {record.jurisdiction}; "
             "another site joins under another region id.",
             metadata={
@@ -123,10 +127,10 @@ def identity_error(record: RegionRecord | None, hello: RegionHello) -> IntertieE
 def record_after_hello(
     before: RegionRecord | None, hello: RegionHello, now_ms: int
 ) -> RegionRecord:
-    """The record after a hello."""
-    assert identity_error(before, hello) is None, "a hello that is not believed"
+    """Return the new or updated record of a region whose hello was accepted."""
+    assert identity_error(before, hello) is None, "the hello was not validated"
     record = before or RegionRecord(id=hello.region, joined_ms=now_ms)
-    assert record.id == hello.region, "a record of another region"
+    assert record.id == hello.region, "the record belongs to another region"
     keys = record.log_vkeys
     if hello.log_vkey and hello.log_vkey not in keys:
         keys = (*keys, hello.log_vkey)

@@ -69,7 +69,7 @@ class RunTracker:
         after = lifecycle.reject_run(primary, ack.reason, ack.message, now.utc_ms)
         if ack.reason in _PERMANENT_REJECTIONS and not after.is_final:
             after = lifecycle.exclude_region(after, region)
-        self._router.rejections.note(self._router.classes.of_task(after), region, now.boot_ns)
+        self._router.rejections.record(self._router.classes.of_task(after), region, now.boot_ns)
         self._tasks.update(task, after, "REJECTED", ack.message, actor=region)
 
     def on_update(self, region: str, update: RunUpdate) -> None:

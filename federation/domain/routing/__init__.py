@@ -1,1 +1,1 @@
-"""Routing: filter, weigh, draw, rank (routing.md, docs/routing.md). Pure; changes no task."""
+"""Routing: filter and weigh regions, sample some, and rank their offers (docs/routing.md)."""

@@ -1,28 +1,28 @@
-"""How long until a task has succeeded: wait, transfer, the work on that hardware, and rework.
+"""Estimate the time E until a task succeeds at a region (docs/routing.md).
 
     E = wait + transfer + (work / speed) * (1 + w/tau + lambda * (tau/2 + restart)) + interruption
 
-lambda in failures an hour, tau the checkpoint interval (the whole work without checkpoints), both
-in hours inside the bracket; w is what writing a checkpoint takes, restart includes reading it. An
-owner whose hours end before the work does interrupts it for certain (routing.md). What is assumed
-is named, so that a plan can print it.
+`lambda` is the failure rate, `tau` the checkpoint interval (the whole run without checkpoints), and
+`w` the time to write a checkpoint. `restart` includes reading the checkpoint. `interruption`
+applies if the region's lending hours end before the run does. The estimate lists its assumptions,
+so that a plan can print them.
 """
 
 import math
 
-from federation.domain.routing.facts import Facts
+from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move
 from intertie.model.pool import NodeClass, Summary
 from intertie.values import Value
 
 ASSUMED_BANDWIDTH = 125_000_000.0
-"""Bytes a second towards a region that nobody measured or declared: one Gbit/s."""
+"""Bytes per second (1 Gbit/s) to a region whose bandwidth is neither measured nor declared."""
 RESTART_MS = 30_000
 HOUR_MS = 3_600_000.0
 
 
-class Expected(Value, frozen=True):
-    """The parts of E in ms, and what of them is assumed."""
+class TimeEstimate(Value, frozen=True):
+    """The terms of E. `rework` is the factor in brackets, and `assumed` lists the assumptions."""
 
     transfer_ms: float
     run_ms: float
@@ -31,12 +31,12 @@ class Expected(Value, frozen=True):
     interruption_ms: float = 0.0
 
     def total_ms(self, wait_ms: float) -> float:
-        """E for a wait."""
-        assert wait_ms >= 0, "no wait is shorter than none"
+        """Return E for a given wait."""
+        assert wait_ms >= 0, "a wait cannot be negative"
         return wait_ms + self.transfer_ms + self.run_ms * self.rework + self.interruption_ms
 
-    def miss(self, wait_ms: float, deadline_ms: float) -> float:
-        """P(deadline miss): a log-normal around E whose spread grows with what is assumed."""
+    def miss_probability(self, wait_ms: float, deadline_ms: float) -> float:
+        """Return the probability of missing a deadline (log-normal, wider with assumptions)."""
         if deadline_ms <= 0:
             return 0.0
         spread = 0.5 if self.assumed else 0.25
@@ -44,92 +44,89 @@ class Expected(Value, frozen=True):
         return 0.5 * (1.0 + math.erf(score))
 
 
-def in_time(scheduling_class: SchedulingClass, ahead: Expected) -> bool:
-    """Whether a run that starts now is expected to succeed before the task's deadline.
+def meets_deadline(scheduling_class: SchedulingClass, estimate: TimeEstimate) -> bool:
+    """Return whether a run that starts now is expected to succeed before the task's deadline.
 
-    Of work whose length is only assumed nobody says so: it is let through, and told as assumed.
+    This is always true if the duration is only a guess.
     """
     if not scheduling_class.deadline_ms or scheduling_class.work.is_guess:
         return True
-    return ahead.total_ms(0.0) <= scheduling_class.deadline_ms
+    return estimate.total_ms(0.0) <= scheduling_class.deadline_ms
 
 
-def bandwidth_of(region: str, facts: Facts) -> tuple[float, bool]:
-    """Bytes a second, and whether that is only assumed."""
+def bandwidth_of(region: str, facts: RoutingInputs) -> tuple[float, bool]:
+    """Return the bandwidth to a region in bytes per second, and whether it is assumed."""
     known = facts.latencies.bandwidth(region)
     return (known, False) if known else (ASSUMED_BANDWIDTH, True)
 
 
 def speed_of(
-    scheduling_class: SchedulingClass, node: NodeClass | None, facts: Facts
+    scheduling_class: SchedulingClass, node: NodeClass | None, facts: RoutingInputs
 ) -> tuple[float, bool]:
-    """How fast the work runs there, 1 = as the estimate says; whether that is only assumed.
+    """Return a node's speed relative to the task's estimate, and whether it is assumed.
 
-    From finished runs of this kind of work on both device models, never from their data sheets: a
-    recommender can run faster on the older card (routing.md).
+    The speed comes from finished runs of this kind on both device models. Data sheets are not used,
+    because some workloads run faster on an older card.
     """
     model = node.model if node is not None else ""
-    if not model or not scheduling_class.shapes[0].devices or scheduling_class.work.on == model:
+    if not model or not scheduling_class.requests[0].devices or scheduling_class.work.on == model:
         return 1.0, False
-    there = facts.history.speed(scheduling_class.kind, model)
-    here = (
+    on_node = facts.history.speed(scheduling_class.kind, model)
+    on_reference = (
         facts.history.speed(scheduling_class.kind, scheduling_class.work.on)
         if scheduling_class.work.on
         else None
     )
-    if there is None or (scheduling_class.work.on and here is None):
+    if on_node is None or (scheduling_class.work.on and on_reference is None):
         return 1.0, True
-    return there.value / (here.value if here is not None else 1.0), False
+    return on_node.value / (on_reference.value if on_reference is not None else 1.0), False
 
 
-def closes_ms(summary: Summary | None) -> int:
-    """For how long the owner still lends by its hours; 0 = without an end."""
+def lending_ends_ms(summary: Summary | None) -> int:
+    """Return the time until the region's lending hours end, or 0 if they do not."""
     terms = summary.lending if summary is not None else None
     return terms.closes_in_ms if terms is not None else 0
 
 
-def _coarse(ms: int) -> str:
+def _format_duration(ms: int) -> str:
     return f"{ms // 60_000} min" if ms >= 60_000 else f"{ms / 1000:g} s"
 
 
-def expected(
+def estimate_time(
     scheduling_class: SchedulingClass,
     region: str,
     node: NodeClass | None,
-    facts: Facts,
+    facts: RoutingInputs,
     ends_ms: int = 0,
-) -> Expected:
-    """What is expected of a run at a region, on a class of its nodes that are lent for so long.
-
-    `ends_ms` 0 = the owner lends without an end.
-    """
+) -> TimeEstimate:
+    """Estimate a run on a node class of a region. Lending ends after `ends_ms` (0: never)."""
     assumed: list[str] = []
-    moved = bytes_to_move(scheduling_class.inputs, region)
+    transfer_bytes = bytes_to_move(scheduling_class.inputs, region)
     bandwidth, is_assumed = bandwidth_of(region, facts)
-    if moved and is_assumed:
+    if transfer_bytes and is_assumed:
         assumed.append("bandwidth 1 Gbit/s")
     speed, is_assumed = speed_of(scheduling_class, node, facts)
     if is_assumed:
-        assumed.append("speed as anywhere")
+        assumed.append("average speed")
     if scheduling_class.work.is_guess:
-        assumed.append(f"duration {_coarse(scheduling_class.work.ms)}")
+        assumed.append(f"duration {_format_duration(scheduling_class.work.ms)}")
     run_ms = scheduling_class.work.ms / speed
-    assert run_ms > 0, "work takes time"
+    assert run_ms > 0, "the run time must be positive"
     interval_ms = scheduling_class.checkpoint_ms or run_ms
-    rate = facts.history.keeps(region, scheduling_class.kind, facts.now.utc_ms).rate
+    rate = facts.history.reliability(region, scheduling_class.kind, facts.now.utc_ms).rate
     restart_ms = RESTART_MS + scheduling_class.checkpoint_bytes / bandwidth * 1000.0
-    writing = (
+    write_overhead = (
         scheduling_class.write_ms / scheduling_class.checkpoint_ms
         if scheduling_class.checkpoint_ms
         else 0.0
     )
-    rework = 1.0 + writing + rate * (interval_ms / 2 + restart_ms) / HOUR_MS
-    assert rework >= 1.0, "failures do not save time"
-    transfer_ms = moved / bandwidth * 1000.0
-    cut_ms = 0.0
+    rework = 1.0 + write_overhead + rate * (interval_ms / 2 + restart_ms) / HOUR_MS
+    assert rework >= 1.0, "rework cannot shorten a run"
+    transfer_ms = transfer_bytes / bandwidth * 1000.0
+    interruption_ms = 0.0
     if 0 < ends_ms < transfer_ms + run_ms * rework:
         lost_ms = (
             scheduling_class.checkpoint_ms / 2 if scheduling_class.checkpoint_ms else float(ends_ms)
         )
-        cut_ms = min(lost_ms, ends_ms) + restart_ms
-    return Expected(transfer_ms, run_ms, rework, tuple(assumed), cut_ms)
+        interruption_ms = min(lost_ms, ends_ms) + restart_ms
+    return TimeEstimate(transfer_ms, run_ms, rework, tuple(assumed), interruption_ms)

@@ -1,6 +1,4 @@
-"""Everything that a verdict rests on beside the region itself: one value, the same for plan,
-explain, routing, and a question of the form "what if".
-"""
+"""The inputs of a verdict other than the region. Routing, plan and explain share them."""
 
 from federation.domain.routing.history import History
 from federation.domain.routing.latency import UNMEASURED, Latencies
@@ -11,8 +9,8 @@ from intertie.residency import EMPTY_POLICY, Policy
 from intertie.values import Value, field
 
 
-class Facts(Value, frozen=True, kw_only=True):
-    """See the module's text. `down` are regions that a question supposes to be gone."""
+class RoutingInputs(Value, frozen=True, kw_only=True):
+    """The state that regions are checked against. `down` lists regions that a what-if disables."""
 
     now: Now
     timing: Timing
@@ -23,4 +21,4 @@ class Facts(Value, frozen=True, kw_only=True):
     down: frozenset[str] = frozenset()
 
     def __post_init__(self) -> None:
-        assert self.timing.summary_max_age_ms > 0, "a summary holds for some time"
+        assert self.timing.summary_max_age_ms > 0, "the maximum age must be positive"

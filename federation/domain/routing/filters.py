@@ -1,20 +1,20 @@
-"""The filters: a table of named checks, each with what the task needs and what the region has.
+"""The filters: named checks that compare what a task needs with what a region has.
 
-Every region is checked by every filter, also after one has failed: `explain` shows them all. The
-same filters over whole columns are in `candidates`; a property test holds the two together. A new
-filter is a row here and a column there.
+Every filter runs even after one has failed, because `explain` shows them all.
+`vectorized/candidates.py` implements the same filters for all regions at once, and a property test
+compares the two. Add a new filter in both places.
 """
 
 from collections.abc import Callable
 
 from federation.domain.regions.fleet import Member
-from federation.domain.routing.duration import closes_ms, expected, in_time
-from federation.domain.routing.facts import Facts
-from federation.domain.routing.fitting import show_classes, show_shape
+from federation.domain.routing.duration import estimate_time, lending_ends_ms, meets_deadline
+from federation.domain.routing.facts import RoutingInputs
+from federation.domain.routing.fitting import format_classes, format_request
 from federation.domain.routing.latency import Estimated, round_trip
-from federation.domain.routing.lending import refusal
+from federation.domain.routing.lending import lending_rejection
 from federation.domain.routing.quote import Quote, quote
-from federation.domain.routing.scheduling_class import SchedulingClass, unreachable
+from federation.domain.routing.scheduling_class import SchedulingClass, unavailable_inputs
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass
 from intertie.model.states import RegionState, WaitReason
@@ -24,43 +24,46 @@ from intertie.ports import NS_PER_MS
 from intertie.residency import day_of, decide
 from intertie.values import Value
 
-SUPPOSED_DOWN = "one that is supposed to be down"
+ASSUMED_DOWN = "one that is assumed to be down"
 UNMEASURED = "no measurement"
 NOT_ADMITTED = "(estimated; only `latency.allow_estimated` admits it)"
 
 
 class Subject(Value, frozen=True):
-    """What is judged: a region for a demand. `variant` -1 and no `node` if nothing there fits."""
+    """A region and a class to check. If no node fits, `variant` is -1 and `node` is None."""
 
     scheduling_class: SchedulingClass
     member: Member
-    facts: Facts
+    facts: RoutingInputs
     variant: int
     node: NodeClass | None
 
     @property
     def region(self) -> str:
-        """Id of the region."""
+        """The region's ID."""
         return self.member.hello.region
 
 
 class Filter(Value, frozen=True, gc=True):
-    """One row: its name, what it says, and why a task waits that nothing else keeps."""
+    """A filter. `evaluate` returns (need, have, passed).
+
+    `reason` is the task's wait reason if this is the only filter that fails.
+    """
 
     name: str
-    judge: Callable[[Subject], tuple[str, str, bool]]
+    evaluate: Callable[[Subject], tuple[str, str, bool]]
     reason: WaitReason
 
     def check(self, subject: Subject) -> Check:
-        """The verdict of this filter."""
-        assert (subject.node is None) == (subject.variant < 0), "a variant and its node go together"
-        need, have, holds = self.judge(subject)
-        return Check(self.name, need, have, holds)
+        """Run the filter."""
+        assert (subject.node is None) == (subject.variant < 0), "a variant requires a node"
+        need, have, passed = self.evaluate(subject)
+        return Check(self.name, need, have, passed)
 
 
 def _state(s: Subject) -> tuple[str, str, bool]:
     if s.region in s.facts.down:
-        return "an active region", SUPPOSED_DOWN, False
+        return "an active region", ASSUMED_DOWN, False
     state = s.member.state
     if state is RegionState.ACTIVE:
         return "an active region", "one that is active", True
@@ -72,8 +75,8 @@ def _reachable(s: Subject) -> tuple[str, str, bool]:
     member, facts = s.member, s.facts
     need = f"a summary younger than {facts.timing.summary_max_age_ms / 1000:g} s"
     if not member.session:
-        silent_s = max(0, facts.now.boot_ns - member.last_seen_ns) // (1000 * NS_PER_MS)
-        return "a connection", f"been unreachable for {format_millis(silent_s * 1000)}", False
+        unreachable_s = max(0, facts.now.boot_ns - member.last_seen_ns) // (1000 * NS_PER_MS)
+        return "a connection", f"been unreachable for {format_millis(unreachable_s * 1000)}", False
     if member.summary is None:
         return need, "no summary yet", False
     age_ms = (facts.now.boot_ns - member.summary_ns) / NS_PER_MS
@@ -88,11 +91,11 @@ def _placement(s: Subject) -> tuple[str, str, bool]:
         need.append("one of " + ", ".join(scheduling_class.only))
     if scheduling_class.barred:
         need.append("none of " + ", ".join((*scheduling_class.never, *scheduling_class.excluded)))
-    holds = (
+    passed = (
         not scheduling_class.only or s.region in scheduling_class.only
     ) and s.region not in scheduling_class.barred
     have = f"{s.region} (excluded)" if s.region in scheduling_class.excluded else s.region
-    return " and ".join(need) or "any", have, holds
+    return " and ".join(need) or "any", have, passed
 
 
 def _residency(s: Subject) -> tuple[str, str, bool]:
@@ -101,14 +104,14 @@ def _residency(s: Subject) -> tuple[str, str, bool]:
         need.append("within " + ", ".join(within))
     if not_within:
         need.append("not within " + ", ".join(not_within))
-    if s.scheduling_class.want.sources:
+    if s.scheduling_class.residency.sources:
         need.append(
-            "a transfer rule for " + ", ".join(i.name for i in s.scheduling_class.want.sources)
+            "a transfer rule for " + ", ".join(i.name for i in s.scheduling_class.residency.sources)
         )
     path = s.member.hello.jurisdiction
-    ruling = decide(s.facts.policy, s.scheduling_class.want, path, day_of(s.facts.now.utc_ms))
-    is_told = ruling.allowed or ruling.rule in need  # what is needed, and where it is, say it all
-    have = path if is_told else f"{path} ({ruling.rule}: {ruling.reason})"
+    ruling = decide(s.facts.policy, s.scheduling_class.residency, path, day_of(s.facts.now.utc_ms))
+    is_explained = ruling.allowed or ruling.rule in need  # Need and path already explain it.
+    have = path if is_explained else f"{path} ({ruling.rule}: {ruling.reason})"
     return " and ".join(need) or "any", have, ruling.allowed
 
 
@@ -119,26 +122,26 @@ def _lending(s: Subject) -> tuple[str, str, bool]:
     )
     if terms is None:
         return need, "lends to all", True
-    refused = refusal(s.scheduling_class, terms)
-    return need, refused or "lends to it", not refused
+    rejection = lending_rejection(s.scheduling_class, terms)
+    return need, rejection or "lends to it", not rejection
 
 
 def _data(s: Subject) -> tuple[str, str, bool]:
     if not s.scheduling_class.inputs:
         return "no inputs", "-", True
-    missing = unreachable(s.scheduling_class.inputs, s.region)
-    have = "no copy of " + ", ".join(missing) if missing else "all of them, or where they are"
+    missing = unavailable_inputs(s.scheduling_class.inputs, s.region)
+    have = "no copy of " + ", ".join(missing) if missing else "a copy or a URI of each"
     return ", ".join(item.name for item in s.scheduling_class.inputs), have, not missing
 
 
 def _capability(s: Subject) -> tuple[str, str, bool]:
-    shapes = s.scheduling_class.shapes
+    requests = s.scheduling_class.requests
     if s.node is not None:
-        have = "nodes that fit" if shapes[s.variant].nodes > 1 else "a node that fits"
-        return show_shape(shapes[s.variant]), have, True
+        have = "nodes that fit" if requests[s.variant].nodes > 1 else "a node that fits"
+        return format_request(requests[s.variant]), have, True
     summary = s.member.summary
-    have = show_classes(summary.classes) if summary is not None else "not reported its nodes"
-    return show_shape(shapes[0]), have or "no nodes", False
+    have = format_classes(summary.classes) if summary is not None else "not reported its nodes"
+    return format_request(requests[0]), have or "no nodes", False
 
 
 def _latency(s: Subject) -> tuple[str, str, bool]:
@@ -146,15 +149,15 @@ def _latency(s: Subject) -> tuple[str, str, bool]:
     if bound is None:
         return "any", "-", True
     need = f"p95 <= {bound.max_rtt} ms from {bound.origin}"
-    known = round_trip(bound, s.region, s.facts.latencies)
-    if known is None:
+    rtt = round_trip(bound, s.region, s.facts.latencies)
+    if rtt is None:
         return need, UNMEASURED, False
-    is_estimated = isinstance(known, Estimated)
-    have = f"{known.p95_ms:.1f} ms"
+    is_estimated = isinstance(rtt, Estimated)
+    have = f"{rtt.p95_ms:.1f} ms"
     if is_estimated:
         have += " (estimated)" if bound.allow_estimated else f" {NOT_ADMITTED}"
-    holds = known.p95_ms <= bound.max_rtt and (bound.allow_estimated or not is_estimated)
-    return need, have, holds
+    passed = rtt.p95_ms <= bound.max_rtt and (bound.allow_estimated or not is_estimated)
+    return need, have, passed
 
 
 def _budget(s: Subject) -> tuple[str, str, bool]:
@@ -163,20 +166,20 @@ def _budget(s: Subject) -> tuple[str, str, bool]:
         return "any", "-", True
     bounds = [f"{m} {of}" for m, of in ((total, "in all"), (per_hour, "an hour")) if m is not None]
     need = "at most " + " and ".join(bounds)
-    shape = s.scheduling_class.shapes[max(s.variant, 0)]
-    run_ms = expected(s.scheduling_class, s.region, s.node, s.facts).run_ms
-    found = quote(shape, s.facts.prices.of(s.region), run_ms)
-    if found.total is None or found.per_hour is None:
+    request = s.scheduling_class.requests[max(s.variant, 0)]
+    run_ms = estimate_time(s.scheduling_class, s.region, s.node, s.facts).run_ms
+    price = quote(request, s.facts.prices.of(s.region), run_ms)
+    if price.total is None or price.per_hour is None:
         return need, "no price list", False
-    have = f"{found.total} in all, {found.per_hour} an hour"
-    return need, have, within_budget(s.scheduling_class, found)
+    have = f"{price.total} in all, {price.per_hour} an hour"
+    return need, have, within_budget(s.scheduling_class, price)
 
 
 def within_budget(scheduling_class: SchedulingClass, price: Quote) -> bool:
-    """Whether a region with this quote is worth starting in.
+    """Return whether a quote fits the budget well enough to start a run.
 
-    The ledger enforces the total while the task runs. Here it excludes a region only if the user's
-    own estimate does not fit, never because of a duration that was assumed.
+    The ledger enforces the total while the task runs. Here the total excludes a region only if the
+    user's own estimate does not fit, never because of an assumed duration.
     """
     if price.total is None or price.per_hour is None:
         return False
@@ -191,7 +194,7 @@ def within_budget(scheduling_class: SchedulingClass, price: Quote) -> bool:
 
 
 def _covers(bound: Money | None, price: Money) -> bool:
-    """A price in another currency is no price: nobody here knows what it is worth."""
+    """Return whether a price is within a limit. Different currencies cannot be compared."""
     if bound is None:
         return True
     return bound.currency == price.currency and price.total_nanos <= bound.total_nanos
@@ -201,13 +204,13 @@ def _deadline(s: Subject) -> tuple[str, str, bool]:
     deadline_ms = s.scheduling_class.deadline_ms
     if not deadline_ms:
         return "any", "-", True
-    ends_ms = closes_ms(s.member.summary)
-    ahead = expected(s.scheduling_class, s.region, s.node, s.facts, ends_ms)
-    have = format_millis(round(ahead.total_ms(0.0)))
+    ends_ms = lending_ends_ms(s.member.summary)
+    estimate = estimate_time(s.scheduling_class, s.region, s.node, s.facts, ends_ms)
+    have = format_millis(round(estimate.total_ms(0.0)))
     if s.scheduling_class.work.is_guess:
         have += " (assumed)"
     need = f"success within {format_millis(deadline_ms)}"
-    return need, have, in_time(s.scheduling_class, ahead)
+    return need, have, meets_deadline(s.scheduling_class, estimate)
 
 
 FILTERS: tuple[Filter, ...] = (
@@ -222,14 +225,14 @@ FILTERS: tuple[Filter, ...] = (
     Filter("budget", _budget, WaitReason.BUDGET),
     Filter("deadline", _deadline, WaitReason.NO_MATCHING_REGION),
 )
-"""In the order in which they are shown."""
+"""All filters, in display order."""
 
 BY_NAME = {row.name: row for row in FILTERS}
 
 
 def reason_of(failed: set[str]) -> WaitReason:
-    """Why a region cannot take a task that fails these filters."""
-    assert failed, "a reason for nothing"
+    """Return the wait reason for a set of failed filter names."""
+    assert failed, "no filter has failed"
     if "residency" in failed:
         return WaitReason.RESIDENCY
     if len(failed) == 1:

@@ -1,8 +1,8 @@
-"""Does a shape fit a class of nodes, and how many units of it do: counted on the summary's numbers.
+"""Check whether a resource request fits a region's node classes, and count how often it fits.
 
-Blocks of free devices are counted one by one: a total hides fragmentation (tasks.md). A gang needs
-as many nodes as it has ranks, of whichever classes; that its parts find different nodes now, only
-the region knows.
+A unit is one copy of the request. Free devices are counted per node, because a total would hide
+fragmentation. A gang needs one node per rank, from any classes. Only the region can check that
+enough different nodes are free right now.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,100 +13,105 @@ from intertie.model.requires import satisfies_requirements
 from intertie.model.units import format_bytes
 
 
-def suits(shape: ResourceRequest, c: NodeClass) -> bool:
-    """Whether the nodes are of a kind that can run the shape, whatever their size."""
+def is_compatible(request: ResourceRequest, c: NodeClass) -> bool:
+    """Return whether the node class has the right hardware, software and tags, ignoring size."""
     return (
-        (not shape.device_models or not shape.devices or c.model in shape.device_models)
-        and (not shape.device_vendors or not shape.devices or c.vendor in shape.device_vendors)
-        and (not shape.architectures or c.architecture in shape.architectures)
-        and software.satisfies_software(shape.software, c.software)
-        and satisfies_requirements(shape.requires, c.tags)
+        (not request.device_models or not request.devices or c.model in request.device_models)
+        and (
+            not request.device_vendors or not request.devices or c.vendor in request.device_vendors
+        )
+        and (not request.architectures or c.architecture in request.architectures)
+        and software.satisfies_software(request.software, c.software)
+        and satisfies_requirements(request.requires, c.tags)
     )
 
 
-def fits(shape: ResourceRequest, c: NodeClass) -> bool:
-    """Whether one node's part of a unit fits on an empty node of the class."""
+def fits(request: ResourceRequest, c: NodeClass) -> bool:
+    """Return whether one rank of the request fits on an empty node of the class."""
     return (
-        shape.cpu <= c.max_cpu
-        and shape.memory <= c.max_memory
-        and shape.disk <= c.max_disk
-        and shape.devices <= c.max_devices
-        and (not shape.devices or shape.device_memory <= c.device_memory)
-        and suits(shape, c)
+        request.cpu <= c.max_cpu
+        and request.memory <= c.max_memory
+        and request.disk <= c.max_disk
+        and request.devices <= c.max_devices
+        and (not request.devices or request.device_memory <= c.device_memory)
+        and is_compatible(request, c)
     )
 
 
-def free_units(shape: ResourceRequest, classes: Iterable[NodeClass]) -> float:
-    """Units that fit into the free blocks now."""
-    return float(sum(_free(shape, c) for c in classes if fits(shape, c)) // shape.nodes)
+def free_units(request: ResourceRequest, classes: Iterable[NodeClass]) -> float:
+    """Return how many units fit into the resources that are free now."""
+    return float(sum(_free(request, c) for c in classes if fits(request, c)) // request.nodes)
 
 
-def _free(shape: ResourceRequest, c: NodeClass) -> int:
-    assert shape.cpu > 0 < shape.memory, "a unit takes something"
-    bounds = [c.free_cpu // shape.cpu, c.free_memory // shape.memory]
-    if shape.devices:
-        bounds.append(sum(n * (block // shape.devices) for block, n in c.free_blocks.items()))
+def _free(request: ResourceRequest, c: NodeClass) -> int:
+    assert request.cpu > 0 < request.memory, "a request needs CPU and memory"
+    bounds = [c.free_cpu // request.cpu, c.free_memory // request.memory]
+    if request.devices:
+        bounds.append(sum(n * (block // request.devices) for block, n in c.free_blocks.items()))
     return min(bounds)
 
 
-def capacity_units(shape: ResourceRequest, classes: Iterable[NodeClass]) -> float:
-    """Units that would fit if nothing ran, were all nodes of a class as large as its largest."""
-    assert shape.nodes > 0, "a unit has a part for each of its nodes"
-    parts = sum(c.nodes * _most(shape, c) for c in classes if fits(shape, c))
-    return float(parts // shape.nodes)
+def capacity_units(request: ResourceRequest, classes: Iterable[NodeClass]) -> float:
+    """Return how many units fit into an empty region, using each class's largest node size."""
+    assert request.nodes > 0, "a request needs at least one node"
+    parts = sum(c.nodes * _ranks_per_node(request, c) for c in classes if fits(request, c))
+    return float(parts // request.nodes)
 
 
-def _most(shape: ResourceRequest, c: NodeClass) -> int:
-    """Units on an empty node: what is scarce bounds them, on nodes with devices mostly those."""
-    bounds = [c.max_cpu // shape.cpu, c.max_memory // shape.memory]
-    if shape.devices:
-        bounds.append(c.max_devices // shape.devices)
-    assert min(bounds) >= 1, "a shape that fits an empty node fits it once"
+def _ranks_per_node(request: ResourceRequest, c: NodeClass) -> int:
+    """Return how many ranks fit on an empty node."""
+    bounds = [c.max_cpu // request.cpu, c.max_memory // request.memory]
+    if request.devices:
+        bounds.append(c.max_devices // request.devices)
+    assert min(bounds) >= 1, "the request must fit the node class"
     return min(bounds)
 
 
-def chosen(
-    shapes: Sequence[ResourceRequest], classes: Sequence[NodeClass]
+def choose_variant(
+    requests: Sequence[ResourceRequest], classes: Sequence[NodeClass]
 ) -> tuple[int, NodeClass | None]:
-    """The first variant that enough nodes could ever run, and the first class of nodes that can."""
-    for index, shape in enumerate(shapes):
-        able = [c for c in classes if fits(shape, c)]
-        if able and sum(c.nodes for c in able) >= shape.nodes:
-            return index, able[0]
+    """Return the first variant for which enough nodes exist, and its first fitting node class.
+
+    The result is (-1, None) if no variant fits.
+    """
+    for index, request in enumerate(requests):
+        fitting = [c for c in classes if fits(request, c)]
+        if fitting and sum(c.nodes for c in fitting) >= request.nodes:
+            return index, fitting[0]
     return -1, None
 
 
-def counted(number: int, what: str) -> str:
-    """So many of something, for people."""
-    return f"{number or 'no'} {what}{'' if number == 1 else 's'}"
+def format_count(number: int, noun: str) -> str:
+    """Format a count with its noun, such as "2 nodes"."""
+    return f"{number or 'no'} {noun}{'' if number == 1 else 's'}"
 
 
-def show_shape(shape: ResourceRequest) -> str:
-    """A shape for people."""
+def format_request(request: ResourceRequest) -> str:
+    """Format a resource request for messages."""
     text = (
-        f"{shape.cpu / 1000:g} cpu, {format_bytes(shape.memory)} memory,"
-        f" {format_bytes(shape.disk)} disk"
+        f"{request.cpu / 1000:g} cpu, {format_bytes(request.memory)} memory,"
+        f" {format_bytes(request.disk)} disk"
     )
-    if shape.devices:
-        text += f", {counted(shape.devices, 'accelerator')}"
-        if shape.device_vendors:
-            text += " " + "/".join(shape.device_vendors)
-        if shape.device_models:
-            text += " " + "/".join(shape.device_models)
-        if shape.device_memory:
-            text += f" of {format_bytes(shape.device_memory)}"
-    if shape.architectures:
-        text += ", " + "/".join(shape.architectures)
-    text = ", ".join((text, *shape.software, *shape.requires))
-    return f"{shape.nodes} nodes of {text}" if shape.nodes > 1 else text
+    if request.devices:
+        text += f", {format_count(request.devices, 'accelerator')}"
+        if request.device_vendors:
+            text += " " + "/".join(request.device_vendors)
+        if request.device_models:
+            text += " " + "/".join(request.device_models)
+        if request.device_memory:
+            text += f" of {format_bytes(request.device_memory)}"
+    if request.architectures:
+        text += ", " + "/".join(request.architectures)
+    text = ", ".join((text, *request.software, *request.requires))
+    return f"{request.nodes} nodes of {text}" if request.nodes > 1 else text
 
 
-def show_classes(classes: Sequence[NodeClass]) -> str:
-    """What a region has, for people."""
+def format_classes(classes: Sequence[NodeClass]) -> str:
+    """Format a region's node classes for messages."""
     return "; ".join(
-        f"{counted(c.nodes, f'{c.architecture} node')} up to {c.max_cpu / 1000:g} cpu,"
+        f"{format_count(c.nodes, f'{c.architecture} node')} up to {c.max_cpu / 1000:g} cpu,"
         f" {format_bytes(c.max_memory)} memory, {format_bytes(c.max_disk)} disk,"
-        f" {counted(c.max_devices, 'accelerator')}"
+        f" {format_count(c.max_devices, 'accelerator')}"
         f"{' ' + c.model if c.model else ''}"
         f"{' of ' + format_bytes(c.device_memory) if c.device_memory else ''}"
         for c in classes

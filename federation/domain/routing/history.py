@@ -1,8 +1,8 @@
-"""What finished runs teach: how regions keep, how long named work takes, how fast devices are.
+"""Statistics from finished runs: reliability of regions, duration of named work, device speed.
 
-Counts lose half of their weight in seven days, so that a region can mend. What the user's own
-program did wrong counts against nobody. Kept as small rows, not as all runs: `rows` says which have
-changed, the core makes them durable.
+Counts decay with a half-life of seven days, so a region can recover its rating. Errors in the
+user's program do not count against a region. Only small aggregates are kept; `history_writer.py`
+stores them.
 """
 
 import math
@@ -17,25 +17,25 @@ from intertie.values import Value, changed
 HALF_LIFE_MS = 7 * 24 * 3_600_000
 QUANTILE = 0.1
 PRIOR_RATE, PRIOR_HOURS = 2.7e-4, 720.0
-"""Failures an hour before anything is known, and how many hours that belief weighs (routing.md)."""
-FRESH_MS = 60_000
-"""For how long a quantile stands: a half-life is ten thousand times that."""
-REMEMBERED = 100_000
-"""Keys that are kept; the one that learned longest ago goes first."""
+"""The prior failure rate per hour, and its weight in hours (docs/routing.md)."""
+CACHE_MS = 60_000
+"""How long a computed reliability is cached. This is tiny compared with the half-life."""
+MAX_RECORDS = 100_000
+"""The maximum number of records. The least recently updated one is evicted first."""
 
 ANYWHERE = "*"
-"""Stands for all regions together where a record names one."""
+"""The region name in the records that aggregate all regions."""
 
-_USERS = frozenset({FailureClass.USER, FailureClass.OOM_HOST, FailureClass.TIME_LIMIT})
+_USER_FAILURES = frozenset({FailureClass.USER, FailureClass.OOM_HOST, FailureClass.TIME_LIMIT})
 _FAILED = frozenset({Outcome.FAILED, Outcome.LOST, Outcome.EVICTED, Outcome.RECLAIMED})
 
 
-class Record(Value, frozen=True, kw_only=True):
-    """What one key has seen, as of `at_ms`. Keys: `keeps/REGION/KIND`, `takes/KIND/PROJECT/NAME`,
-    `speed/KIND/MODEL`.
+class HistoryRecord(Value, frozen=True, kw_only=True):
+    """The aggregate for one key, as of `at_ms` (UTC). All values decay at the same rate.
 
-    `good` and `bad` are runs, `hours` those that they ran; `log_sum` and `log_squares` are of the
-    natural logarithms of durations in ms (takes) or of ratios (speed). All decay together.
+    The keys are `keeps/REGION/KIND` (reliability), `takes/KIND/PROJECT/NAME` (duration) and
+    `speed/KIND/MODEL`. `good` and `bad` count runs, and `hours` is their run time. `log_sum` and
+    `log_squares` sum the natural logarithms of durations in ms or of speed ratios.
     """
 
     key: str
@@ -46,8 +46,8 @@ class Record(Value, frozen=True, kw_only=True):
     log_sum: float = 0.0
     log_squares: float = 0.0
 
-    def at(self, now_ms: int) -> "Record":
-        """The same, with the weight that it has now."""
+    def decayed(self, now_ms: int) -> "HistoryRecord":
+        """Return the record with its decay applied up to `now_ms`."""
         share = 2.0 ** (-max(0, now_ms - self.at_ms) / HALF_LIFE_MS)
         return changed(
             self,
@@ -61,17 +61,21 @@ class Record(Value, frozen=True, kw_only=True):
 
 
 class Typical(Value, frozen=True):
-    """A typical value, and the share of the evidence for it: 0 none, 1 much that agrees."""
+    """A typical value with a confidence from 0 (no data) to 1 (many consistent samples)."""
 
     value: float
     confidence: float
 
 
-class Keeps(NamedTuple):
-    """How a region keeps runs of a kind.
+class Reliability(NamedTuple):
+    """The reliability of a region for one kind of task.
 
-    `low` is S, the low estimate of the share that succeeds, and `share` the mean one. `failures`
-    came in `hours`, with the prior of both. `assumed`: no such run has ended there.
+    Attributes:
+        low: A low quantile of the success rate, S in docs/routing.md.
+        share: The mean success rate.
+        failures: The number of failures in `hours`, including the prior.
+        hours: The observed run time, including the prior.
+        assumed: Whether no such run has ended in the region yet.
     """
 
     low: float
@@ -82,40 +86,40 @@ class Keeps(NamedTuple):
 
     @property
     def rate(self) -> float:
-        """Failures an hour."""
+        """Failures per hour."""
         return self.failures / self.hours
 
 
 class History:
-    """See the module's text."""
+    """Aggregates finished runs and derives estimates. `revision` increases with each update."""
 
     def __init__(self) -> None:
-        self._records: dict[str, Record] = {}
+        self._records: dict[str, HistoryRecord] = {}
         self._changed: set[str] = set()
-        self._keeps: dict[str, tuple[Keeps, int]] = {}
+        self._reliability: dict[str, tuple[Reliability, int]] = {}
         self.revision = 0
 
-    def load(self, record: Record) -> None:
-        """Take up a stored row."""
-        assert record.good >= 0 <= record.bad, "runs are counted from nothing up"
+    def load(self, record: HistoryRecord) -> None:
+        """Load a stored record."""
+        assert record.good >= 0 <= record.bad, "counts cannot be negative"
         self._records[record.key] = record
 
-    def rows(self) -> list[Record]:
-        """The records that changed since they were last asked for."""
+    def take_changed(self) -> list[HistoryRecord]:
+        """Return the records that have changed since the last call."""
         changed = [self._records[key] for key in sorted(self._changed) if key in self._records]
         self._changed.clear()
         return changed
 
     @property
-    def has_news(self) -> bool:
-        """Whether `rows` would say something."""
+    def has_changes(self) -> bool:
+        """Whether any record has changed since the last `take_changed`."""
         return bool(self._changed)
 
     # --- learning --------------------------------------------------------------------------------
 
-    def ended(self, run: Run, *, kind: Kind, name: str, model: str, now_ms: int) -> None:
-        """A run has ended. `model` is that of its devices, empty if there are none."""
-        assert run.outcome is not None, "an end has an outcome"
+    def record_run(self, run: Run, *, kind: Kind, name: str, model: str, now_ms: int) -> None:
+        """Record an ended run. `model` is its device model, or empty if it had no devices."""
+        assert run.outcome is not None, "the run has not ended"
         good, ran_ms = run.outcome is Outcome.SUCCEEDED, run.ran_ms
         if not (good or counts_against(run)):
             return
@@ -129,11 +133,11 @@ class History:
                 self._add(f"speed/{kind}/{model}", now_ms, True, 0.0, ratio)
 
     def _add(self, key: str, now_ms: int, good: bool, hours: float, log: float = 0.0) -> None:
-        record = self._records.pop(key, Record(key=key, at_ms=now_ms)).at(now_ms)
-        if len(self._records) >= REMEMBERED:
+        record = self._records.pop(key, HistoryRecord(key=key, at_ms=now_ms)).decayed(now_ms)
+        if len(self._records) >= MAX_RECORDS:
             oldest = next(iter(self._records))
             del self._records[oldest]
-            self._keeps.pop(oldest, None)
+            self._reliability.pop(oldest, None)
         self._records[key] = changed(
             record,
             good=record.good + good,
@@ -143,71 +147,74 @@ class History:
             log_squares=record.log_squares + log * log,
         )
         self._changed.add(key)
-        self._keeps.pop(key, None)
+        self._reliability.pop(key, None)
         self.revision += 1
 
-    # --- what follows ----------------------------------------------------------------------------
+    # --- estimates ---
 
-    def keeps(self, region: str, kind: Kind, now_ms: int) -> Keeps:
-        """What is known of a region's runs of a kind; it stands for `FRESH_MS`.
+    def reliability(self, region: str, kind: Kind, now_ms: int) -> Reliability:
+        """Return a region's reliability for a kind of task. The result is cached for `CACHE_MS`.
 
-        The share of a region is believed to be that of all together, as firmly as if two runs had
-        shown it: a new region is a fair bet when it is ranked, and a cautious one when it is drawn.
-        Where hardly anything ran yet, nine of ten runs are: one success sets no region apart.
+        The mean starts from the rate of all regions, with the weight of two runs. A new region is
+        therefore ranked as average, but sampled with caution. The overall rate starts from nine in
+        ten, so a single success does not set a region apart.
         """
-        assert region, "a region has a name"
+        assert region, "the region name is empty"
         key = f"keeps/{region}/{kind}"
-        known = self._keeps.get(key)
-        if known is None or now_ms > known[1]:
-            known = self._keeps[key] = self._judged(key, kind, now_ms), now_ms + FRESH_MS
-        return known[0]
+        cached = self._reliability.get(key)
+        if cached is None or now_ms > cached[1]:
+            cached = self._reliability[key] = (
+                self._compute_reliability(key, kind, now_ms),
+                now_ms + CACHE_MS,
+            )
+        return cached[0]
 
-    def _judged(self, key: str, kind: Kind, now_ms: int) -> Keeps:
-        nothing = Record(key="", at_ms=now_ms)
-        anywhere = self._records.get(f"keeps/{ANYWHERE}/{kind}", nothing).at(now_ms)
-        there = self._records.get(key, nothing).at(now_ms)
-        usual = (9.0 + anywhere.good) / (10.0 + anywhere.good + anywhere.bad)
-        return Keeps(
-            low=beta_quantile(_coarse(1 + there.good), _coarse(1 + there.bad)),
-            share=(2.0 * usual + there.good) / (2.0 + there.good + there.bad),
-            failures=PRIOR_RATE * PRIOR_HOURS + there.bad,
-            hours=PRIOR_HOURS + there.hours,
+    def _compute_reliability(self, key: str, kind: Kind, now_ms: int) -> Reliability:
+        empty = HistoryRecord(key="", at_ms=now_ms)
+        overall = self._records.get(f"keeps/{ANYWHERE}/{kind}", empty).decayed(now_ms)
+        regional = self._records.get(key, empty).decayed(now_ms)
+        overall_rate = (9.0 + overall.good) / (10.0 + overall.good + overall.bad)
+        return Reliability(
+            low=beta_quantile(_round_count(1 + regional.good), _round_count(1 + regional.bad)),
+            share=(2.0 * overall_rate + regional.good) / (2.0 + regional.good + regional.bad),
+            failures=PRIOR_RATE * PRIOR_HOURS + regional.bad,
+            hours=PRIOR_HOURS + regional.hours,
             assumed=key not in self._records,
         )
 
     def duration(self, kind: Kind, name: str) -> Typical | None:
-        """How long work of this name takes, in ms; the median of a log-normal."""
+        """Return the median duration in ms of work with this name, assuming a log-normal."""
         return _typical(self._records.get(f"takes/{kind}/{name}"))
 
     def speed(self, kind: Kind, model: str) -> Typical | None:
-        """How much faster than usual this kind of work runs on a device model."""
+        """Return the speed of this kind of work on a device model, relative to its usual speed."""
         return _typical(self._records.get(f"speed/{kind}/{model}"))
 
 
 def counts_against(run: Run) -> bool:
-    """Whether a run's end was the region's failure, not that of the user's own program."""
-    return run.outcome in _FAILED and run.failure_class not in _USERS
+    """Return whether a run failed because of its region rather than the user's program."""
+    return run.outcome in _FAILED and run.failure_class not in _USER_FAILURES
 
 
-def _typical(record: Record | None) -> Typical | None:
+def _typical(record: HistoryRecord | None) -> Typical | None:
     if record is None or record.good < 1e-3:
         return None
     mean = record.log_sum / record.good
-    assert math.isfinite(mean), "a sum of logarithms of what took some time"
+    assert math.isfinite(mean), "logarithms of positive values are finite"
     spread = max(0.0, record.log_squares / record.good - mean * mean)
     return Typical(math.exp(mean), record.good / (record.good + 2.0) / (1.0 + spread))
 
 
-def _coarse(count: float) -> float:
-    """Counts in steps of two percent: nearly the same history has the very same quantile."""
-    assert count >= 1.0, "counts begin with the prior"
+def _round_count(count: float) -> float:
+    """Round a count to steps of 2%, so that similar histories share a cached quantile."""
+    assert count >= 1.0, "a count includes the prior"
     return float(1.02 ** round(math.log(count) / math.log(1.02)))
 
 
 @lru_cache(maxsize=65_536)
 def beta_quantile(a: float, b: float, share: float = QUANTILE) -> float:
-    """The value below which Beta(a, b) has this share, by bisection to 1e-6."""
-    assert a > 0 < b, "a Beta distribution"
+    """Return a quantile of Beta(a, b), by bisection to 1e-6."""
+    assert a > 0 < b, "both parameters must be positive"
     if b == 1.0:
         return float(share ** (1.0 / a))
     if a == 1.0:
@@ -221,7 +228,7 @@ def beta_quantile(a: float, b: float, share: float = QUANTILE) -> float:
 
 def _beta_cdf(x: float, a: float, b: float) -> float:
     """Regularised incomplete beta by its continued fraction (DLMF 8.17.22)."""
-    assert 0.0 < x < 1.0, "inside the distribution"
+    assert 0.0 < x < 1.0, "x must be between 0 and 1"
     if x > (a + 1) / (a + b + 2):
         return 1.0 - _beta_cdf(1.0 - x, b, a)
     front = math.exp(
@@ -231,7 +238,7 @@ def _beta_cdf(x: float, a: float, b: float) -> float:
 
 
 def _fraction(x: float, a: float, b: float) -> float:
-    """Lentz's method."""
+    """Evaluate the continued fraction with Lentz's method."""
     c, d = 1.0, 1.0 - (a + b) * x / (a + 1)
     d = 1.0 / (d or 1e-30)
     result = d

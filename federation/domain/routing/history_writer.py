@@ -34,8 +34,8 @@ class HistoryWriter:
         if run is None or run.outcome is None or had_ended:
             return
         now = self._effects.now
-        self._router.learned(after, now)
-        if self.deadline is None and self._router.history.has_news:
+        self._router.record_run(after, now)
+        if self.deadline is None and self._router.history.has_changes:
             self.deadline = now.boot_ns + FLUSH_INTERVAL_MS * NS_PER_MS
 
     def tick(self) -> None:
@@ -43,5 +43,5 @@ class HistoryWriter:
         if self.deadline is None or self._effects.now.boot_ns < self.deadline:
             return
         self.deadline = None
-        for record in self._router.history.rows():
+        for record in self._router.history.take_changed():
             self._effects.write_global(HISTORY, record.key, record)

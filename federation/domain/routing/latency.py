@@ -1,7 +1,6 @@
-"""Round trips and bandwidths as the router reads them; who measures them is another's business.
+"""The router's read-only view of round-trip times and bandwidths.
 
-A pair that nobody measured is not a pair without distance: `p95` says None, and a bound on it does
-not hold (tasks.md, `latency`).
+An unmeasured pair has no value, and it fails any latency limit (docs/latency.md).
 """
 
 from bisect import bisect_left
@@ -13,68 +12,64 @@ from intertie.values import Value
 
 
 class Measured(Value, frozen=True):
-    """A p95 round trip that beacons measured; `age_ms` since the newest probe in it."""
+    """A p95 round-trip time measured with beacons. `age_ms` is the age of the newest probe."""
 
     p95_ms: float
     age_ms: int = 0
 
 
 class Estimated(Value, frozen=True):
-    """A p95 round trip that follows from something else than probes of this pair."""
+    """A p95 round-trip time that was derived without probing this pair."""
 
     p95_ms: float
 
 
 class Latencies(Protocol):
-    """Round trips from origins (region ids, or `latitude,longitude`) to regions.
-
-    `revision` grows with every change that `p95` would show: candidate sets are kept by it.
-    `bandwidth` is in bytes a second towards a region, None where neither measured nor declared.
-    """
+    """Round-trip times from origins (region IDs or `latitude,longitude`) to regions."""
 
     @property
     def revision(self) -> int:
-        """Grows with every change."""
+        """A number that increases with every change. It invalidates cached candidate sets."""
         ...
 
     def p95(self, origin: str, region: str) -> Measured | Estimated | None:
-        """The round trip from an origin to a region, None if the pair is unmeasured."""
+        """Return the round-trip time from an origin to a region, or None if it is unknown."""
         ...
 
     def bandwidth(self, region: str) -> float | None:
-        """Bytes a second towards a region, None if unknown."""
+        """Return the measured or declared bandwidth to a region in bytes per second, or None."""
         ...
 
 
 class KnownLatencies(Value, frozen=True):
-    """A fixed table: what a federation knows that measures nothing, and what tests know."""
+    """A fixed table of latencies, for tests and for federations that do not measure."""
 
     pairs: Mapping[tuple[str, str], Measured | Estimated]
     bandwidths: Mapping[str, float]
     revision: int = 0
 
     def p95(self, origin: str, region: str) -> Measured | Estimated | None:
-        """As in `Latencies`."""
+        """Return the round-trip time of a pair, if the table has it."""
         return self.pairs.get((origin, region))
 
     def bandwidth(self, region: str) -> float | None:
-        """As in `Latencies`."""
+        """Return the bandwidth to a region, if the table has it."""
         return self.bandwidths.get(region)
 
 
 def round_trip(bound: Latency, region: str, latencies: Latencies) -> Measured | Estimated | None:
-    """From where a task is bound to: what its client measured from `here`, else what we know."""
+    """Return the round-trip time from a task's origin. For `here`, use the client's measurement."""
     if bound.origin != HERE:
         return latencies.p95(bound.origin, region)
-    at = bisect_left(bound.measured, region, key=_region)
-    if at == len(bound.measured) or bound.measured[at].region != region:
+    index = bisect_left(bound.measured, region, key=_region)
+    if index == len(bound.measured) or bound.measured[index].region != region:
         return None
-    return Measured(float(bound.measured[at].p95))
+    return Measured(float(bound.measured[index].p95))
 
 
-def _region(found: MeasuredRtt) -> str:
-    return found.region
+def _region(rtt: MeasuredRtt) -> str:
+    return rtt.region
 
 
 UNMEASURED = KnownLatencies({}, {})
-"""Nothing is known."""
+"""An empty table."""

@@ -1,6 +1,7 @@
-"""What an owner lends, as far as its summary tells: whom it would refuse, how much is left.
+"""Check tasks against the lending terms in a region's summary.
 
-The region decides by its own policy on every offer and admission; this only spares the question.
+The region enforces its own lending policy on every offer and assignment. This check only avoids
+requests that would be rejected.
 """
 
 from collections.abc import Sequence
@@ -10,8 +11,8 @@ from intertie.model.pool import LendingTerms, ResourceRequest
 from intertie.model.units import format_millis
 
 
-def refusal(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
-    """Why guests like these are refused; empty if they are not."""
+def lending_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
+    """Return why the terms exclude a class, or "" if they allow it."""
     if not terms.open:
         return "lends nothing at this hour"
     if (
@@ -22,11 +23,13 @@ def refusal(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
         return "lends to other projects"
     if terms.kinds and scheduling_class.kind not in terms.kinds:
         return f"lends to {', '.join(terms.kinds)}"
-    want = scheduling_class.want
-    classes = {want.data_class, *(source.data_class for source in want.sources)} - {""}
+    residency = scheduling_class.residency
+    classes = {residency.data_class, *(source.data_class for source in residency.sources)} - {""}
     if terms.data_classes and not classes <= {*terms.data_classes}:
         return f"takes {', '.join(terms.data_classes)} data"
-    if terms.models and not any(_has(shape, terms.models) for shape in scheduling_class.shapes):
+    if terms.models and not any(
+        _accepts_model(request, terms.models) for request in scheduling_class.requests
+    ):
         return f"lends {', '.join(terms.models)}"
     longest_ms = terms.longest_run_ms
     if longest_ms and not 0 < scheduling_class.timeout_ms <= longest_ms:
@@ -40,21 +43,28 @@ def refusal(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
     return ""
 
 
-def _has(shape: ResourceRequest, models: Sequence[str]) -> bool:
-    """Whether a variant takes no devices, or can take some of these."""
-    return not shape.devices or not shape.device_models or bool({*models} & {*shape.device_models})
+def _accepts_model(request: ResourceRequest, models: Sequence[str]) -> bool:
+    """Return whether a request needs no devices, or accepts one of these models."""
+    return (
+        not request.devices
+        or not request.device_models
+        or bool({*models} & {*request.device_models})
+    )
 
 
 def _known_ms(scheduling_class: SchedulingClass) -> int:
     return scheduling_class.work.ms if scheduling_class.work.source != "assumed" else 0
 
 
-def left_units(shape: ResourceRequest, terms: LendingTerms) -> float:
-    """How many units guests may still take."""
-    assert shape.cpu > 0 < shape.memory, "a unit takes something"
-    nodes = shape.nodes
-    assert nodes > 0, "a unit is somewhere"
-    bounds = [terms.left_cpu // (shape.cpu * nodes), terms.left_memory // (shape.memory * nodes)]
-    if shape.devices:
-        bounds.append(terms.left_devices // (shape.devices * nodes))
+def lendable_units(request: ResourceRequest, terms: LendingTerms) -> float:
+    """Return how many more units of a request the region lends."""
+    assert request.cpu > 0 < request.memory, "a request needs CPU and memory"
+    nodes = request.nodes
+    assert nodes > 0, "a request needs at least one node"
+    bounds = [
+        terms.left_cpu // (request.cpu * nodes),
+        terms.left_memory // (request.memory * nodes),
+    ]
+    if request.devices:
+        bounds.append(terms.left_devices // (request.devices * nodes))
     return float(max(0, min(bounds)))

@@ -1,38 +1,37 @@
-"""The chance that a task is lost: that every attempt it has left fails as one at a region would.
+"""The probability that all remaining attempts of a task fail at a region.
 
     P(success) = share * (1 + work / hours) ** -failures
     P(lost)    = (1 - P(success)) ** attempts left
 
-`share` are the runs there that succeed, `failures` and `hours` what the region has seen with the
-prior. The second factor is the chance that nothing fails for so long where the rate is not known
-but learned: of few hours it promises less than the mean rate would. Numbers or columns, as in
-`weights`.
+`share`, `failures` and `hours` come from the region's `Reliability`. The second factor is the
+probability of no failure during the work when the failure rate is itself uncertain: with few
+observed hours it is lower than the mean rate would suggest. The functions accept numbers or arrays.
 """
 
-from federation.domain.routing.history import Keeps
+from federation.domain.routing.history import Reliability
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.weights import N
 
 HOUR_MS = 3_600_000.0
-NEAR = 0.05
-"""Chances that differ by no more are alike: nothing waits for the better one."""
+RISK_TOLERANCE = 0.05
+"""Differences in probability up to this value are ignored: no task waits for the safer region."""
 
 
-def lost(share: N, failures: N, hours: N, work_ms: float, attempts: int) -> N:
-    """P(lost) of a task that goes there, with so many attempts left."""
-    assert attempts > 0, "a task that is placed has an attempt left"
+def loss_probability(share: N, failures: N, hours: N, work_ms: float, attempts: int) -> N:
+    """Return P(lost) for a task with `attempts` attempts left."""
+    assert attempts > 0, "a queued task has an attempt left"
     succeeds = share * (1.0 + work_ms / HOUR_MS / hours) ** -failures
     chance: N = (1.0 - succeeds) ** attempts
     return chance
 
 
-def lost_at(keeps: Keeps, scheduling_class: SchedulingClass) -> float:
-    """The same of a class at a region that keeps runs so."""
-    known = keeps.share, keeps.failures, keeps.hours
-    return float(lost(*known, scheduling_class.work.ms, scheduling_class.attempts))
+def class_loss_probability(reliability: Reliability, scheduling_class: SchedulingClass) -> float:
+    """Return P(lost) for a class at a region with the given reliability."""
+    stats = reliability.share, reliability.failures, reliability.hours
+    return float(loss_probability(*stats, scheduling_class.work.ms, scheduling_class.attempts))
 
 
-def patience_ms(more: N, work_ms: float) -> N:
-    """How long a task waits rather than bear so much more of a chance: the work it would lose."""
-    wait: N = (more > NEAR) * work_ms * more
+def risk_wait_ms(extra_risk: N, work_ms: float) -> N:
+    """Return how long a task waits before it accepts an extra risk: the expected lost work."""
+    wait: N = (extra_risk > RISK_TOLERANCE) * work_ms * extra_risk
     return wait

@@ -16,7 +16,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.quote import quote
-from federation.domain.routing.ranking import bearable, ranked
+from federation.domain.routing.ranking import drop_long_waits, rank
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.tasks.queue import ClassQueue, OfferRound, TaskQueue
@@ -87,7 +87,7 @@ class OfferRounds:
             if offer.units:
                 self._effects.send(region, OfferRelease(id=offer.id))
             return
-        round_.offers[region] = clamp_offer(offer, len(queue.scheduling_class.shapes))
+        round_.offers[region] = clamp_offer(offer, len(queue.scheduling_class.requests))
         if round_.is_complete or round_.is_overdue:
             self._close(queue, round_)
 
@@ -110,8 +110,8 @@ class OfferRounds:
         preferred = router.has_preference(scheduling_class) and not self._has_spilled(queue)
         busy = [r for r, count in self._outstanding.items() if count >= MAX_OUTSTANDING_OFFERS]
         waited_ms = (now.boot_ns - next(iter(queue.tasks.values()))) // NS_PER_MS
-        sample = router.draw(
-            scheduling_class, now, preferred=preferred, closed=busy, waited_ms=waited_ms
+        sample = router.sample(
+            scheduling_class, now, preferred=preferred, busy=busy, waited_ms=waited_ms
         )
         if not sample.regions:
             self._back_off(queue, WaitReason.NO_MATCHING_REGION, "")
@@ -127,7 +127,7 @@ class OfferRounds:
         self._by_round_id[round_.id] = queue
         request = OfferRequest(
             id=round_.id,
-            resource_requests=scheduling_class.shapes,
+            resource_requests=scheduling_class.requests,
             count=min(len(queue.tasks), MAX_UNITS),
             hold_ms=self._timing.hold_ms,
             within=scheduling_class.within,
@@ -168,9 +168,9 @@ class OfferRounds:
             if count < offer.units:
                 self._effects.send(region, OfferRelease(id=offer.id))
             if count:
-                rejections.forgive(queue.scheduling_class, region)
+                rejections.clear(queue.scheduling_class, region)
             elif not offer.units_now:
-                rejections.note(queue.scheduling_class, region, now_ns)
+                rejections.record(queue.scheduling_class, region, now_ns)
         if assigned:
             queue.empty_rounds, queue.due_ns, queue.wait = 0, now_ns, None
             if round_.preferred:
@@ -192,12 +192,12 @@ class OfferRounds:
             if member.state is not RegionState.ACTIVE:
                 continue  # Its state changed after the request.
             if self._within_hourly_budget(scheduling_class, region, offer):
-                parts += self._router.lots(scheduling_class, member, offer, self._effects.now)
+                parts += self._router.rate_offer(scheduling_class, member, offer, self._effects.now)
         if round_.preferred and scheduling_class.prefer:
             # Do not queue in a preferred region for longer than the task would wait for it here.
             parts = [part for part in parts if part.wait_ms <= scheduling_class.spill_after_ms]
-        parts = bearable(parts, len(round_.regions) + round_.sample.spared)
-        return ranked(parts, scheduling_class.objective, scheduling_class.work.ms)
+        parts = drop_long_waits(parts, len(round_.regions) + round_.sample.deferred)
+        return rank(parts, scheduling_class.objective, scheduling_class.work.ms)
 
     def _within_hourly_budget(
         self, scheduling_class: SchedulingClass, region: str, offer: Offer
@@ -205,7 +205,7 @@ class OfferRounds:
         """Check the offered variant, which may cost more than the one that routing checked."""
         if scheduling_class.per_hour is None:
             return True
-        request = scheduling_class.shapes[max(offer.variant, 0)]
+        request = scheduling_class.requests[max(offer.variant, 0)]
         price = quote(request, self._router.prices.of(region), 0).per_hour
         return price is not None and price.total_nanos <= scheduling_class.per_hour.total_nanos
 
@@ -228,10 +228,10 @@ class OfferRounds:
             id=decision_id,
             at_ms=self._effects.now.utc_ms,
             seed=round_.sample.seed,
-            count=queue.scheduling_class.draws,
+            count=queue.scheduling_class.sample_size,
             objective=queue.scheduling_class.objective,
             work_ms=queue.scheduling_class.work.ms,
-            inputs=self._router.inputs(),
+            inputs=self._router.input_revisions(),
             candidates=round_.sample.candidates,
             sampled=round_.sample.regions,
             offer_parts=tuple(filled),
@@ -254,9 +254,9 @@ class OfferRounds:
         if round_.preferred and not queue.preferred_empty_since_ns:
             queue.preferred_empty_since_ns = now_ns
         detail = refusals or "no region has free resources now"
-        if round_.sample.spared:
+        if round_.sample.deferred:
             detail += (
-                f"; {round_.sample.spared} more are not asked yet because runs often fail there"
+                f"; {round_.sample.deferred} more are not asked yet because runs often fail there"
             )
         self._back_off(queue, WaitReason.NO_CAPACITY, detail)
         if round_.preferred:  # Ask the other regions as soon as `spill_after` has passed.

@@ -11,9 +11,9 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.events import PlanTask
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
-from federation.domain.routing.loss import patience_ms
+from federation.domain.routing.loss import risk_wait_ms
 from federation.domain.routing.offers import clamp_offer
-from federation.domain.routing.ranking import ranked
+from federation.domain.routing.ranking import rank
 from federation.domain.routing.remedies import NO_OFFER, remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
@@ -86,7 +86,7 @@ class Planner:
             scheduling_class,
             what_if,
             verdicts,
-            {v.region for v in verdicts if v.feasible and not what_if.is_about(v.region)},
+            {v.region for v in verdicts if v.feasible and not what_if.affects(v.region)},
             now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS,
         )
         if not pending.regions:
@@ -94,7 +94,7 @@ class Planner:
             return
         request = OfferRequest(
             id=f"p{next(self._request_ids)}",
-            resource_requests=scheduling_class.shapes,
+            resource_requests=scheduling_class.requests,
             count=1,
             hold_ms=0,
             within=scheduling_class.within,
@@ -109,7 +109,7 @@ class Planner:
         pending = self._pending.get(offer.id)
         if pending is None or region not in pending.regions:
             return False
-        pending.offers[region] = clamp_offer(offer, len(pending.scheduling_class.shapes))
+        pending.offers[region] = clamp_offer(offer, len(pending.scheduling_class.requests))
         if pending.regions <= pending.offers.keys():
             del self._pending[offer.id]
             self._reply(pending)
@@ -123,9 +123,9 @@ class Planner:
                 self._reply(pending)
 
     def _validate(self, event: PlanTask) -> IntertieError | None:
-        if unknown := event.what_if.unknown(self._fleet.members):
+        if unknown := event.what_if.unknown_regions(self._fleet.members):
             return invalid("what_if", f"there is no region {', '.join(unknown)}")
-        if idle := event.what_if.idle(self._fleet.members):
+        if idle := event.what_if.regions_without_devices(self._fleet.members):
             return invalid("what_if", f"{', '.join(idle)} has no devices: this changes nothing")
         return origin_error(event.spec, self._registry.records)
 
@@ -147,21 +147,21 @@ class Planner:
             if v.feasible and v.units_now:
                 offer = pending.offers.get(v.region) or _assumed_offer(v)
                 member = self._fleet.members[v.region]
-                parts += self._router.lots(scheduling_class, member, offer, now)
+                parts += self._router.rate_offer(scheduling_class, member, offer, now)
         risks = {v.region: v.factor("lost") for v in pending.verdicts if v.feasible}
         preferred = [part for part in parts if part.region in prefer]
         if preferred:  # As in sampling, preferred regions are compared only with each other.
             parts = preferred
             risks = {region: risk for region, risk in risks.items() if region in prefer}
         min_risk = min(risks.values(), default=0.0)
-        parts = [p for p in parts if not patience_ms(p.failure_probability - min_risk, work_ms)]
-        best_first = ranked(parts, scheduling_class.objective, work_ms)
+        parts = [p for p in parts if not risk_wait_ms(p.failure_probability - min_risk, work_ms)]
+        best_first = rank(parts, scheduling_class.objective, work_ms)
         return best_first[0].region if best_first else ""
 
 
 def _with_offer(pending: _PendingPlan, v: Verdict) -> Verdict:
     """Correct a verdict, which is based on a summary, with the region's offer."""
-    if not v.feasible or pending.what_if.is_about(v.region):
+    if not v.feasible or pending.what_if.affects(v.region):
         return v
     offer = pending.offers.get(v.region)
     if offer is None:

@@ -1,4 +1,4 @@
-"""Price lists by region: the federation's own, unless a region has one.
+"""Price lists by region. A region without its own list uses the federation's.
 
 Grants cite the version of the list that was quoted, so that the bill uses the same one.
 """
@@ -13,7 +13,7 @@ NO_PRICES = PriceList(version="unpriced", currency="XTS", minor_digits=2, rates=
 
 @dataclass(frozen=True, slots=True)
 class Prices:
-    """See the module's text. `revision` changes with every list: each candidate set asks for it."""
+    """The current price lists. `revision` changes with any list and invalidates candidate sets."""
 
     common: PriceList = NO_PRICES
     by_region: Mapping[str, PriceList] = field(default_factory=dict)
@@ -24,6 +24,6 @@ class Prices:
         object.__setattr__(self, "revision", ",".join((self.common.version, *lists)))
 
     def of(self, region: str) -> PriceList:
-        """The list by which a region's use is priced."""
-        assert region, "a price of no region"
+        """Return the price list of a region."""
+        assert region, "the region name is empty"
         return self.by_region.get(region, self.common)

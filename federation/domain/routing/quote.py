@@ -1,7 +1,6 @@
-"""What a task would cost at a region, by its price list: exact, in nanos of the currency.
+"""Quote the cost of a task at a region, in exact nanos of the currency.
 
-A quote is an expectation, not a bill: it prices what the task holds while it runs as long as is
-expected. The bill prices what it held.
+A quote prices the requested resources for the expected run time. The bill uses the actual run time.
 """
 
 from intertie.billing.prices import PriceList
@@ -14,34 +13,34 @@ _GIB = 1 << 30
 
 
 class Quote(Value, frozen=True):
-    """Price of an hour and of the whole, None where nothing has a price."""
+    """The price per hour and in total. Both are None if the region has no prices."""
 
     per_hour: Money | None
     total: Money | None
 
     @property
     def nanos(self) -> int:
-        """The whole, comparable within one currency; 0 without a price."""
+        """The total in nanos, or 0 without a price. Comparable within one currency only."""
         return self.total.total_nanos if self.total is not None else 0
 
 
 NO_QUOTE = Quote(None, None)
 
 
-def quote(shape: ResourceRequest, prices: PriceList, run_ms: float) -> Quote:
-    """Price a shape that is held for so long."""
-    assert run_ms >= 0, "nothing is held for less than no time"
-    assert shape.nodes > 0, "a task holds something somewhere"
+def quote(request: ResourceRequest, prices: PriceList, run_ms: float) -> Quote:
+    """Return the price of reserving a resource request for `run_ms`."""
+    assert run_ms >= 0, "the run time cannot be negative"
+    assert request.nodes > 0, "a request needs at least one node"
     if not prices.rates:
         return NO_QUOTE
     parts = (
-        ("cpu.held_core_ms", shape.cpu, 1000),
-        ("mem.held_mib_ms", shape.memory, _GIB),
-        ("accelerator.held_device_ms", shape.devices, 1),
+        ("cpu.held_core_ms", request.cpu, 1000),
+        ("mem.held_mib_ms", request.memory, _GIB),
+        ("accelerator.held_device_ms", request.devices, 1),
     )
     rates = prices.rates
     nanos = sum(
-        rates[meter].total_nanos * amount * shape.nodes // per
+        rates[meter].total_nanos * amount * request.nodes // per
         for meter, amount, per in parts
         if meter in rates
     )

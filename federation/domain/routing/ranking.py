@@ -1,12 +1,12 @@
-"""The order in which offers are taken: the expected time to success first, price only to break ties
-(routing.md), unless the task's objective says otherwise.
+"""Rank offers by the task's objective (docs/routing.md).
 
-    success   E / S + over budget + lost or late    S: share that is expected to succeed
-    time      E     + over budget + lost or late
-    cost      the quote, then E
+    success   E / S + penalties, then the quote     E: expected time; S: success rate
+    time      E + penalties, then the quote
+    cost      the quote, then E + penalties
 
-An offer is ranked in two lots: what starts now, and what would wait there first. Values within two
-percent of each other are a tie.
+The penalties are for exceeding the budget, missing the deadline and losing the task. An offer has
+two parts that are ranked separately: units that start now, and units that would be queued. Scores
+within 2% of each other are equal.
 """
 
 import math
@@ -16,52 +16,57 @@ from intertie.model.decision import OfferPart
 from intertie.model.spec import Objective
 
 LAMBDA = 0.5
-"""What a unit of cost over the budget weighs, as a share of the work's own time."""
+"""Weight of the share of the cost that exceeds the budget, in multiples of the work's duration."""
 MU = 10.0
-"""What a lost task or a missed deadline weighs, if it is certain: multiples of the work's time."""
+"""Weight of a certain loss or deadline miss, in multiples of the work's duration."""
 _STEP = math.log(1.02)
 
-PATIENCE_MS = 10_000
-"""Longest queue at a region that is better than to look again: about as long as the looking takes.
-"""
+MAX_QUEUE_WAIT_MS = 10_000
+"""The longest acceptable wait in a region's queue. Routing again takes about as long."""
 
 
-def bearable(lots: Iterable[OfferPart], asked: int) -> list[OfferPart]:
-    """The lots worth taking, of so many regions that were asked.
+def drop_long_waits(parts: Iterable[OfferPart], region_count: int) -> list[OfferPart]:
+    """Drop the offer parts with a long wait, unless there is only one possible region.
 
-    A task that is bound to a long queue cannot take the room that comes free elsewhere first; one
-    that waits at the federation can. What only one region can take may as well wait there.
+    A task in a region's queue cannot use resources that become free elsewhere, but a task in the
+    federation's queue can.
     """
-    assert asked >= 0, "regions are counted"
-    return [lot for lot in lots if asked < 2 or lot.wait_ms <= PATIENCE_MS]
+    assert region_count >= 0, "the number of regions cannot be negative"
+    return [part for part in parts if region_count < 2 or part.wait_ms <= MAX_QUEUE_WAIT_MS]
 
 
-def ranked(lots: Iterable[OfferPart], objective: Objective, work_ms: int) -> list[OfferPart]:
-    """The lots, the best first."""
-    return sorted(lots, key=lambda lot: key_of(lot, objective, work_ms))
+def rank(parts: Iterable[OfferPart], objective: Objective, work_ms: int) -> list[OfferPart]:
+    """Sort offer parts, best first."""
+    return sorted(parts, key=lambda part: sort_key(part, objective, work_ms))
 
 
-def key_of(lot: OfferPart, objective: Objective, work_ms: int) -> tuple[float, ...]:
-    """What a lot is compared by; less is better. The last part makes the order total."""
-    score = score_ms(lot, objective, work_ms)
-    name = float(int.from_bytes(lot.region.encode()[:6].ljust(6, b"\0")))
+def sort_key(part: OfferPart, objective: Objective, work_ms: int) -> tuple[float, ...]:
+    """Return the sort key of an offer part. Lower is better, and the region name breaks ties."""
+    score = score_ms(part, objective, work_ms)
+    name = float(int.from_bytes(part.region.encode()[:6].ljust(6, b"\0")))
     if objective is Objective.COST:
-        return (float(lot.cost_nanos), _step(score), -float(lot.units), name)
-    return (_step(score), float(lot.cost_nanos), -float(lot.units), name)
+        return (float(part.cost_nanos), _step(score), -float(part.units), name)
+    return (_step(score), float(part.cost_nanos), -float(part.units), name)
 
 
-def score_ms(lot: OfferPart, objective: Objective, work_ms: int) -> float:
-    """What a lot costs in time, with what is feared of it."""
-    assert work_ms > 0, "work takes time"
-    assert 0.0 <= lot.success <= 1.0, "a share of runs"
-    assert 0.0 <= lot.deadline_miss_probability <= 1.0, "a probability"
-    ahead = float(max(lot.expected_ms, 1))
+def score_ms(part: OfferPart, objective: Objective, work_ms: int) -> float:
+    """Return the expected time of an offer part, including penalties."""
+    assert work_ms > 0, "the duration must be positive"
+    assert 0.0 <= part.success <= 1.0, "the success rate must be between 0 and 1"
+    assert 0.0 <= part.deadline_miss_probability <= 1.0, "a probability must be between 0 and 1"
+    time_ms = float(max(part.expected_ms, 1))
     if objective is Objective.SUCCESS:
-        ahead /= max(lot.success, 1e-3)
-    over = (
-        LAMBDA * work_ms * (lot.over_budget_nanos / lot.cost_nanos) if lot.cost_nanos > 0 else 0.0
+        time_ms /= max(part.success, 1e-3)
+    budget_penalty = (
+        LAMBDA * work_ms * (part.over_budget_nanos / part.cost_nanos)
+        if part.cost_nanos > 0
+        else 0.0
     )
-    return ahead + over + MU * work_ms * (lot.deadline_miss_probability + lot.failure_probability)
+    return (
+        time_ms
+        + budget_penalty
+        + MU * work_ms * (part.deadline_miss_probability + part.failure_probability)
+    )
 
 
 def _step(value: float) -> float:

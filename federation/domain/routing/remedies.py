@@ -1,8 +1,7 @@
-"""The change that would make a waiting task run: of the region that is nearest to taking it.
+"""Suggest the smallest change that lets a waiting task run.
 
-Each filter has a sentence that says what to change in the task file, or whom to ask. A region that
-may not take the task is never proposed by leaving the law out: residency is named, not advised
-away.
+The suggestion is for the region that comes closest to accepting the task. Each failed filter adds a
+sentence about what to change or whom to ask. A remedy never suggests weakening residency.
 """
 
 import math
@@ -10,8 +9,8 @@ from collections.abc import Collection, Mapping, Sequence
 
 from federation.domain.regions.fleet import Member
 from federation.domain.routing import fitting
-from federation.domain.routing.filters import NOT_ADMITTED, SUPPOSED_DOWN, UNMEASURED
-from federation.domain.routing.lending import left_units
+from federation.domain.routing.filters import ASSUMED_DOWN, NOT_ADMITTED, UNMEASURED
+from federation.domain.routing.lending import lendable_units
 from federation.domain.routing.mismatch import capability_remedy
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.pool import NodeClass, ResourceRequest
@@ -36,7 +35,7 @@ _ORDER = (
     "state",
     "offer",
 )
-"""The hardest to change first: a remedy names the first that fails."""
+"""The order in which failed filters appear in a remedy, hardest to fix first."""
 
 
 def remedy_for(
@@ -45,35 +44,35 @@ def remedy_for(
     members: Mapping[str, Member],
     guests: Mapping[str, Collection[str]],
 ) -> str:
-    """The smallest change, for people. `guests` are the tasks at each region."""
+    """Return the remedy as text. `guests` holds the IDs of the tasks at each region."""
     if not verdicts:
         return "No region is connected to the federation: see `intertie region list`."
-    best = min(verdicts, key=lambda v: (_hardness(v, members[v.region]), v.region))
+    best = min(verdicts, key=lambda v: (_difficulty(v, members[v.region]), v.region))
     classes = _classes(members.get(best.region))
     if best.feasible:
         if NO_OFFER in best.assumed:
-            return f"{best.region} can run it, but did not say in time when it could start."
-        if _lends_no_more(scheduling_class, best, members.get(best.region)):
+            return f"{best.region} can run it, but did not report a start time before the timeout."
+        if _is_lending_exhausted(scheduling_class, best, members.get(best.region)):
             owner = f"The owner of {best.region} lends too little now: it starts when"
             if guests.get(best.region):
                 return f"{owner} a guest there ends, or more is lent."
             return f"{owner} more is lent, or if it asks for less."
         return _when_full(scheduling_class, best, classes)
     failed = {check.name: check for check in best.checks if not check.passed}
-    if "residency" in failed:  # of the nearest, so of all
+    if "residency" in failed:  # If the closest region fails residency, all regions do.
         return _residency(scheduling_class, failed["residency"])
     member = members[best.region]
     if member.state in _GONE:
         return f"{best.region} is no longer a member, and no other region may run the task."
     if "reachable" in failed and not classes:
-        failed.pop("capability", None)  # its nodes are unknown
-    told = [
-        _sentence(failed[name], best, scheduling_class, member) for name in _ORDER if name in failed
+        failed.pop("capability", None)  # Its nodes are unknown.
+    sentences = [
+        _advice(failed[name], best, scheduling_class, member) for name in _ORDER if name in failed
     ]
-    return f"{best.region} is nearest. {' '.join(told)}"
+    return f"{best.region} is nearest. {' '.join(sentences)}"
 
 
-def _hardness(v: Verdict, member: Member) -> tuple[int, ...]:
+def _difficulty(v: Verdict, member: Member) -> tuple[int, ...]:
     """Sort key of a region: lower if it is easier to make it take the task."""
     failed = [check.name for check in v.checks if not check.passed]
     return "residency" in failed, member.state in _GONE, "placement" in failed, len(failed)
@@ -81,7 +80,7 @@ def _hardness(v: Verdict, member: Member) -> tuple[int, ...]:
 
 def _residency(scheduling_class: SchedulingClass, check: Check) -> str:
     remedy = f"No connected region is where the task may be ({check.need}): it waits for one."
-    if scheduling_class.want.sources:
+    if scheduling_class.residency.sources:
         remedy += " A transfer rule may need `residency.transfer_basis`: see `intertie policy get`."
     return remedy
 
@@ -90,55 +89,60 @@ def _classes(member: Member | None) -> tuple[NodeClass, ...]:
     return member.summary.classes if member is not None and member.summary is not None else ()
 
 
-def _lends_no_more(scheduling_class: SchedulingClass, v: Verdict, member: Member | None) -> bool:
+def _is_lending_exhausted(
+    scheduling_class: SchedulingClass, v: Verdict, member: Member | None
+) -> bool:
     terms = member.summary.lending if member is not None and member.summary is not None else None
-    return terms is not None and left_units(scheduling_class.shapes[max(v.variant, 0)], terms) < 1
+    return (
+        terms is not None
+        and lendable_units(scheduling_class.requests[max(v.variant, 0)], terms) < 1
+    )
 
 
 def _when_full(scheduling_class: SchedulingClass, v: Verdict, classes: Sequence[NodeClass]) -> str:
-    shape = scheduling_class.shapes[max(v.variant, 0)]
-    if shape.nodes > 1:
+    request = scheduling_class.requests[max(v.variant, 0)]
+    if request.nodes > 1:
         return (
-            f"It starts when {shape.nodes} nodes of {v.region} have enough free at the same time."
+            f"It starts when {request.nodes} nodes of {v.region} have enough free at the same time."
         )
-    free = _largest_block(shape, classes)
-    if free >= shape.devices or v.units_now:
-        return f"{v.region} may and can run it and is full: it starts when something ends there."
-    need = f"It needs {shape.devices} free {_device(shape)} on one node"
+    free = _largest_block(request, classes)
+    if free >= request.devices or v.units_now:
+        return f"{v.region} can run it but is full: it starts when something ends there."
+    need = f"It needs {request.devices} free {_device(request)} on one node"
     if not free:
         return f"{need}; {v.region} has none free: it starts when something ends there."
     return f"{need}; {v.region} has {free}: ask for `count: {free}`, or wait."
 
 
-def _largest_block(shape: ResourceRequest, classes: Sequence[NodeClass]) -> int:
+def _largest_block(request: ResourceRequest, classes: Sequence[NodeClass]) -> int:
     blocks = [
         block
         for c in classes
-        if fitting.fits(shape, c)
+        if fitting.fits(request, c)
         for block, nodes in c.free_blocks.items()
         if nodes > 0
     ]
     return max(blocks, default=0)
 
 
-def _device(shape: ResourceRequest) -> str:
-    model = "/".join(shape.device_models) or "/".join(shape.device_vendors) or "device(s)"
-    return f"{model} of {format_bytes(shape.device_memory)}" if shape.device_memory else model
+def _device(request: ResourceRequest) -> str:
+    model = "/".join(request.device_models) or "/".join(request.device_vendors) or "device(s)"
+    return f"{model} of {format_bytes(request.device_memory)}" if request.device_memory else model
 
 
-def _nearer(have: str, v: Verdict, bound: Latency) -> str:
+def _latency_advice(have: str, v: Verdict, bound: Latency) -> str:
     region, origin = v.region, bound.origin
     if have == UNMEASURED and parse_position(origin) is not None:
-        return f"{region} does not say where it is: name a region that is near as `latency.origin`."
+        return f"{region} has not declared its position: name a nearby region as `latency.origin`."
     if v.rtt_p95_ms is None:
-        return f"Nobody has measured {region} from there: let its beacon be probed."
+        return f"{region} has not been measured from there: allow probes of its beacon."
     changes = ["`latency.allow_estimated: true`"] if have.endswith(NOT_ADMITTED) else []
     if v.rtt_p95_ms > bound.max_rtt:
         changes.append(f"`latency.max_rtt` to at least {math.ceil(v.rtt_p95_ms)}ms")
     return f"Set {' and '.join(changes)}."
 
 
-def _dearer(check: Check, v: Verdict, scheduling_class: SchedulingClass) -> str:
+def _budget_advice(check: Check, v: Verdict, scheduling_class: SchedulingClass) -> str:
     if v.cost is None or v.per_hour is None:
         return f"{v.region} has no price list to check a budget against: remove `budget`."
     changes = []
@@ -167,7 +171,7 @@ def _placement(scheduling_class: SchedulingClass, region: str) -> str:
 def _lending(check: Check, scheduling_class: SchedulingClass, member: Member) -> str:
     refusal = f"The owner of {member.hello.region} {check.have}"
     terms = member.summary.lending if member.summary is not None else None
-    assert terms is not None, "a region without terms lends to all"
+    assert terms is not None, "a region without lending terms accepts all tasks"
     if not terms.open:
         return f"{refusal}: ask it, or wait."
     if terms.longest_run_ms and not 0 < scheduling_class.timeout_ms <= terms.longest_run_ms:
@@ -175,9 +179,9 @@ def _lending(check: Check, scheduling_class: SchedulingClass, member: Member) ->
     return f"{refusal}: change the task to match, or ask the owner to lend on other terms."
 
 
-def _sentence(check: Check, v: Verdict, scheduling_class: SchedulingClass, member: Member) -> str:
-    """What to change, or whom to ask, about one filter that fails."""
-    assert not check.passed, "nothing is to be changed about what holds"
+def _advice(check: Check, v: Verdict, scheduling_class: SchedulingClass, member: Member) -> str:
+    """Return the advice for one failed filter."""
+    assert not check.passed, "the check has passed"
     region = v.region
     match check.name:
         case "placement":
@@ -187,18 +191,20 @@ def _sentence(check: Check, v: Verdict, scheduling_class: SchedulingClass, membe
         case "data":
             return f"Give the data a `uri`, or copy it to {region}."
         case "latency":
-            assert scheduling_class.latency is not None, "a bound that fails is there"
-            return _nearer(check.have, v, scheduling_class.latency)
+            assert scheduling_class.latency is not None, (
+                "the latency filter fails only with a limit"
+            )
+            return _latency_advice(check.have, v, scheduling_class.latency)
         case "budget":
-            return _dearer(check, v, scheduling_class)
+            return _budget_advice(check, v, scheduling_class)
         case "deadline":
             return f"{region} needs {check.have}: set `tolerance.deadline` above that."
         case "reachable":
             return f"It can be tried when {region} is reachable and accepts tasks again."
-        case "state" if check.have == SUPPOSED_DOWN:
+        case "state" if check.have == ASSUMED_DOWN:
             return f"Nothing else can take it while {region} is down."
         case "state":
             return "Its operator or an administrator decides when it takes tasks again."
         case "offer":
             return f"It refuses: {check.have}."
-    return capability_remedy(scheduling_class.shapes, _classes(member), region)
+    return capability_remedy(scheduling_class.requests, _classes(member), region)

@@ -1,7 +1,7 @@
-"""The router: everything that finds regions for classes of tasks, behind one object.
+"""The router finds regions for scheduling classes (docs/routing.md).
 
-Holds what was learned and what is remembered; the regions themselves are the fleet's. Questions
-change nothing but caches; `learned` and `refused` are told by those who know.
+It owns the history, the rejection penalties and the cached candidate sets. It reads regions from
+the fleet and does not change tasks.
 """
 
 import random
@@ -11,20 +11,20 @@ import numpy as np
 
 from federation.domain.regions.fleet import Fleet, Member
 from federation.domain.routing import fitting, sampling
-from federation.domain.routing.duration import closes_ms, expected
-from federation.domain.routing.facts import Facts
+from federation.domain.routing.duration import estimate_time, lending_ends_ms
+from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.history import History, counts_against
 from federation.domain.routing.latency import UNMEASURED, Latencies
-from federation.domain.routing.loss import lost_at, patience_ms
+from federation.domain.routing.loss import class_loss_probability, risk_wait_ms
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.quote import Quote, quote
 from federation.domain.routing.rejections import Rejections
-from federation.domain.routing.scheduling_class import Classes, SchedulingClass, work_name
+from federation.domain.routing.scheduling_class import SchedulingClass, SchedulingClasses, work_name
 from federation.domain.routing.vectorized.candidates import Candidates, CandidateSet
 from federation.domain.routing.vectorized.columns import Columns
 from federation.domain.routing.vectorized.slices import BIT, Rows
 from federation.domain.routing.verdicts import verdict, why_waiting
-from federation.domain.routing.what_if import NOTHING, WhatIf
+from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from federation.domain.timing import Timing
 from intertie.model.decision import Candidate, OfferPart
 from intertie.model.federation_session import Offer
@@ -37,26 +37,26 @@ from intertie.residency import EMPTY_POLICY, Hop, Policy, check_egress, constrai
 from intertie.values import Value
 
 _MAX_EXPLAINED_REGIONS = 8
-KEPT_CANDIDATES = 64
-"""Candidates of a decision that are kept one by one; of more, only the drawn ones are."""
+MAX_STORED_CANDIDATES = 64
+"""A decision stores up to this many candidates. With more, it stores only the sampled ones."""
 NEAR_CHEAPEST = 1.05
-"""Quotes up to this multiple of the least are as cheap as it."""
+"""Quotes up to this multiple of the lowest count as equally cheap."""
 
 
-class Drawn(Value, frozen=True):
-    """Who was drawn for a class, from whom, and the seed that makes it again.
+class RegionSample(Value, frozen=True):
+    """The regions sampled for a round, with the candidates and the seed needed for a replay.
 
-    `spared` regions could take it and are not asked yet: the task would sooner be lost there.
+    `deferred` counts feasible regions that were left out for now because runs fail there too often.
     """
 
     seed: int
     regions: tuple[str, ...]
     candidates: tuple[Candidate, ...]
-    spared: int = 0
+    deferred: int = 0
 
 
 class Router:
-    """See the module's text."""
+    """Evaluates, samples and prices regions. `places` maps regions to jurisdiction paths."""
 
     def __init__(self, fleet: Fleet, timing: Timing, rng: random.Random) -> None:
         self.history = History()
@@ -65,23 +65,23 @@ class Router:
         self.policy: Policy = EMPTY_POLICY
         self.rejections = Rejections()
         self.places: dict[str, str] = {}
-        self.classes = Classes(self.history, self.places)
+        self.classes = SchedulingClasses(self.history, self.places)
         self._fleet = fleet
         self._timing = timing
         self._rng = rng
         self._columns = Columns(timing.summary_max_age_ms)
         self.candidates = Candidates(self._columns)
 
-    # --- questions -------------------------------------------------------------------------------
+    # --- queries ---
 
     @property
     def regions(self) -> list[str]:
-        """The regions in the order of the rows of candidate sets."""
+        """The region IDs, in the row order of candidate sets."""
         return self._columns.regions
 
-    def facts(self, now: Now, what_if: WhatIf = NOTHING) -> Facts:
-        """What verdicts rest on now, or if things were otherwise."""
-        return Facts(
+    def facts(self, now: Now, what_if: WhatIf = NO_WHAT_IF) -> RoutingInputs:
+        """Return the current inputs for verdicts, with a what-if scenario applied."""
+        return RoutingInputs(
             now=now,
             timing=self._timing,
             history=self.history,
@@ -92,7 +92,7 @@ class Router:
         )
 
     def verdicts(self, scheduling_class: SchedulingClass, now: Now) -> list[Verdict]:
-        """The verdict of every region, in the order of their ids."""
+        """Return the verdict of every region, sorted by region ID."""
         facts = self.facts(now)
         return [
             verdict(scheduling_class, member, facts)
@@ -107,105 +107,111 @@ class Router:
         To stay fast in a large federation, this evaluates only the regions that fail the fewest
         filters.
         """
-        found = self.set_of(scheduling_class, now)
+        candidates = self.candidate_set(scheduling_class, now)
         members, facts = self._fleet.members, self.facts(now)
-        fails = zip(found.fails.tolist(), self._columns.regions, strict=False)
+        fails = zip(candidates.fails.tolist(), self._columns.regions, strict=False)
         order = sorted((bits.bit_count(), region) for bits, region in fails if region in members)
         closest = [members[region] for _, region in order[:_MAX_EXPLAINED_REGIONS]]
         return why_waiting([verdict(scheduling_class, member, facts) for member in closest])
 
-    def set_of(self, scheduling_class: SchedulingClass, now: Now) -> CandidateSet:
-        """The candidate set of a class, true at this moment."""
-        touched, loaded = self._fleet.take_changes()
-        if touched:
-            self._columns.update(self._fleet.members, touched)
+    def candidate_set(self, scheduling_class: SchedulingClass, now: Now) -> CandidateSet:
+        """Return the up-to-date candidate set of a class."""
+        modified, loaded = self._fleet.take_changes()
+        if modified:
+            self._columns.update(self._fleet.members, modified)
         if loaded:
-            self._columns.load(self._fleet.members, loaded)
+            self._columns.update_load(self._fleet.members, loaded)
         return self.candidates.of(scheduling_class, self.facts(now))
 
     def places_of(self, task: Task) -> dict[str, str]:
-        """Where the copies of a task's data are, as far as that is known here."""
-        assert task.spec is not None, "a live task holds its spec"
+        """Return the known jurisdictions of the places that have copies of a task's data."""
+        assert task.spec is not None, "a live task has its spec"
         named = [place for _, item in items_of(task.spec) for place in (*item.at, FEDERATION)]
         return {name: self.places[name] for name in named if name in self.places}
 
     def checkpoint_for(self, task: Task, region: str, now: Now) -> CheckpointRef | None:
-        """The checkpoint that a region may be given of a task, if its bytes may go there (I7)."""
-        assert task.spec is not None, "a live task holds its spec"
+        """Return the task's checkpoint if the residency policy allows it in the region (I7)."""
+        assert task.spec is not None, "a live task has its spec"
         ref = task.checkpoint
         if ref is None:
             return None
         origin = task.checkpoint_origin
-        lies = origin.region if origin is not None else ""
-        if lies == region:
+        source = origin.region if origin is not None else ""
+        if source == region:
             return ref
-        stops = (Hop("region", self.places.get(region, "")),)
-        asked, day = constraints_of(task.spec, self.places), day_of(now.utc_ms)
-        ruling = check_egress(self.policy, asked, self.places.get(lies, ""), stops, day)
+        hops = (Hop("region", self.places.get(region, "")),)
+        constraints, day = constraints_of(task.spec, self.places), day_of(now.utc_ms)
+        ruling = check_egress(self.policy, constraints, self.places.get(source, ""), hops, day)
         return ref if ruling.allowed else None
 
     def could_ever(self, scheduling_class: SchedulingClass, now: Now) -> bool:
-        """Whether any region could run it, were it reachable and free."""
-        return bool(((self.set_of(scheduling_class, now).fails & ~BIT["reachable"]) == 0).any())
+        """Return whether any region could run the class if it were reachable and empty."""
+        return bool(
+            ((self.candidate_set(scheduling_class, now).fails & ~BIT["reachable"]) == 0).any()
+        )
 
-    # --- draws -----------------------------------------------------------------------------------
+    # --- sampling ---
 
-    def draw(
+    def sample(
         self,
         scheduling_class: SchedulingClass,
         now: Now,
         *,
         preferred: bool = False,
-        closed: Collection[str] = (),
+        busy: Collection[str] = (),
         waited_ms: int = 0,
-    ) -> Drawn:
-        """Draw regions for a round.
+    ) -> RegionSample:
+        """Sample the regions to ask for offers.
 
         Args:
-            demand: the class.
-            now: the time.
-            preferred: only among those that the class prefers, if any of them can take it.
-            closed: regions that may not be asked now (they have no credit left).
-            waited_ms: how long the task has waited that is placed first.
+            scheduling_class: The class to route.
+            now: The current time.
+            preferred: Sample only preferred regions, if any of them is feasible.
+            busy: Regions that have too many open offer requests.
+            waited_ms: How long the oldest task of the class has waited.
         """
-        found, index = self.set_of(scheduling_class, now), self._columns.index
-        rows, ends = found.rows, found.ends
+        candidates, index = self.candidate_set(scheduling_class, now), self._columns.index
+        rows, ends = candidates.rows, candidates.ends
         seed = self._rng.getrandbits(sampling.SEED_BITS)
         if not len(rows):
-            return Drawn(seed, (), ())
+            return RegionSample(seed, (), ())
         factors = dict(self.rejections.factors(scheduling_class, now.boot_ns))
-        factors |= dict.fromkeys(closed, 0.0)
+        factors |= dict.fromkeys(busy, 0.0)
         if preferred:
-            wanted = self._preferred(scheduling_class, rows.tolist(), now)
-            rows = np.array(wanted, np.int64) if wanted else rows
-        able, rows = len(rows), self.safe(scheduling_class, rows, now, waited_ms)
-        spared = able - len(rows)
-        if factors or rows is not found.rows:
-            weight = found.weight.copy()
+            preferred_set = self._preferred(scheduling_class, rows.tolist(), now)
+            rows = np.array(preferred_set, np.int64) if preferred_set else rows
+        feasible, rows = len(rows), self.low_risk_rows(scheduling_class, rows, now, waited_ms)
+        deferred = feasible - len(rows)
+        if factors or rows is not candidates.rows:
+            weight = candidates.weight.copy()
             for region, factor in factors.items():
                 if region in index and index[region] < len(weight):
                     weight[index[region]] *= factor
             rows = rows[weight[rows] > 0.0]
             ends = weight[rows].cumsum().data
-        drawn = sampling.draw_cumulated(ends, seed, scheduling_class.draws)
-        names = tuple(self.regions[rows[at]] for at in drawn)
-        return Drawn(seed, names, self._kept(rows.tolist(), ends, drawn), spared)
+        picked = sampling.sample_cumulative(ends, seed, scheduling_class.sample_size)
+        names = tuple(self.regions[rows[at]] for at in picked)
+        return RegionSample(
+            seed, names, self._stored_candidates(rows.tolist(), ends, picked), deferred
+        )
 
-    def safe(
+    def low_risk_rows(
         self, scheduling_class: SchedulingClass, rows: Rows, now: Now, waited_ms: int = 0
     ) -> Rows:
-        """Those of some regions where a task may go that has waited so long: where it is hardly
-        more likely to be lost than at the best of them, or no more than its wait is worth.
+        """Return the rows of the regions whose risk of losing the task is acceptable.
+
+        A risk is acceptable if it is close to the lowest, or if the task has already waited for as
+        long as the extra risk is expected to cost.
         """
-        chances = self.candidates.ratings.lost(scheduling_class, self.facts(now))
+        chances = self.candidates.ratings.loss_probabilities(scheduling_class, self.facts(now))
         if chances is None or not len(rows):
             return rows
-        more = chances[rows] - chances[rows].min()
-        safe: Rows = rows[patience_ms(more, scheduling_class.work.ms) <= waited_ms]
-        return safe
+        extra_risk = chances[rows] - chances[rows].min()
+        accepted: Rows = rows[risk_wait_ms(extra_risk, scheduling_class.work.ms) <= waited_ms]
+        return accepted
 
     def has_preference(self, scheduling_class: SchedulingClass) -> bool:
-        """Whether a class tries some regions before the others."""
+        """Return whether a class tries some regions before the others."""
         return bool(scheduling_class.prefer) or scheduling_class.objective is Objective.COST
 
     def _preferred(
@@ -213,48 +219,48 @@ class Router:
     ) -> list[int]:
         regions = self._columns.regions
         if scheduling_class.prefer:
-            wanted = frozenset(scheduling_class.prefer)
-            return [row for row in rows if regions[row] in wanted]
+            preferred_set = frozenset(scheduling_class.prefer)
+            return [row for row in rows if regions[row] in preferred_set]
         if scheduling_class.objective is not Objective.COST:
             return []
         facts = self.facts(now)
         costs = {row: self._cost(scheduling_class, regions[row], facts) for row in rows}
-        least = min(costs.values(), default=0)
-        return [row for row, cost in costs.items() if cost <= least * NEAR_CHEAPEST]
+        cheapest = min(costs.values(), default=0)
+        return [row for row, cost in costs.items() if cost <= cheapest * NEAR_CHEAPEST]
 
-    def _cost(self, scheduling_class: SchedulingClass, region: str, facts: Facts) -> int:
+    def _cost(self, scheduling_class: SchedulingClass, region: str, facts: RoutingInputs) -> int:
         summary = self._fleet.members[region].summary
         classes = summary.classes if summary is not None else ()
-        variant, node = fitting.chosen(scheduling_class.shapes, classes)
-        run_ms = expected(scheduling_class, region, node, facts).run_ms
+        variant, node = fitting.choose_variant(scheduling_class.requests, classes)
+        run_ms = estimate_time(scheduling_class, region, node, facts).run_ms
         return quote(
-            scheduling_class.shapes[max(variant, 0)], facts.prices.of(region), run_ms
+            scheduling_class.requests[max(variant, 0)], facts.prices.of(region), run_ms
         ).nanos
 
-    def quoted(
+    def quote_at(
         self, scheduling_class: SchedulingClass, region: str, variant: int, now: Now
     ) -> Quote:
-        """What a task of a class is expected to cost at a region that has it already."""
+        """Return the expected cost of a variant at a region."""
         facts = self.facts(now)
-        run_ms = expected(scheduling_class, region, None, facts).run_ms
-        return quote(scheduling_class.shapes[max(variant, 0)], facts.prices.of(region), run_ms)
+        run_ms = estimate_time(scheduling_class, region, None, facts).run_ms
+        return quote(scheduling_class.requests[max(variant, 0)], facts.prices.of(region), run_ms)
 
-    def _kept(
-        self, rows: Sequence[int], ends: Sequence[float], drawn: Sequence[int]
+    def _stored_candidates(
+        self, rows: Sequence[int], ends: Sequence[float], picked: Sequence[int]
     ) -> tuple[Candidate, ...]:
-        """The candidates of a decision, of a large pool only what the draw can be made again by."""
-        kept: list[Candidate] = []
-        shown = range(len(rows)) if len(rows) <= KEPT_CANDIDATES else sorted(drawn)
-        told = 0.0
-        for at in shown:
+        """Return the candidates to store. With many, merge the unsampled ones into unnamed gaps."""
+        stored: list[Candidate] = []
+        positions = range(len(rows)) if len(rows) <= MAX_STORED_CANDIDATES else sorted(picked)
+        covered = 0.0
+        for at in positions:
             before = ends[at - 1] if at else 0.0
-            if before > told:
-                kept.append(Candidate(region="", weight=before - told))
-            kept.append(self._candidate(rows[at], ends[at] - before))
-            told = ends[at]
-        if ends and ends[-1] > told:
-            kept.append(Candidate(region="", weight=ends[-1] - told))
-        return tuple(kept)
+            if before > covered:
+                stored.append(Candidate(region="", weight=before - covered))
+            stored.append(self._candidate(rows[at], ends[at] - before))
+            covered = ends[at]
+        if ends and ends[-1] > covered:
+            stored.append(Candidate(region="", weight=ends[-1] - covered))
+        return tuple(stored)
 
     def _candidate(self, row: int, weight: float) -> Candidate:
         region = self._columns.regions[row]
@@ -268,34 +274,38 @@ class Router:
 
     # --- offers ----------------------------------------------------------------------------------
 
-    def lots(
+    def rate_offer(
         self, scheduling_class: SchedulingClass, member: Member, offer: Offer, now: Now
     ) -> list[OfferPart]:
-        """An offer in its two lots: what starts now, and what would wait there.
+        """Split an offer into units that start now and units that would be queued, and rate both.
 
-        A region that starts some at once tells no wait for the others: theirs is a whole run.
+        If the region reports no wait for the queued units, assume the duration of one run.
         """
         if offer.units <= 0:
             return []
         region, facts = member.hello.region, self.facts(now)
         classes = member.summary.classes if member.summary is not None else ()
         variant = max(offer.variant, 0)
-        _, node = fitting.chosen(scheduling_class.shapes[variant : variant + 1], classes)
-        ahead = expected(scheduling_class, region, node, facts, closes_ms(member.summary))
-        price = quote(scheduling_class.shapes[variant], facts.prices.of(region), ahead.run_ms)
-        over = _over(scheduling_class, price.nanos)
-        keeps = self.history.keeps(region, scheduling_class.kind, now.utc_ms)
-        queued_ms = offer.expected_wait_ms or round(ahead.run_ms)
+        _, node = fitting.choose_variant(scheduling_class.requests[variant : variant + 1], classes)
+        estimate = estimate_time(
+            scheduling_class, region, node, facts, lending_ends_ms(member.summary)
+        )
+        price = quote(scheduling_class.requests[variant], facts.prices.of(region), estimate.run_ms)
+        over = _over_budget_nanos(scheduling_class, price.nanos)
+        reliability = self.history.reliability(region, scheduling_class.kind, now.utc_ms)
+        queued_ms = offer.expected_wait_ms or round(estimate.run_ms)
         parts = ((min(offer.units_now, offer.units), 0), (offer.units - offer.units_now, queued_ms))
         return [
             OfferPart(
                 region=region,
                 units=units,
                 wait_ms=wait_ms,
-                expected_ms=round(ahead.total_ms(wait_ms)),
-                success=keeps.share,
-                failure_probability=lost_at(keeps, scheduling_class),
-                deadline_miss_probability=ahead.miss(wait_ms, scheduling_class.deadline_ms),
+                expected_ms=round(estimate.total_ms(wait_ms)),
+                success=reliability.share,
+                failure_probability=class_loss_probability(reliability, scheduling_class),
+                deadline_miss_probability=estimate.miss_probability(
+                    wait_ms, scheduling_class.deadline_ms
+                ),
                 cost_nanos=price.nanos,
                 over_budget_nanos=over,
             )
@@ -303,26 +313,26 @@ class Router:
             if units > 0
         ]
 
-    def inputs(self) -> str:
-        """The revisions of what a decision rests on beside summaries."""
+    def input_revisions(self) -> str:
+        """Describe the revisions of all decision inputs other than summaries."""
         return (
             f"prices {self.prices.revision}; latencies {self.latencies.revision};"
             f" history {self.history.revision}; policy {self.policy.sha256[:12]}"
         )
 
-    # --- learning --------------------------------------------------------------------------------
+    # --- history ---
 
-    def learned(self, task: Task, now: Now) -> None:
-        """The newest run of a task has ended."""
+    def record_run(self, task: Task, now: Now) -> None:
+        """Add the ended primary run of a task to the history."""
         run, spec = task.run, task.spec
         if run is None or run.outcome is None or spec is None:
             return
         scheduling_class = self.classes.of_task(task)
         model = self._model(run.region, scheduling_class, run.variant)
         name = work_name(task.project, spec.name)
-        self.history.ended(run, kind=spec.kind, name=name, model=model, now_ms=now.utc_ms)
-        if counts_against(run):  # so that the next run of this task is tried elsewhere first
-            self.rejections.note(self.classes.of_task(task), run.region, now.boot_ns)
+        self.history.record_run(run, kind=spec.kind, name=name, model=model, now_ms=now.utc_ms)
+        if counts_against(run):  # Try the task's next run in another region first.
+            self.rejections.record(self.classes.of_task(task), run.region, now.boot_ns)
         self._fleet.mark_changed(run.region)
 
     def _model(self, region: str, scheduling_class: SchedulingClass, variant: int) -> str:
@@ -331,26 +341,26 @@ class Router:
         index = max(variant, 0)
         if (
             summary is None
-            or index >= len(scheduling_class.shapes)
-            or not scheduling_class.shapes[index].devices
+            or index >= len(scheduling_class.requests)
+            or not scheduling_class.requests[index].devices
         ):
             return ""
         fitting_models = {
-            c.model for c in summary.classes if fitting.fits(scheduling_class.shapes[index], c)
+            c.model for c in summary.classes if fitting.fits(scheduling_class.requests[index], c)
         }
         return fitting_models.pop() if len(fitting_models) == 1 else ""
 
     def stats(self) -> Mapping[str, int]:
-        """For metrics and benchmarks."""
+        """Return cache statistics for metrics and benchmarks."""
         return {
-            "classes": self.classes.made,
+            "classes": self.classes.created,
             "sets": len(self.candidates),
-            "asked": self.candidates.asked,
+            "asked": self.candidates.lookups,
             "hits": self.candidates.hits,
         }
 
 
-def _over(scheduling_class: SchedulingClass, nanos: int) -> int:
+def _over_budget_nanos(scheduling_class: SchedulingClass, nanos: int) -> int:
     return (
         max(0, nanos - scheduling_class.total.total_nanos)
         if scheduling_class.total is not None

@@ -1,7 +1,7 @@
-"""Draws of regions in proportion to their weights, without replacement, repeatable from a seed.
+"""Weighted sampling without replacement, reproducible from a seed.
 
-The numbers come from SplitMix64 (Steele, Lea, Flood 2014), a few lines that any language can
-repeat: whoever has the weights and the seed can check who was drawn.
+The generator is SplitMix64 (Steele, Lea, Flood 2014). It is easy to implement in any language, so a
+decision can be verified from its weights and seed.
 """
 
 from bisect import bisect_right
@@ -13,56 +13,56 @@ _MASK = (1 << 64) - 1
 _GOLDEN = 0x9E3779B97F4A7C15
 
 
-def unit(seed: int, number: int) -> float:
-    """The number-th uniform value of a seed, in [0, 1)."""
-    assert seed >= 0 <= number, "a seed and a number are counted from nothing up"
+def uniform(seed: int, number: int) -> float:
+    """Return the value at position `number` in a seed's sequence, uniform in [0, 1)."""
+    assert seed >= 0 <= number, "seed and position cannot be negative"
     z = (seed + (number + 1) * _GOLDEN) & _MASK
     z = ((z ^ (z >> 30)) * 0xBF58476D1CE4E5B9) & _MASK
     z = ((z ^ (z >> 27)) * 0x94D049BB133111EB) & _MASK
     return ((z ^ (z >> 31)) >> 11) * 2.0**-53
 
 
-def draw(weights: Sequence[float], seed: int, count: int) -> list[int]:
-    """Indices of up to `count` different regions; those of weight 0 only after all others."""
-    return draw_cumulated(list(accumulate(weights)), seed, count)
+def sample(weights: Sequence[float], seed: int, count: int) -> list[int]:
+    """Return up to `count` different indices. An index with weight 0 is never returned."""
+    return sample_cumulative(list(accumulate(weights)), seed, count)
 
 
-def draw_cumulated(ends: Sequence[float], seed: int, count: int) -> list[int]:
-    """The same on cumulated weights: `ends[i]` is the sum of the weights up to i.
+def sample_cumulative(ends: Sequence[float], seed: int, count: int) -> list[int]:
+    """Like `sample`, where `ends[i]` is the sum of the weights up to and including i.
 
-    Each later draw takes its point in the total less what was drawn, and steps over the intervals
-    of those: exactly the draw without replacement, in logarithmic time.
+    Each step picks a point in the remaining total and skips the intervals already chosen. This is
+    exact and takes logarithmic time.
     """
     count = min(count, len(ends))
-    assert count >= 0, "so many regions or none"
-    left = ends[-1] if count else 0.0
-    drawn: list[int] = []
+    assert count >= 0, "the count cannot be negative"
+    remaining = ends[-1] if count else 0.0
+    chosen: list[int] = []
     gaps: list[tuple[float, float]] = []
-    while len(drawn) < count and left > 0.0:
-        at = unit(seed, len(drawn)) * left
+    while len(chosen) < count and remaining > 0.0:
+        point = uniform(seed, len(chosen)) * remaining
         for start, width in gaps:
-            if at >= start:
-                at += width
-        index = bisect_right(ends, at)
-        if index == len(ends) or index in drawn:
-            index = _next(ends, drawn)  # rounding at the very edge of an interval
+            if point >= start:
+                point += width
+        index = bisect_right(ends, point)
+        if index == len(ends) or index in chosen:
+            index = _first_unchosen(ends, chosen)  # Rounding error at the edge of an interval.
             if index < 0:
                 break
-        drawn.append(index)
-        if len(drawn) < count:
+        chosen.append(index)
+        if len(chosen) < count:
             start = ends[index - 1] if index else 0.0
-            assert ends[index] > start, "what weighs nothing is not drawn"
-            left -= ends[index] - start
+            assert ends[index] > start, "an index with weight 0 was chosen"
+            remaining -= ends[index] - start
             gaps.append((start, ends[index] - start))
             gaps.sort()
-    return drawn
+    return chosen
 
 
-def _next(ends: Sequence[float], drawn: Sequence[int]) -> int:
-    """The first index that has a weight and was not drawn, -1 if there is none."""
+def _first_unchosen(ends: Sequence[float], chosen: Sequence[int]) -> int:
+    """Return the first unchosen index with a positive weight, or -1."""
     before = 0.0
     for index, end in enumerate(ends):
-        if end > before and index not in drawn:
+        if end > before and index not in chosen:
             return index
         before = float(end)
     return -1

@@ -1,7 +1,7 @@
-"""What identical tasks ask of a region: the key of their equivalence class.
+"""Group tasks that are identical for routing into scheduling classes.
 
-Tasks of a class share one candidate set and one round of offers. Whatever makes two tasks
-distinguishable to the router is in here, and nothing else is: an id, a label or a command is not.
+Tasks of a class share one candidate set and one offer round. A class has exactly the fields that
+routing reads, so it has no task ID, labels or command.
 """
 
 import math
@@ -30,17 +30,18 @@ from intertie.residency import Constraints, constraints_of
 from intertie.values import Value, changed
 
 ASSUMED_WORK_MS = 600_000
-"""How long work takes of which nobody says anything: ten minutes, and it is marked as assumed."""
+"""The duration that is assumed for work without an estimate or history."""
 MAX_CLASSES = 50_000
 
-_NO_WANT = Constraints()
+_NO_CONSTRAINTS = Constraints()
 
 
 class Work(Value, frozen=True):
-    """How long the work takes where nothing is known of the hardware; no longer than it may run.
+    """The expected duration of a task on unspecified hardware, capped by its timeout.
 
-    `source` is `estimate`, `history` or `assumed`; or `ran`, if a run of the task has lasted longer
-    than these said: what has lasted is likely to last on. `on` is the device model of an estimate.
+    `source` is `estimate`, `history`, `assumed` or `ran`. `ran` means that an earlier run lasted
+    longer than predicted, so its duration is used. `on` is the device model that an estimate refers
+    to.
     """
 
     ms: int = ASSUMED_WORK_MS
@@ -50,12 +51,12 @@ class Work(Value, frozen=True):
 
     @property
     def is_guess(self) -> bool:
-        """Whether nobody can say when it will be done."""
+        """Whether the duration is based on neither an estimate nor history."""
         return self.source in ("assumed", "ran")
 
 
 class Input(Value, frozen=True):
-    """Bytes that a run needs: from a URI, or from the regions that have a copy."""
+    """An input of a run. It is fetched from a URI, or is available in the regions in `at`."""
 
     name: str
     size: int
@@ -68,14 +69,16 @@ _NO_WORK = Work()
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class SchedulingClass:
-    """See the module's text. Compared by identity: `Classes` makes one per class.
+    """The routing requirements of equivalent tasks.
 
-    `shapes` are the variants in order of preference; `excluded` are region ids; durations in ms,
-    0 = none. `checkpoint_ms` is the interval, `write_ms` what writing one takes.
+    Instances are interned by `SchedulingClasses` and compared by identity. Durations are in ms, and
+    0 means none. `requests` are the variants in order of preference. `checkpoint_ms` is the
+    checkpoint interval and `write_ms` the time to write one. `barred` combines `never` and
+    `excluded`.
     """
 
-    shapes: tuple[ResourceRequest, ...]
-    want: Constraints = _NO_WANT
+    requests: tuple[ResourceRequest, ...]
+    residency: Constraints = _NO_CONSTRAINTS
     only: tuple[str, ...] = ()
     never: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
@@ -99,42 +102,44 @@ class SchedulingClass:
     barred: frozenset[str] = field(init=False)
 
     def __post_init__(self) -> None:
-        assert self.shapes, "a task takes something"
+        assert self.requests, "a class needs a resource request"
         object.__setattr__(self, "barred", frozenset((*self.never, *self.excluded)))
 
     @property
     def within(self) -> tuple[str, ...]:
-        """Where it must be."""
-        return self.want.within
+        """The jurisdictions in which tasks must run."""
+        return self.residency.within
 
     @property
     def not_within(self) -> tuple[str, ...]:
-        """Where it must not be."""
-        return self.want.not_within
+        """The jurisdictions in which tasks must not run."""
+        return self.residency.not_within
 
     @property
-    def draws(self) -> int:
-        """How many regions are asked: more where a poor choice cannot be mended."""
-        return 3 if self.deadline_ms or self.shapes[0].nodes > 1 else 2
+    def sample_size(self) -> int:
+        """How many regions a round asks: more for deadlines and gangs, where a bad choice is
+        costly.
+        """
+        return 3 if self.deadline_ms or self.requests[0].nodes > 1 else 2
 
 
-class Classes:
-    """Makes one `SchedulingClass` per class; what two tasks ask for is compared once, here.
+class SchedulingClasses:
+    """Interns scheduling classes, so that requirements are compared only once per task.
 
-    `places` are the jurisdiction paths of regions and of the federation, where data come from.
+    `places` maps regions and the federation, the sources of data, to their jurisdiction paths.
     """
 
     def __init__(self, history: History, places: Mapping[str, str] | None = None) -> None:
         self._history = history
         self._places = places if places is not None else {}
-        self._known: dict[tuple[object, ...], SchedulingClass] = {}
+        self._interned: dict[tuple[object, ...], SchedulingClass] = {}
         self._last: tuple[tuple[object, ...], SchedulingClass] | None = None
-        self.asked = 0
-        self.made = 0
+        self.lookups = 0
+        self.created = 0
 
     def of_task(self, task: Task) -> SchedulingClass:
-        """The class of a task as it is now: with what its runs have used up, and have shown."""
-        assert task.spec is not None, "a live task holds its spec"
+        """Return the current class of a task, which depends on its earlier runs."""
+        assert task.spec is not None, "a live task has its spec"
         ran_ms = max(run.ran_ms for run in task.runs) if task.runs else 0
         spec, origin = task.spec, task.checkpoint_origin
         if origin is not None and not spec.placement.prefer:
@@ -147,21 +152,26 @@ class Classes:
         spec: TaskSpec,
         excluded: tuple[str, ...] = (),
         project: str = "",
-        tried: int = 0,
+        used_attempts: int = 0,
         ran_ms: int = 0,
     ) -> SchedulingClass:
-        """The class of a spec, for a project, and a task that may not go to some regions.
+        """Return the class of a spec.
 
-        `tried` are the attempts that are used up; the longest of them lasted `ran_ms`.
+        Args:
+            spec: The task's spec.
+            excluded: Regions from which the task is excluded.
+            project: The task's project.
+            used_attempts: The number of attempts already used.
+            ran_ms: The duration of the longest earlier run.
         """
-        self.asked += 1
+        self.lookups += 1
         work = _work(spec, self._history, project)
         if ran_ms > work.ms:
-            work = Work(_step(ran_ms), "ran")
+            work = Work(_round_duration(ran_ms), "ran")
         if 0 < spec.run.timeout < work.ms:
             work = changed(work, ms=spec.run.timeout)
-        attempts = max(1, spec.tolerance.max_attempts - tried)
-        inputs, want = _inputs(spec), constraints_of(spec, self._places)
+        attempts = max(1, spec.tolerance.max_attempts - used_attempts)
+        inputs, residency = _inputs(spec), constraints_of(spec, self._places)
         key = (
             spec.resources,
             spec.run.variants,
@@ -171,7 +181,7 @@ class Classes:
             spec.kind,
             work,
             inputs,
-            want,
+            residency,
             spec.placement,
             spec.latency,
             spec.objective,
@@ -184,33 +194,33 @@ class Classes:
             spec.gang.nodes if spec.gang is not None else 1,
         )
         if self._last is not None and key == self._last[0]:
-            return self._last[1]  # most come after one like them; to compare costs less than a hash
-        found = self._known.get(key)
-        if found is None:
-            if len(self._known) >= MAX_CLASSES:
-                self._known.clear()
-            found = self._known[key] = _demand(
-                spec, excluded, project, work, inputs, want, attempts
+            return self._last[1]  # Consecutive tasks are usually equal; this avoids a hash.
+        scheduling_class = self._interned.get(key)
+        if scheduling_class is None:
+            if len(self._interned) >= MAX_CLASSES:
+                self._interned.clear()
+            scheduling_class = self._interned[key] = _new_class(
+                spec, excluded, project, work, inputs, residency, attempts
             )
-            self.made += 1
-        self._last = key, found
-        return found
+            self.created += 1
+        self._last = key, scheduling_class
+        return scheduling_class
 
 
-def _demand(
+def _new_class(
     spec: TaskSpec,
     excluded: tuple[str, ...],
     project: str,
     work: Work,
     inputs: tuple[Input, ...],
-    want: Constraints,
+    residency: Constraints,
     attempts: int,
 ) -> SchedulingClass:
     placement: Placement = spec.placement
     budget, checkpoint = spec.budget, spec.checkpoint or _NO_CHECKPOINT
     return SchedulingClass(
-        shapes=_shapes(spec.resources, spec.run.variants, spec.requires, spec.gang),
-        want=want,
+        requests=_requests(spec.resources, spec.run.variants, spec.requires, spec.gang),
+        residency=residency,
         only=placement.only,
         never=placement.never,
         excluded=excluded,
@@ -235,13 +245,13 @@ def _demand(
 
 
 @lru_cache(maxsize=10_000)
-def _shapes(
+def _requests(
     resources: Resources,
     variants: tuple[Variant, ...],
     requires: tuple[str, ...],
     gang: Gang | None,
 ) -> tuple[ResourceRequest, ...]:
-    """The shapes of all specs with these; most tasks are like others."""
+    """Return the resource requests for these fields. Cached, because most tasks are alike."""
     run = RunSpec(variants=variants)
     return resource_requests(TaskSpec(resources=resources, run=run, requires=requires, gang=gang))
 
@@ -253,18 +263,18 @@ def _work(spec: TaskSpec, history: History, project: str) -> Work:
     if spec.name:
         typical = history.duration(spec.kind, work_name(project, spec.name))
         if typical is not None:
-            return Work(_step(typical.value), "history", round(typical.confidence, 1))
+            return Work(_round_duration(typical.value), "history", round(typical.confidence, 1))
     return _ASSUMED
 
 
 def _estimate_ms(ms: int) -> int:
     """Keep an estimate that a person wrote (30s, 90m, 8h) exact, since quotes are made from it."""
     is_round = any(ms % unit == 0 and ms <= 120 * unit for unit in (1_000, 60_000, 3_600_000))
-    return ms if is_round else _step(ms)
+    return ms if is_round else _round_duration(ms)
 
 
 def work_name(project: str, name: str) -> str:
-    """What durations are remembered by: projects learn nothing of each other's work by its name."""
+    """Return the history key of named work. It includes the project, to keep projects isolated."""
     return f"{project}/{name}" if name else ""
 
 
@@ -273,8 +283,8 @@ _NO_CHECKPOINT = CheckpointSpec()
 
 
 @lru_cache(maxsize=10_000)
-def _step(ms: float) -> int:
-    """Durations in steps of a tenth: a class is not split by what no decision would notice."""
+def _round_duration(ms: float) -> int:
+    """Round a duration to steps of 10%, so that small differences do not split a class."""
     return round(1.1 ** round(math.log(max(ms, 1.0)) / _LOG_STEP))
 
 
@@ -287,7 +297,7 @@ def _inputs(spec: TaskSpec) -> tuple[Input, ...]:
     files = 0
     for file in spec.run.files:
         files += file.size
-    code = _code(_step(files)) if files > 0 else ()
+    code = _files_input(_round_duration(files)) if files > 0 else ()
     if not (spec.data or spec.model_weights):
         return code
     items = (
@@ -298,16 +308,16 @@ def _inputs(spec: TaskSpec) -> tuple[Input, ...]:
 
 
 @lru_cache(maxsize=1_000)
-def _code(size: int) -> tuple[Input, ...]:
+def _files_input(size: int) -> tuple[Input, ...]:
     return (Input("files", size),)
 
 
 def bytes_to_move(inputs: tuple[Input, ...], region: str) -> int:
-    """How much a region would have to fetch."""
-    assert all(item.size >= 0 for item in inputs), "inputs have sizes"
+    """Return the number of input bytes that a region would have to fetch."""
+    assert all(item.size >= 0 for item in inputs), "a size cannot be negative"
     return sum(item.size for item in inputs if region not in item.at)
 
 
-def unreachable(inputs: tuple[Input, ...], region: str) -> tuple[str, ...]:
-    """Inputs that only other regions have, and that no URI leads to."""
+def unavailable_inputs(inputs: tuple[Input, ...], region: str) -> tuple[str, ...]:
+    """Return the names of the inputs that have neither a URI nor a copy in the region."""
     return tuple(i.name for i in inputs if not i.has_uri and region not in i.at)

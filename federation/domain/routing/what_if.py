@@ -1,4 +1,4 @@
-"""Questions of the form "what if": the regions as they would be. Changes nothing that is real."""
+"""What-if scenarios for `plan`. They work on copies and do not change the fleet."""
 
 from collections.abc import Mapping
 
@@ -10,66 +10,66 @@ from intertie.values import Value, changed
 
 
 class WhatIf(Value, frozen=True, kw_only=True):
-    """What is supposed: regions that are down, what owners take back, another policy."""
+    """A scenario: regions that are down, resources that owners reclaim, or another policy."""
 
     regions_down: frozenset[str] = frozenset()
     reclaims: tuple[WhatIfReclaim, ...] = ()
     policy: Policy | None = None
 
     @property
-    def touched(self) -> frozenset[str]:
-        """Regions that it names."""
+    def regions(self) -> frozenset[str]:
+        """The regions that the scenario names."""
         return self.regions_down | {reclaim.region for reclaim in self.reclaims}
 
-    def is_about(self, region: str) -> bool:
-        """Whether a region's own offer would be about another world: it knows the real policy."""
-        return self.policy is not None or region in self.touched
+    def affects(self, region: str) -> bool:
+        """Return whether the scenario invalidates a region's offer. A new policy always does."""
+        return self.policy is not None or region in self.regions
 
-    def unknown(self, members: Mapping[str, Member]) -> tuple[str, ...]:
-        """Regions that it names and that are no members."""
-        return tuple(sorted(self.touched - members.keys()))
+    def unknown_regions(self, members: Mapping[str, Member]) -> tuple[str, ...]:
+        """Return the named regions that are not members."""
+        return tuple(sorted(self.regions - members.keys()))
 
-    def idle(self, members: Mapping[str, Member]) -> tuple[str, ...]:
-        """Regions that would give back devices and have none: nothing would change."""
-        asked = {reclaim.region for reclaim in self.reclaims if reclaim.devices}
-        summaries = ((region, members[region].summary) for region in sorted(asked))
+    def regions_without_devices(self, members: Mapping[str, Member]) -> tuple[str, ...]:
+        """Return the regions from which devices are reclaimed although they have none."""
+        reclaimed = {reclaim.region for reclaim in self.reclaims if reclaim.devices}
+        summaries = ((region, members[region].summary) for region in sorted(reclaimed))
         return tuple(r for r, s in summaries if s and not any(c.max_devices for c in s.classes))
 
     def members(self, real: Mapping[str, Member]) -> dict[str, Member]:
-        """The members as they would be."""
-        supposed = dict(real)
+        """Return the members with the reclaims applied to their summaries."""
+        members = dict(real)
         for reclaim in self.reclaims:
-            member = supposed.get(reclaim.region)
+            member = members.get(reclaim.region)
             if member is not None and member.summary is not None:
-                summary = _without(member.summary, reclaim)
-                supposed[reclaim.region] = changed(member, summary=summary)
-        return supposed
+                summary = _after_reclaim(member.summary, reclaim)
+                members[reclaim.region] = changed(member, summary=summary)
+        return members
 
 
-NOTHING = WhatIf()
+NO_WHAT_IF = WhatIf()
 
 
-def _without(summary: Summary, taken: Quantity) -> Summary:
-    """What a region would tell after its owner took so much: what is free first.
+def _after_reclaim(summary: Summary, taken: Quantity) -> Summary:
+    """Return a summary after a reclaim, which takes free resources first.
 
-    Nodes without devices give before others. An owner's scheduler may choose otherwise; what is
-    left in whole blocks is at most this.
+    Nodes without devices are used first. The owner's scheduler may choose differently, so the
+    remaining device blocks are an upper bound.
     """
-    classes, wanted = list(summary.classes), taken
+    classes, outstanding = list(summary.classes), taken
     for at, c in sorted(enumerate(summary.classes), key=lambda item: item[1].max_devices):
         free = Quantity(cpu=c.free_cpu, memory=c.free_memory, devices=_devices(c.free_blocks))
-        left, wanted = free.minus(wanted), wanted.minus(free)
+        left, outstanding = free.minus(outstanding), outstanding.minus(free)
         classes[at] = changed(
             c,
             free_cpu=left.cpu,
             free_memory=left.memory,
-            free_blocks=_broken(c.free_blocks, free.devices - left.devices),
+            free_blocks=_remove_devices(c.free_blocks, free.devices - left.devices),
         )
-    terms = summary.lending and _lending_less(summary.lending, taken)
+    terms = summary.lending and _lending_after_reclaim(summary.lending, taken)
     return changed(summary, classes=tuple(classes), lending=terms)
 
 
-def _lending_less(terms: LendingTerms, taken: Quantity) -> LendingTerms:
+def _lending_after_reclaim(terms: LendingTerms, taken: Quantity) -> LendingTerms:
     lent = Quantity(cpu=terms.left_cpu, memory=terms.left_memory, devices=terms.left_devices)
     left = lent.minus(taken)
     return changed(terms, left_cpu=left.cpu, left_memory=left.memory, left_devices=left.devices)
@@ -79,9 +79,9 @@ def _devices(blocks: Mapping[int, int]) -> int:
     return sum(size * nodes for size, nodes in blocks.items())
 
 
-def _broken(blocks: Mapping[int, int], devices: int) -> dict[int, int]:
-    """The free blocks after so many of their devices were taken, from the smallest first."""
-    assert 0 <= devices <= _devices(blocks), "more is taken than there is"
+def _remove_devices(blocks: Mapping[int, int], devices: int) -> dict[int, int]:
+    """Return the free blocks after removing `devices` devices, smallest blocks first."""
+    assert 0 <= devices <= _devices(blocks), "not enough free devices"
     left = dict(blocks)
     for size in sorted(filter(None, blocks)):
         whole = min(blocks[size], devices // size)

@@ -1,9 +1,8 @@
-"""Blobs of clients: which project has shown that it has one, and which regions need it now.
+"""Track which projects own a blob and which regions need it. Access control is based on both.
 
-A digest is no secret, so it opens nothing: a project may read a blob, and name it in a task, after
-it has uploaded its bytes; a region while a live task at it needs them. Who uploaded what is
-durable, one row for each (digest, project), in a shard by the digest; it is not kept in memory.
-Must not know where bytes are.
+A digest is not a secret, so knowing it grants no access. A project may read or reference a blob
+after it has uploaded the bytes. A region may read it while one of its live tasks needs it.
+Ownership is stored as one row per digest and project, and is not kept in memory.
 """
 
 from collections.abc import Iterator, Mapping
@@ -20,13 +19,13 @@ from intertie.runtime.effects import Erase, Reserve, Write
 from intertie.values import Value
 
 BLOB = "blob"
-"""Kind of the rows: key `digest/project`, scope the digest, order the project."""
+"""Row kind of owners. The key is `digest/project`, the scope the digest, the order the project."""
 ADOPTED = ("migration", "blob owners", "1")
-"""The unique name (space, name, digest) under which AdoptBlobs happens once."""
+"""The unique name (space, name, digest) that makes `AdoptBlobs` run only once."""
 
 
 class BlobOwner(Value, frozen=True, kw_only=True):
-    """A project that uploaded a blob. `used_ms`: when it last did, or asked for it (UTC ms)."""
+    """A project that uploaded a blob. `used_ms` is its last upload or use (UTC)."""
 
     sha256: str
     project: str
@@ -35,17 +34,17 @@ class BlobOwner(Value, frozen=True, kw_only=True):
 
 
 def blob_shard(sha256: str) -> int:
-    """The shard of a blob's rows."""
+    """Return the shard of a blob's owner rows."""
     return int(sha256[:4], 16) % SHARDS
 
 
 def blob_key(sha256: str, project: str) -> str:
-    """The key of one row."""
+    """Return the key of an owner row."""
     return f"{sha256}/{project}"
 
 
 def blobs_of(spec: TaskSpec) -> Iterator[tuple[str, str, int]]:
-    """The blobs that a spec names: field, digest, size (0 = not said)."""
+    """Yield the field, digest and size (0 if not given) of each blob that a spec references."""
     if spec.run.function:
         yield "run.function", spec.run.function, 0
     for number, ref in enumerate(spec.run.files):
@@ -56,7 +55,7 @@ def blobs_of(spec: TaskSpec) -> Iterator[tuple[str, str, int]]:
 
 
 def digests_of(spec: TaskSpec) -> set[str]:
-    """The digests of the blobs that a spec names."""
+    """Return the digests of the blobs that a spec references."""
     digests = {ref.sha256 for ref in spec.run.files if ref.is_file}
     digests.update(digest_of(item) for _, item in items_of(spec))
     if spec.run.function:
@@ -65,9 +64,9 @@ def digests_of(spec: TaskSpec) -> set[str]:
 
 
 class BlobUsage:
-    """Which blobs live tasks need, counted by region ("" = tasks that have none yet).
+    """Reference counts of blobs by region. Tasks without a region count under "".
 
-    `classified`: of which live tasks a blob is data that has a class.
+    `classified` maps each blob that has a data class to the IDs of the live tasks that use it.
     """
 
     def __init__(self) -> None:
@@ -75,15 +74,15 @@ class BlobUsage:
         self.classified: dict[str, set[str]] = {}
 
     def __contains__(self, sha256: str) -> bool:
-        """Whether a live task needs it, wherever it is."""
+        """Return whether any live task needs the blob."""
         return sha256 in self._counts
 
     def is_needed_at(self, region: str, sha256: str) -> bool:
-        """Whether a live task at a region needs it."""
+        """Return whether a live task at the region needs the blob."""
         return region in self._counts.get(sha256, ())
 
     def counts(self) -> Mapping[str, Mapping[str, int]]:
-        """How many tasks need each blob, by region."""
+        """Return the number of tasks by digest and region."""
         return self._counts
 
     def on_task_change(self, before: Task | None, task: Task) -> None:
@@ -112,7 +111,7 @@ class BlobUsage:
     def _count(self, sha256: str, region: str, delta: int) -> None:
         regions = self._counts.setdefault(sha256, {})
         count = regions.get(region, 0) + delta
-        assert count >= 0, "more ends than needs"
+        assert count >= 0, "negative reference count"
         if count:
             regions[region] = count
             return

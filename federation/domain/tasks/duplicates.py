@@ -21,7 +21,7 @@ def duplicate_class(task: Task, router: Router, now: Now) -> SchedulingClass:
     spec, run = spec_of(task), task.run
     assert run is not None, "a duplicate needs a first run"
     if spec.budget is not None:
-        first = router.quoted(router.classes.of_task(task), run.region, run.variant, now)
+        first = router.quote_at(router.classes.of_task(task), run.region, run.variant, now)
         budget = Budget(
             total=_subtract(spec.budget.total, first.total),
             per_hour=_subtract(spec.budget.per_hour, first.per_hour),

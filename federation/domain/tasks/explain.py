@@ -4,7 +4,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry, membership_error
 from federation.domain.regions.unreachable import reschedule_at_ns
-from federation.domain.routing.decisions import differences, since_then
+from federation.domain.routing.decisions import changed_inputs, replay_differences
 from federation.domain.routing.remedies import remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.tasks.admission import unknown_region_warnings
@@ -92,8 +92,10 @@ class Explainer:
             chosen=next((run.region for run in runs), ""),
             state=task.state,
             decision=decision,
-            differences=differences(decision),
-            changed_inputs=since_then(decision, self._fleet.members, self._router.inputs()),
+            differences=replay_differences(decision),
+            changed_inputs=changed_inputs(
+                decision, self._fleet.members, self._router.input_revisions()
+            ),
         )
 
     def _duplicate_wait(self, task: Task, run: Run) -> Wait:

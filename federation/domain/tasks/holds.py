@@ -1,8 +1,8 @@
-"""When a task is not tried again by itself, and what a person is told.
+"""Decide when automatic retries stop and a task becomes HELD, and explain why.
 
-HELD is for what another try, or a change that a person can make, may heal: attempts that are used
-up by faults of places, and one failure that comes back wherever the task runs. What the program
-does wrong by itself ends FAILED at once (`lifecycle.RETRIED`). Must not move tasks.
+A task is held if infrastructure failures have used up its attempts, or if the same failure repeats
+on different nodes. A manual retry or change may fix both. Errors in the program itself make the
+task FAILED at once (see `lifecycle.RETRYABLE_FAILURES`).
 """
 
 from intertie.failure.blame import repeated_signature
@@ -12,25 +12,27 @@ from intertie.model.states import FailureClass
 from intertie.model.task import Task
 
 MAX_LISTED_FAILURES = 8
-"""Failures that an explanation names: the newest."""
+"""An explanation lists at most this many of the newest failures."""
 
 
 def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held | None:
-    """Why a task whose run has just failed is not tried again; None if it may be.
+    """Return why a task whose run has just failed must be held, or None to retry it.
 
     Args:
-        task: with all its runs, and with the attempts that count.
-        failure: the class of the last failure, None if the run was lost.
-        now_ms: the time.
+        task: The task, with the failed run and the updated number of attempts.
+        failure: The class of the last failure, or None if the run was lost.
+        now_ms: The current time (UTC).
     """
-    assert task.spec is not None, "a live task holds its spec"
-    assert task.run is not None, "a task is held for what its runs met"
+    assert task.spec is not None, "a live task has its spec"
+    assert task.run is not None, "a held task has had a run"
     failures = failures_of(task)
     signature = repeated_signature(failures)
     max_attempts = task.spec.tolerance.max_attempts
     if signature:
         locations = sorted({format_location(f) for f in failures if f.signature == signature})
-        reason = f"it fails alike wherever it runs, so it is the task: {signature} on "
+        reason = (
+            f"it fails the same way on different nodes, so the cause is the task: {signature} on "
+        )
         reason += ", ".join(locations)
     elif task.attempts >= max_attempts:
         reason = (
@@ -49,21 +51,21 @@ def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held
 
 
 def failures_of(task: Task) -> tuple[Failure, ...]:
-    """What failed since the task was submitted, or since a person last had it tried again."""
-    assert task.retried_run <= task.epoch.n, "a person has tried again what was run"
+    """Return the failures since the submission or the last manual retry."""
+    assert task.retried_run <= task.epoch.n, "a retry refers to an existing run"
     counted = (run for run in task.runs if run.n > task.retried_run)
     return tuple(failure for run in counted for failure in run.failures)
 
 
 def format_hold(held: Held) -> str:
-    """The explanation in one line."""
+    """Format the reason and remedy of a hold as one line."""
     last = held.failures[-1:]
     last_failure = "".join(f"; last: {_format_failure(failure)}" for failure in last)
     return f"{held.reason}{last_failure}. To have it run: {held.remedy}, then retry it."
 
 
 def format_location(failure: Failure) -> str:
-    """Where it failed, for people."""
+    """Format the region and node of a failure."""
     return f"{failure.region}/{failure.node}" if failure.node else failure.region
 
 

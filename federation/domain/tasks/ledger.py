@@ -328,13 +328,13 @@ class Ledger:
     def settle(
         self, reservation: Reservation, now: Now, *, run_ms: int | None, retroactive: bool
     ) -> None:
-        """Fix for good what an ended run may be billed, and release the remaining money.
+        """Set the final billable time of an ended run, and release the remaining money.
 
         Args:
-            reservation: the run's open reservation.
-            now: when the federation learned of the end.
-            run_ms: the run time that its region reported, if it did.
-            retroactive: whether to grant time beyond the last renewal, if no total limits it.
+            reservation: The run's open reservation.
+            now: When the federation learned of the end.
+            run_ms: The run time that the region reported, if it did.
+            retroactive: Whether to grant time beyond the last renewal, if no total limits it.
         """
         billable_ms = reservation.observed_ms(now)
         if reservation.limited or not retroactive:

@@ -1,8 +1,8 @@
-"""How one task moves: pure functions from a task and what happened to the changed task.
+"""Task transitions: pure functions that take a task and an event, and return the changed task.
 
-Each returns the new `Task` (with its run replaced or added) and never touches anything else; the
-core turns the difference into writes, log entries and messages. The table of allowed moves is in
-`intertie.model.states`.
+`TaskStore.update` stores the result. `intertie.model.states` lists the allowed transitions. A
+task's last run is its primary run, which determines its state and region. With `on_disconnect:
+duplicate`, the run before it may also be live.
 """
 
 from federation.domain.tasks import holds
@@ -24,7 +24,7 @@ from intertie.model.validate.limits import MAX_ATTEMPTS
 from intertie.values import changed
 
 _MAX_CHECKPOINT_STEP = 1 << 52
-"""The next region's nodes count on from the step, and it disconnects a node that reaches 2**53."""
+"""Nodes continue counting from this step, and a region disconnects a node that reaches 2**53."""
 
 RETRYABLE_FAILURES = frozenset(
     {
@@ -37,9 +37,7 @@ RETRYABLE_FAILURES = frozenset(
         FailureClass.UNKNOWN,
     }
 )
-"""Failures that another node may not have. The others (USER, OOM_HOST, TIME_LIMIT) would only
-repeat.
-"""
+"""Failures that may not occur on another node. USER, OOM_HOST and TIME_LIMIT would repeat."""
 
 UNCOUNTED_OUTCOMES = frozenset(
     {Outcome.EVICTED, Outcome.RECLAIMED, Outcome.PREEMPTED, Outcome.REJECTED}
@@ -47,7 +45,7 @@ UNCOUNTED_OUTCOMES = frozenset(
 """Outcomes that do not count as an attempt of the task."""
 
 MAX_RUNS = 32
-"""Runs that a task remembers: the newest."""
+"""A task keeps this many of its newest runs."""
 
 LIVE_STATE: dict[RunState, TaskState] = {
     RunState.ASSIGNED: TaskState.ASSIGNED,
@@ -66,12 +64,12 @@ def spec_of(task: Task) -> TaskSpec:
 
 
 def is_movable(task: Task) -> bool:
-    """Return whether the task has `on_disconnect: move`, so its run stops when its lease expires."""
+    """Return whether the task has `on_disconnect: move`, so its run stops with its lease."""
     return spec_of(task).tolerance.on_disconnect is OnDisconnect.MOVE
 
 
 def transition(task: Task, state: TaskState, now_ms: int, **changes: object) -> Task:
-    """The task in another (or the same) state, with further changes and a new version."""
+    """Return the next version of a task, in `state` and with further field changes."""
     if state is not task.state:
         check_task(task.state, state)
     ended_ms = now_ms if state.name in {"SUCCEEDED", "FAILED", "CANCELLED"} else task.ended_ms
@@ -88,16 +86,16 @@ def transition(task: Task, state: TaskState, now_ms: int, **changes: object) -> 
 def assign(
     task: Task, region: str, jurisdiction: str, variant: int, now_ms: int, generation: int = 1
 ) -> Task:
-    """The task with a new run under the next epoch. Commit before it is sent."""
+    """Add a run with the next epoch. The result must be committed before the run is sent."""
     if task.state is not TaskState.PENDING:
-        assert needs_duplicate(task), "one owner at a time: only a waiting task is assigned"
+        assert needs_duplicate(task), "only a pending task or a duplicate can be assigned"
     elif task.run is not None:
-        assert task.run.state is RunState.ENDED, "the run before has not ended"
-    assert task.duplicate_run is None, "never a third run"
+        assert task.run.state is RunState.ENDED, "the previous run has not ended"
+    assert task.duplicate_run is None, "a task has at most two live runs"
     epoch = task.epoch.next()
-    if generation > epoch.generation:  # beyond all that was given before a restore
+    if generation > epoch.generation:  # Exceed every epoch issued before a restore.
         epoch = Epoch(generation, epoch.n)
-    assert epoch > task.epoch, "epochs grow (I5)"
+    assert epoch > task.epoch, "epochs must increase (I5)"
     run = Run(
         n=epoch.n,
         token=Token(epoch, 0),
@@ -118,8 +116,8 @@ def assign(
 
 
 def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
-    """The task of a restored store with a run that it was given after the copy was made."""
-    assert run.token.epoch > task.epoch, "epochs grow (I5)"
+    """Add a run that was assigned after the restored backup was taken, superseding all others."""
+    assert run.token.epoch > task.epoch, "epochs must increase (I5)"
     if task.state is TaskState.HELD:
         task = retry(task, now_ms)
     superseded = {
@@ -127,7 +125,7 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
         "outcome": Outcome.SUPERSEDED,
         "ended_ms": run.assigned_ms,
         "cause": "federation",
-        "message": f"run {run.n} followed it after the restored copy was made",
+        "message": f"run {run.n} replaced it after the restored backup was taken",
         "wait": None,
     }
     runs = [r if r.state is RunState.ENDED else changed(r, **superseded) for r in task.runs]
@@ -143,25 +141,25 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
 
 
 def with_grant(task: Task, grant_sha256: str) -> Task:
-    """The task whose newest run cites this grant."""
+    """Set the grant digest of the primary run."""
     return changed(
         task, runs=(*task.runs[:-1], changed(_primary_run(task), grant_sha256=grant_sha256))
     )
 
 
 def with_decision(task: Task, decision: str) -> Task:
-    """The task whose newest run names the decision that sent it there."""
+    """Set the ID of the routing decision of the primary run."""
     return changed(task, runs=(*task.runs[:-1], changed(_primary_run(task), decision=decision)))
 
 
 def confirm_run(task: Task, state: RunState, now_ms: int) -> Task:
-    """The task of unknown state after its region's digest named its run as live."""
-    assert task.state is TaskState.UNKNOWN, "only an unknown state is found out by a digest"
+    """Resolve an UNKNOWN task whose run appears as live in its region's inventory."""
+    assert task.state is TaskState.UNKNOWN, "the task is not UNKNOWN"
     return transition(task, LIVE_STATE[state], now_ms)
 
 
 def apply_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
-    """The task after its region's word on the present run that is not its end."""
+    """Apply an update of the primary run that does not end it."""
     run = _merge_update(_primary_run(task), update)
     state = task.state if task.state is TaskState.CANCELLING else LIVE_STATE[update.state]
     return transition(
@@ -175,8 +173,8 @@ def apply_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
 
 
 def apply_duplicate_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
-    """The same for the run beside it, which changes neither state nor region of the task."""
-    assert task.duplicate_run is not None, "an update of a run that is over"
+    """Apply an update of the other live run. The task's state and region do not change."""
+    assert task.duplicate_run is not None, "the task has no second live run"
     runs = (*task.runs[:-2], _merge_update(task.duplicate_run, update), task.runs[-1])
     return transition(
         task, task.state, now_ms, runs=runs, checkpoint=_newest_checkpoint(task, update)
@@ -184,9 +182,9 @@ def apply_duplicate_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
 
 
 def end_run(task: Task, update: RunUpdate, now_ms: int) -> Task:
-    """The task after the end of its present run: final, waiting, or going on by its other run."""
-    assert update.state is RunState.ENDED, "an update that is no end"
-    assert update.outcome is not None, "an end without an outcome"
+    """End the primary run. The task becomes final, waits again, or continues with its other run."""
+    assert update.state is RunState.ENDED, "the update does not end the run"
+    assert update.outcome is not None, "an ended run has an outcome"
     run = _merge_update(_primary_run(task), update)
     # Each placement inside the region is an attempt; the first was counted with the assignment.
     # The region chooses the number, so it is capped to keep the sum within the API's 32 bits.
@@ -203,9 +201,7 @@ def end_run(task: Task, update: RunUpdate, now_ms: int) -> Task:
 
 
 def lose_run(task: Task, now_ms: int, message: str, attestation: Attestation | None = None) -> Task:
-    """The task after its run was given up: the region is silent and every lease is over, or
-    somebody vouched that no process of it lives.
-    """
+    """End the primary run as LOST, after its leases have expired or it was force-fenced."""
     before = _primary_run(task)
     assert before.state is not RunState.ENDED, "a run that ended cannot be lost"
     failure = Failure(
@@ -227,8 +223,8 @@ def lose_run(task: Task, now_ms: int, message: str, attestation: Attestation | N
 
 
 def reject_run(task: Task, reason: str, message: str, now_ms: int) -> Task:
-    """The task after its region refused the assignment: it waits again, and remembers."""
-    assert _primary_run(task).state is not RunState.ENDED, "a run that ended cannot be refused"
+    """End the primary run as REJECTED by its region. This does not count as an attempt."""
+    assert _primary_run(task).state is not RunState.ENDED, "an ended run cannot be rejected"
     run = changed(
         _primary_run(task),
         state=RunState.ENDED,
@@ -255,12 +251,12 @@ def fail_for_budget(task: Task, message: str, now_ms: int) -> Task:
 
 
 def exclude_region(task: Task, region: str) -> Task:
-    """The waiting task, not to be sent to this region again unless a person says so."""
+    """Exclude a region for this task, until a manual retry clears the exclusions."""
     return changed(task, excluded=tuple(sorted({*task.excluded, region})))
 
 
 def exclude_nodes(task: Task, region: str, update: RunUpdate, now_ms: int) -> Task:
-    """The task after the late word of a run that was given up: its nodes are shunned as well."""
+    """Add the node exclusions from a late update to a run that has already ended."""
     runs = tuple(
         changed(run, excluded=tuple(sorted({*run.excluded, *update.excluded})))
         if (run.region, run.token.epoch) == (region, update.token.epoch)
@@ -271,9 +267,10 @@ def exclude_nodes(task: Task, region: str, update: RunUpdate, now_ms: int) -> Ta
 
 
 def needs_duplicate(task: Task) -> bool:
-    """Whether a second run is to be started beside one that may have died (`duplicate`).
+    """Return whether a `duplicate` task should get a second run.
 
-    Its region is unreachable, or says that its node is. Never a third; and each is an attempt.
+    That is the case if the region or node of its only run is unreachable and it has an attempt
+    left.
     """
     run, tolerance = task.run, spec_of(task).tolerance
     if tolerance.on_disconnect is not OnDisconnect.DUPLICATE or run is None or not task.region:
@@ -286,14 +283,14 @@ def needs_duplicate(task: Task) -> bool:
 
 
 def with_primary_run(task: Task, run: Run) -> Task:
-    """The task as told by this one of its runs."""
+    """Return the task with `run`, one of its live runs, as the primary run."""
     return task if run is task.run else swap_runs(task)
 
 
 def swap_runs(task: Task) -> Task:
-    """The same task as told by its other run: either of the two may end it."""
+    """Make the other live run the primary one. Either run can end the task."""
     other = task.duplicate_run
-    assert other is not None, "a task with one run is told by that"
+    assert other is not None, "the task has no second live run"
     is_cancelling = task.state is TaskState.CANCELLING
     return changed(
         task,
@@ -304,16 +301,16 @@ def swap_runs(task: Task) -> Task:
 
 
 def _continue_with_other_run(task: Task, now_ms: int, changes: dict[str, object]) -> Task:
-    """The task after one of its two runs ended without a result: the other is all that it has."""
+    """Continue with the other run after the primary one ended without a result."""
     after = swap_runs(changed(task, **changes))
     changes |= {"runs": after.runs, "region": after.region, "exit_code": None}
     return transition(task, after.state, now_ms, **changes)
 
 
 def _finish(task: Task, state: TaskState, now_ms: int, changes: dict[str, object]) -> Task:
-    """The task with its result, which is the first: a run beside it is superseded."""
+    """Make the task final with its first result, and mark its other run as superseded."""
     after = transition(task, state, now_ms, **changes)
-    assert after.is_final, "a result is the last word (I3)"
+    assert after.is_final, "a result must be final (I3)"
     other = after.duplicate_run
     if other is None:
         return after
@@ -343,12 +340,12 @@ def _after_end(
             return _continue_with_other_run(task, now_ms, changes)
         return transition(task, TaskState.CANCELLED, now_ms, **changes)
     attempts = task.attempts - (1 if outcome in UNCOUNTED_OUTCOMES else 0)
-    assert attempts >= 0, "more taken back than tried"
+    assert attempts >= 0, "negative number of attempts"
     changes["attempts"] = attempts
     deadline = spec_of(task).tolerance.deadline
     is_late = bool(deadline) and now_ms >= task.created_ms + deadline
     if outcome is Outcome.TIMED_OUT and is_late and task.duplicate_run is not None:
-        # The deadline is that of both runs: the other may have ended before it, unheard as yet.
+        # Both runs share the deadline. The other may have finished in time without reporting yet.
         return _continue_with_other_run(task, now_ms, changes)
     if outcome is Outcome.TIMED_OUT:
         changes["failure_class"] = FailureClass.TIME_LIMIT
@@ -369,8 +366,8 @@ def _after_end(
 
 
 def retry(task: Task, now_ms: int) -> Task:
-    """The held or failed task after a retry: with all its attempts, and its exclusions."""
-    assert task.state in (TaskState.HELD, TaskState.FAILED), "only a stopped task is retried"
+    """Make a held or failed task pending again. Its attempts are reset; its exclusions stay."""
+    assert task.state in (TaskState.HELD, TaskState.FAILED), "only a held or failed task is retried"
     return transition(
         changed(task, state=TaskState.PENDING, region="", ended_ms=0),
         TaskState.PENDING,
@@ -386,8 +383,8 @@ def retry(task: Task, now_ms: int) -> Task:
 
 
 def clear_exclusions(task: Task, now_ms: int) -> Task:
-    """The waiting task as a person has it tried where it was excluded."""
-    assert task.state is TaskState.PENDING, "exclusions that a region holds are not lifted"
+    """Clear the region and node exclusions of a pending task."""
+    assert task.state is TaskState.PENDING, "an assigned task keeps its exclusions"
     runs = tuple(changed(run, excluded=()) for run in task.runs)
     return transition(task, task.state, now_ms, excluded=(), runs=runs, backoff=0)
 
@@ -399,8 +396,8 @@ def _primary_run(task: Task) -> Run:
 
 
 def _merge_update(run: Run, update: RunUpdate) -> Run:
-    """The run with all that the update says; the update is the whole state at its region."""
-    assert run.token.epoch == update.token.epoch, "an update of another run"
+    """Copy an update, which holds the run's full state at its region, into the run."""
+    assert run.token.epoch == update.token.epoch, "the update belongs to another run"
     return changed(
         run,
         token=update.token,
@@ -431,7 +428,7 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
 
 
 def _failures(run: Run, update: RunUpdate) -> tuple[Failure, ...]:
-    """What the region says that failed; of one that does not say, that its run did."""
+    """Return the reported failures. If a failed run reports none, derive one from its outcome."""
     failures = update.failures
     if not failures and update.outcome in (Outcome.FAILED, Outcome.LOST):
         failures = (
@@ -446,7 +443,7 @@ def _failures(run: Run, update: RunUpdate) -> tuple[Failure, ...]:
 
 
 def _newest_checkpoint(task: Task, update: RunUpdate) -> CheckpointRef | None:
-    """The committed checkpoint across epochs: a newer token wins, then a higher step (I4)."""
+    """Return the newest checkpoint across epochs: by token first, then by step (I4)."""
     new, old = update.checkpoint, task.checkpoint
     if new is None or new.step > _MAX_CHECKPOINT_STEP:
         return old

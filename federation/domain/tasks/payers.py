@@ -1,9 +1,9 @@
-"""One name, one payer: no project is called as a region is.
+"""Keep the names of projects and regions distinct.
 
-Usage says who pays by name alone, and a region pays for its own work under its id, which is never
-priced (metering.md). Were there a project of that name, its tasks there would be free and the
-region's records its own to read. So whichever of the two comes second is refused; the projects that
-ever had a task are durable for it. Must not decide anything else.
+Usage records identify the payer by name only, and a region's own work is recorded under its ID and
+is free (docs/billing.md). A project with the same name would run there for free and could read the
+region's records. So the second to use a name is rejected, and every project that has ever submitted
+a task is stored.
 """
 
 from collections.abc import Callable, Container
@@ -13,32 +13,37 @@ from intertie.values import Value
 
 
 class ProjectRecord(Value, frozen=True, kw_only=True):
-    """A project that submitted a task. Since when, in UTC ms."""
+    """A project that has submitted a task. `since_ms` is the time of the first one (UTC)."""
 
     id: str
     since_ms: int = 0
 
 
 def project_name_error(project: str, regions: Container[str]) -> IntertieError | None:
-    """Why a project may not submit: a region has its name."""
+    """Return an error if a region has the project's name."""
     if project not in regions:
         return None
     return error(
         Reason.PERMISSION_DENIED,
-        f"The project {project} has the name of the region {project}: "
-        "usage could not tell who pays.",
+        (
+            f"The project {project} has the name of the region {project}: usage records could not "
+            "identify the payer."
+        ),
         remedy="Use certificates of a project with another name.",
         metadata={"project": project, "region": project},
     )
 
 
 def region_name_error(region: str, is_project: Callable[[str], bool]) -> IntertieError | None:
-    """Why a region may not attach: a project has its name."""
+    """Return an error if a project has the region's name."""
     if not is_project(region):
         return None
     return error(
         Reason.PERMISSION_DENIED,
-        f"The region {region} has the name of the project {region}: usage could not tell who pays.",
+        (
+            f"The region {region} has the name of the project {region}: usage records could not "
+            "identify the payer."
+        ),
         remedy="Join under another region id.",
         metadata={"project": region, "region": region},
     )

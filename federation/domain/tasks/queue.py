@@ -1,8 +1,7 @@
-"""Tasks that wait for a region, grouped by what they ask for.
+"""The queue of tasks that wait for a region, grouped by scheduling class.
 
-Tasks with the same demand share one candidate set and one round of offers (routing.md). A round
-asks one or two regions, waits for their offers, and hands out as many tasks as they take. A task
-that was sent back waits apart until its time has come, then joins its class.
+Each class is a FIFO queue with at most one open offer round (docs/routing.md). A delayed task waits
+outside its class until it is due.
 """
 
 import heapq
@@ -10,7 +9,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from federation.domain.routing.router import Drawn
+from federation.domain.routing.router import RegionSample
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.federation_session import Offer
 from intertie.model.states import WaitReason
@@ -18,41 +17,44 @@ from intertie.model.task import Wait
 from intertie.values import Value, changed
 
 NEVER = 2**62
-"""The `due_ns` of a task that waits apart until it is taken back."""
+"""The `due_ns` of a task that stays delayed until it is requeued."""
 
 
 @dataclass(slots=True)
 class OfferRound:
-    """Offers asked of some regions for one class of tasks. `until_ns` ends the wait.
+    """A request for offers from some regions for one class. It times out at `until_ns`.
 
-    `preferred`: only regions that the class prefers were asked. `is_overdue`: nobody answered in
-    time, so the first offer that comes ends it.
+    `preferred` means that only preferred regions were asked. `is_overdue` means that no region
+    answered in time, so the first offer closes the round.
     """
 
     id: str
     regions: tuple[str, ...]
     until_ns: int
-    sample: Drawn
+    sample: RegionSample
     preferred: bool = False
     is_overdue: bool = False
     offers: dict[str, Offer] = field(default_factory=dict)
 
     @property
     def is_complete(self) -> bool:
-        """Whether all have answered."""
+        """Whether all regions have answered."""
         return len(self.offers) == len(self.regions)
 
 
 @dataclass(slots=True)
 class ClassQueue:
-    """The tasks of one class in the order of their arrival, and how their search goes.
+    """The tasks of one class in arrival order, and the state of their routing. Times are boot_ns.
 
-    `tasks` has since when each waits (boot_ns): wall clocks may step.
-    `due_ns` is when the next round may start; `empty_rounds` counts rounds in a row that got
-    nothing. `min_due_ns` is before when no news lets it look again: regions tell some every moment.
-    `preferred_empty_since_ns` is since when the regions that it prefers give it nothing, 0 = they
-    do. `explain` finds out the reason and the detail of `wait`, for most searches are never asked
-    about.
+    Attributes:
+        tasks: When each task entered the queue, by task ID.
+        due_ns: When the next round may start.
+        min_due_ns: The earliest time to which `TaskQueue.wake` may move `due_ns`. Summaries arrive
+            constantly, so waking must be limited.
+        empty_rounds: The number of consecutive rounds that assigned nothing.
+        preferred_empty_since_ns: Since when the preferred regions have offered nothing, or 0.
+        wait: Why the tasks wait.
+        explain: Computes the reason and detail of `wait` on demand, because few are ever read.
     """
 
     scheduling_class: SchedulingClass
@@ -67,7 +69,7 @@ class ClassQueue:
 
 
 class DelayedTask(Value, frozen=True):
-    """A task that waits apart, until when, and what readers are told."""
+    """The class of a delayed task, when it joins that class (boot_ns), and why it waits."""
 
     scheduling_class: SchedulingClass
     due_ns: int
@@ -75,7 +77,7 @@ class DelayedTask(Value, frozen=True):
 
 
 class TaskQueue:
-    """All classes."""
+    """The class queues and the delayed tasks. Tasks are identified by ID."""
 
     def __init__(self) -> None:
         self._classes: dict[SchedulingClass, ClassQueue] = {}
@@ -84,8 +86,8 @@ class TaskQueue:
         self._due: list[tuple[int, str]] = []
 
     def add(self, task: str, scheduling_class: SchedulingClass, now_ns: int) -> None:
-        """A task waits from now on; a round of its class is due, if none has been in vain."""
-        assert task not in self, f"{task} waits already"
+        """Append a task to its class. A round becomes due unless the class is backing off."""
+        assert task not in self, f"{task} is already queued"
         class_queue = self._classes.get(scheduling_class)
         if class_queue is None:
             class_queue = self._classes[scheduling_class] = ClassQueue(
@@ -97,14 +99,14 @@ class TaskQueue:
         self._class_of[task] = class_queue
 
     def add_delayed(self, task: str, delayed: DelayedTask) -> None:
-        """A task was sent back: it joins its class at `back.due_ns`."""
-        assert task not in self, f"{task} waits already"
+        """Add a task that joins its class at `delayed.due_ns`."""
+        assert task not in self, f"{task} is already queued"
         self._delayed[task] = delayed
         if delayed.due_ns != NEVER:
             heapq.heappush(self._due, (delayed.due_ns, task))
 
     def release_due(self, now_ns: int) -> None:
-        """Let those join whose time has come."""
+        """Move the delayed tasks that are due into their classes."""
         while self._due and self._due[0][0] <= now_ns:
             due_ns, task = heapq.heappop(self._due)
             delayed = self._delayed.get(task)
@@ -113,7 +115,7 @@ class TaskQueue:
                 self.add(task, delayed.scheduling_class, now_ns)
 
     def pop(self, task: str) -> SchedulingClass:
-        """A task that waits does so no more: what it asks for."""
+        """Remove a queued task and return its class."""
         scheduling_class = (
             self._delayed[task].scheduling_class
             if task in self._delayed
@@ -123,7 +125,7 @@ class TaskQueue:
         return scheduling_class
 
     def remove(self, task: str) -> None:
-        """A task waits no more."""
+        """Remove a task if it is queued."""
         self._delayed.pop(task, None)
         class_queue = self._class_of.pop(task, None)
         if class_queue is None:
@@ -132,11 +134,11 @@ class TaskQueue:
         if not class_queue.tasks and class_queue.round is None:
             del self._classes[class_queue.scheduling_class]
 
-    def __contains__(self, task: str) -> bool:
+    def __contains__(self, task: object) -> bool:
         return task in self._class_of or task in self._delayed
 
     def wait_of(self, task: str) -> Wait | None:
-        """Why a task waits, as far as it is known here."""
+        """Return why a queued task waits, or None if there is no reason yet."""
         delayed = self._delayed.get(task)
         if delayed is not None:
             return delayed.wait
@@ -152,24 +154,24 @@ class TaskQueue:
         return class_queue.wait
 
     def classes(self) -> list[ClassQueue]:
-        """All classes that have tasks or a round."""
+        """Return all classes that have tasks or an open round."""
         return list(self._classes.values())
 
     def end_round(self, class_queue: ClassQueue) -> None:
-        """A round is over."""
-        assert class_queue.round is not None, "a round that ends has begun"
+        """Clear the round of a class, and drop the class if it is empty."""
+        assert class_queue.round is not None, "the class has no open round"
         class_queue.round = None
         if not class_queue.tasks:
             self._classes.pop(class_queue.scheduling_class, None)
 
     def wake(self, now_ns: int) -> None:
-        """Something became free or joined: classes may try at once that have not just tried."""
+        """Shorten the backoff of all classes, because resources may have become available."""
         for class_queue in self._classes.values():
             class_queue.due_ns = min(class_queue.due_ns, max(now_ns, class_queue.min_due_ns))
 
     @property
     def deadline(self) -> int | None:
-        """When the next class is due, as boot_ns."""
+        """When the next round starts or times out, or a delayed task is due (boot_ns)."""
         due_times = [w.round.until_ns if w.round else w.due_ns for w in self._classes.values()]
         if self._due:
             due_times.append(self._due[0][0])

@@ -140,7 +140,7 @@ async def test_restored_store_is_detected_at_startup_without_regions(
     replica = await harness.start()
     refused = await refusal_of(harness.tasks(replica.address).CreateTask(make_create(2)))
     assert refused.reason is Reason.STORE_BEHIND
-    assert "etcd was given the mark 1/" in refused.message
+    assert "etcd has the mark 1/" in refused.message
     await replica.stop()
     started = await restore(replica.config, "the disk died")
     assert started.number == 2
@@ -191,7 +191,7 @@ async def test_circuit_breaker_opens_during_an_etcd_outage(
 
     async def is_frozen() -> bool:
         status = await regions.GetCircuitBreaker(region_pb.GetCircuitBreakerRequest())
-        assert not status.is_open or status.reason == "etcd does not answer us"
+        assert not status.is_open or status.reason == "etcd is unreachable from this replica"
         return bool(status.is_open)
 
     etcd.nodes[0].kill()

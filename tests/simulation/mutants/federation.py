@@ -2,8 +2,8 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
-_REGIONS = "federation.domain.regions.sessions"
-_CORE = "federation.domain.core:FederationCore"
+_REGIONS = "federation.domain.regions"
+_TASKS = "federation.domain.tasks"
 
 MUTANTS = (
     Mutant(
@@ -26,8 +26,8 @@ MUTANTS = (
             Cut(
                 "intertie.runtime.runtime:Runtime.load",
                 "core = self._make_core(loaded, now)",
-                "core = getattr(self, '_kept', None) or self._make_core(loaded, now); "
-                "self._kept = core",
+                "core = getattr(self, '_stored_candidates', None) or self._make_core(loaded, now); "
+                "self._stored_candidates = core",
             ),
         ),
     ),
@@ -61,8 +61,8 @@ MUTANTS = (
         ("I1",),
         (
             Cut(
-                f"{_CORE}._create",
-                "self.reserve(event, made[0])",
+                f"{_TASKS}.requests:TaskRequests.create",
+                "self._reserve_request_id(event, tasks[0])",
                 "pass",
             ),
         ),
@@ -73,8 +73,8 @@ MUTANTS = (
         ("I14",),
         (
             Cut(
-                f"{_CORE}.change",
-                "self._record(before, after, reason, actor, message)",
+                f"{_TASKS}.store:TaskStore.update",
+                "self.record_event(before, after, reason, message, actor=actor)",
                 "pass",
             ),
         ),
@@ -85,8 +85,8 @@ MUTANTS = (
         ("I1",),
         (
             Cut(
-                f"{_CORE}._write",
-                "self.emit(Write(shard, DONE, task.id, stored, task.project, ord_))",
+                f"{_TASKS}.store:TaskStore._write",
+                "effects.write_with_task(task.id, DONE, task.id, stored, task.project, order)",
                 "pass",
             ),
         ),
@@ -97,9 +97,9 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                f"{_REGIONS}:Regions.move_due",
-                "return max(wanted, core.fleet.lease_expiry_ns(task.region))",
-                "return wanted",
+                f"{_REGIONS}.unreachable:reschedule_at_ns",
+                "return max(requested_ns, fleet.lease_expiry_ns(task.region))",
+                "return requested_ns",
             ),
         ),
     ),
@@ -109,7 +109,7 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                "federation.domain.regions.fleet:Timing.lease_over_ms",
+                "federation.domain.timing:Timing.lease_wait_ms",
                 "return int(lease_ms * (1 + 2 * self.drift)) + self.delta_ms",
                 "return lease_ms // 2",
             ),
@@ -121,8 +121,8 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                "federation.domain.regions.fleet:Fleet.assume_lease_at_start",
-                "self._granted(region, self.started_ns, max(lease_ms, self._timing.lease_ms))",
+                f"{_REGIONS}.fleet:Fleet.assume_lease_at_start",
+                "self._record_lease(region, self.started_ns, max(lease_ms, self._timing.lease_ms))",
                 "self._lease_expiry[region] = self.started_ns",
             ),
         ),
@@ -133,8 +133,8 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                f"{_REGIONS}:is_move",
-                "return task.spec.tolerance.on_disconnect is OnDisconnect.MOVE",
+                f"{_TASKS}.lifecycle:is_movable",
+                "return spec_of(task).tolerance.on_disconnect is OnDisconnect.MOVE",
                 "return True",
             ),
         ),
@@ -145,9 +145,9 @@ MUTANTS = (
         ("OWN", "I2a"),
         (
             Cut(
-                "federation.domain.tasks.lifecycle:needs_duplicate",
-                "is_doubted and task.other is None",
-                "is_doubted",
+                f"{_TASKS}.lifecycle:needs_duplicate",
+                "may_be_dead and task.duplicate_run is None",
+                "may_be_dead",
             ),
         ),
     ),
@@ -157,8 +157,8 @@ MUTANTS = (
         ("I13",),
         (
             Cut(
-                f"{_REGIONS}:Regions._renew",
-                "core.registry.write(changed(core.registry.records[region], lease_ms=lease_ms))",
+                f"{_REGIONS}.leases:Leases.renew",
+                "self._registry.write(changed(record, lease_ms=lease_ms))",
                 "pass",
             ),
         ),
@@ -169,8 +169,8 @@ MUTANTS = (
         ("L3", "I2a"),
         (
             Cut(
-                f"{_REGIONS}:Regions.not_ours",
-                "self._send(region, stop)",
+                f"{_REGIONS}.runs:RunTracker.stop_stale_run",
+                "self._effects.send(region, cancel)",
                 "pass",
             ),
         ),
@@ -181,8 +181,8 @@ MUTANTS = (
         ("L2", "L3", "I13"),
         (
             Cut(
-                f"{_REGIONS}:Regions._ended",
-                "core.change(task, after, reason, region, message)",
+                f"{_REGIONS}.runs:RunTracker._on_end",
+                "self._tasks.update(task, after, reason, message, actor=region)",
                 "pass",
             ),
         ),
@@ -193,8 +193,8 @@ MUTANTS = (
         ("L2",),
         (
             Cut(
-                f"{_REGIONS}:Regions._unknown_to_region",
-                "core.offers.send_again(task, run)",
+                f"{_REGIONS}.inventory:InventoryReconciler._on_unlisted",
+                "self._resend(task, run)",
                 "pass",
             ),
         ),
@@ -205,14 +205,14 @@ MUTANTS = (
         ("I4",),
         (
             Cut(
-                "federation.domain.tasks.lifecycle:_newest_checkpoint",
-                "if new is None or (old is not None and",
-                "if new is None or (old is None and old is not None and",
+                f"{_TASKS}.lifecycle:_newest_checkpoint",
+                "if old is not None and",
+                "if False and",
             ),
             Cut(
-                "federation.domain.regions.sessions:Regions._is_late",
-                "is_late = told < newest.get(update.task, told)",
-                "is_late = False",
+                f"{_REGIONS}.runs:RunTracker._is_out_of_order",
+                "is_stale = position < newest.get(update.task, position)",
+                "is_stale = False",
             ),
         ),
     ),
@@ -222,12 +222,12 @@ MUTANTS = (
         ("OWN", "I10"),
         (
             Cut(
-                "federation.domain.routing.scheduling_class:Demand.__post_init__",
+                "federation.domain.routing.scheduling_class:SchedulingClass.__post_init__",
                 "frozenset((*self.never, *self.excluded))",
                 "frozenset(self.never)",
             ),
             Cut(
-                "federation.domain.routing.offers:Offers._assign",
+                f"{_TASKS}.assignment:Assigner.assign",
                 "assert region not in task.excluded",
                 "assert True",
             ),
@@ -239,7 +239,7 @@ MUTANTS = (
         ("I5", "OWN"),
         (
             Cut(
-                "federation.domain.tasks.lifecycle:assigned",
+                f"{_TASKS}.lifecycle:assign",
                 "assert epoch > task.epoch",
                 "assert [epoch := task.epoch if task.epoch.n else epoch]",
             ),
@@ -249,13 +249,19 @@ MUTANTS = (
         "skip_requeue",
         "A task that a region returns is queued for assignment again",
         ("L1",),
-        (Cut(f"{_CORE}.seek", "self.queue.add_delayed(", "str.format('', "),),
+        (
+            Cut(
+                f"{_TASKS}.enqueuer:Enqueuer._enqueue",
+                "self._queue.add_delayed(task.id, self._backoff(",
+                "str.format('', task.id, self._backoff(",
+            ),
+        ),
     ),
     Mutant(
         "update_finished_task",
         "A task with a final result accepts no further updates",
         ("I3", "I14"),
-        (Cut(f"{_CORE}.change", "del self.tasks[after.id]", "pass"),),
+        (Cut(f"{_TASKS}.store:TaskStore.update", "del self.live[after.id]", "pass"),),
     ),
     Mutant(
         "retry_without_backoff",
@@ -263,14 +269,14 @@ MUTANTS = (
         ("L4",),
         (
             Cut(
-                f"{_REGIONS}:Regions._ended",
-                "after = lifecycle.excluding(after, region)",
+                f"{_REGIONS}.runs:RunTracker._on_end",
+                "after = lifecycle.exclude_region(after, region)",
                 "pass",
             ),
             Cut(
-                f"{_CORE}._sent_back",
-                "min(_BACK_MS << min(task.backoff, _BACK_DOUBLINGS), _BACK_MOST_MS)",
-                "_BACK_MS",
+                f"{_TASKS}.enqueuer:Enqueuer._backoff",
+                "min(_BACKOFF_MS << min(task.backoff, _MAX_DOUBLINGS), _MAX_BACKOFF_MS)",
+                "_BACKOFF_MS",
             ),
         ),
     ),
@@ -278,13 +284,13 @@ MUTANTS = (
         "assign_before_resync",
         "After a restore, a task is assigned only after the regions have resynced",
         ("I2a",),
-        (Cut(f"{_CORE}.seek", "self.recovery.recall.holds(task)", "False"),),
+        (Cut(f"{_TASKS}.enqueuer:Enqueuer._enqueue", "self._resync.blocks(task)", "False"),),
     ),
     Mutant(
         "start_old_generation_run",
         "After a restore, no older run starts until all regions have resynced",
         ("I2a",),
-        (Cut(f"{_REGIONS}:Regions.send_lease", "recovery.recall.min_generation", "0"),),
+        (Cut(f"{_REGIONS}.leases:Leases._send", "self._resync.min_generation", "0"),),
     ),
     Mutant(
         "never_close_circuit_breaker",

@@ -254,7 +254,7 @@ MUTANTS = (
         (
             Cut(
                 "federation.domain.routing.vectorized.candidates:Candidates._allowed",
-                "decide(policy, want, path, day).allowed",
+                "decide(policy, residency, path, day).allowed",
                 "True",
             ),
             Cut(

@@ -55,6 +55,12 @@ MUTANTS = (
         "grant_lease_without_shard",
         "A lease is granted only after a commit that checks the shard's epoch",
         ("I2a", "I13"),
-        (Cut("federation.domain.regions.sessions:Regions._renew", "core.emit(Hold(0))", "pass"),),
+        (
+            Cut(
+                "federation.domain.regions.leases:Leases.renew",
+                "self._effects.require_leadership()",
+                "pass",
+            ),
+        ),
     ),
 )

@@ -1,4 +1,4 @@
-"""Whatever happens in whatever order: the promises that hold for every history."""
+"""Invariants that hold for any order of events."""
 
 from typing import Any
 
@@ -42,7 +42,7 @@ LIVE = [RunState.QUEUED, RunState.STAGING, RunState.STARTING, RunState.RUNNING, 
 
 
 class AnyHistory(RuleBasedStateMachine):
-    """Regions that lie about nothing but answer late, twice, or never."""
+    """Honest regions that answer late, twice or never."""
 
     @initialize()
     def begin(self) -> None:
@@ -56,7 +56,7 @@ class AnyHistory(RuleBasedStateMachine):
         self.runs: list[tuple[str, str, Any]] = []
         self.grants: dict[tuple[str, str], str] = {}
 
-    # --- what may happen -------------------------------------------------------------------------
+    # --- events ---
 
     @rule(
         kind=st.sampled_from(OnDisconnect),
@@ -80,7 +80,7 @@ class AnyHistory(RuleBasedStateMachine):
 
     @rule(region=st.sampled_from(REGIONS))
     def work(self, region: str) -> None:
-        """A region that is well takes what waits, and starts it."""
+        """Let a healthy region accept and start the waiting tasks."""
         if region not in self.harness.sessions:
             self.harness.connect(region)
         self.harness.send_summary(region)
@@ -101,9 +101,11 @@ class AnyHistory(RuleBasedStateMachine):
     @rule(data=st.data(), units=st.integers(0, 3))
     def offer(self, data: st.DataObject, units: int) -> None:
         region = self._region(data)
-        asked = [m for to, m in messages(self.harness.effects[-60:], OfferRequest) if to == region]
-        if asked:
-            request = data.draw(st.sampled_from(asked))
+        requested = [
+            m for to, m in messages(self.harness.effects[-60:], OfferRequest) if to == region
+        ]
+        if requested:
+            request = data.draw(st.sampled_from(requested))
             self.harness.offer(request, region, units=units, units_now=units)
 
     @precondition(lambda self: self.runs and self.harness.sessions)
@@ -145,14 +147,16 @@ class AnyHistory(RuleBasedStateMachine):
     @rule(data=st.data(), state=st.sampled_from([*LIVE, RunState.ENDED]))
     def digest(self, data: st.DataObject, state: RunState) -> None:
         region = self._region(data)
-        asked = [m for to, m in messages(self.harness.effects, InventoryRequest) if to == region]
+        requested = [
+            m for to, m in messages(self.harness.effects, InventoryRequest) if to == region
+        ]
         mine = [(task, token) for at, task, token in self.runs if at == region]
         chosen = data.draw(st.lists(st.sampled_from(mine), unique=True)) if mine else []
         entries = tuple(
             InventoryEntry(task=str(self._named(task).name), token=token, state=state, revision=1)
             for task, token in chosen
         )
-        self.harness.receive(RunInventory(id=asked[-1].id, entries=entries, last=True), region)
+        self.harness.receive(RunInventory(id=requested[-1].id, entries=entries, last=True), region)
 
     @precondition(lambda self: self.known)
     @rule(data=st.data())
@@ -162,19 +166,19 @@ class AnyHistory(RuleBasedStateMachine):
     @precondition(lambda self: self.runs)
     @rule()
     def restart(self) -> None:
-        self.harness.prices += "x"  # what is granted already must not change with it
+        self.harness.prices += "x"  # Existing grants must not change with the prices.
         self.harness.restart()
 
-    # --- what must hold --------------------------------------------------------------------------
+    # --- invariants ---
 
     @invariant()
     def the_indices_agree_with_the_store(self) -> None:
-        if hasattr(self, "room"):
+        if hasattr(self, "harness"):
             self.harness.check_invariants()
 
     @invariant()
     def every_written_change_is_allowed(self) -> None:
-        if not hasattr(self, "room"):
+        if not hasattr(self, "harness"):
             return
         fresh, self.seen = self.harness.effects[self.seen :], len(self.harness.effects)
         for effect in fresh:
@@ -222,6 +226,6 @@ class AnyHistory(RuleBasedStateMachine):
         return task
 
 
-def test_no_history_breaks_a_promise() -> None:
-    run: Any = run_state_machine_as_test  # hypothesis has no type for it
+def test_random_histories_keep_invariants() -> None:
+    run: Any = run_state_machine_as_test  # Hypothesis does not annotate it.
     run(AnyHistory, settings=settings(max_examples=200, stateful_step_count=80))

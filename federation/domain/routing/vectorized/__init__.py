@@ -1,1 +1,1 @@
-"""Regions in columns, and the candidate sets over them: the fast form of filters and weights."""
+"""Filters and weights for all regions at once, with NumPy. This package exists only for speed."""

@@ -1,8 +1,7 @@
-"""What regions advertise, as columns: one row a region, one slot for each class of its nodes.
+"""Region summaries as arrays: one row per region, and one slot per node class.
 
-Filled from members as they change, read by candidate sets. `journal` tells a reader which rows have
-changed since it last looked, so that a new summary costs each class one row, not a thousand.
-What has many names and few values (kinds of nodes, jurisdictions) is numbered once.
+A journal lists the changed rows, so a new summary makes each candidate set evaluate one row instead
+of all. Node kinds and jurisdictions have few distinct values and are stored as numbers.
 """
 
 import heapq
@@ -18,19 +17,15 @@ from intertie.ports import NS_PER_MS, Now
 
 Ints = NDArray[np.int64]
 NO_KIND = 0
-NOWHERE = -1
-"""A position before the journal began."""
+BEFORE_JOURNAL = -1
+"""A position before the start of the journal."""
 _BY_ROW = ("active", "reachable", "summary_ns", "health", "inflight", "place")
 _FREE = ("nodes", "free_cpu", "free_memory")
 _SIZES = ("max_cpu", "max_memory", "max_disk", "max_devices", "device_memory")
 
 
 class Columns:
-    """See the module's text.
-
-    Args:
-        max_age_ms: a row changes by itself when its summary grows older than this.
-    """
+    """The arrays and their journal. A row also changes when its summary exceeds `max_age_ms`."""
 
     def __init__(self, max_age_ms: int) -> None:
         self.regions: list[str] = []
@@ -41,7 +36,7 @@ class Columns:
         self._kind_of: dict[object, int] = {}
         self._place_of: dict[str, int] = {}
         self.lending: dict[int, LendingTerms] = {}
-        self.suited: dict[ResourceRequest, NDArray[np.bool_]] = {}
+        self.compatible_kinds: dict[ResourceRequest, NDArray[np.bool_]] = {}
         self.loads = 0
         self._journal: list[int] = []
         self._dropped = 0
@@ -66,31 +61,29 @@ class Columns:
 
     @property
     def width(self) -> int:
-        """Slots of a row."""
+        """The number of slots per row."""
         return int(self.kind.shape[1])
 
     # --- changes ---------------------------------------------------------------------------------
 
-    def update(self, members: Mapping[str, Member], touched: Iterable[str]) -> None:
-        """Take over what has changed of these regions."""
-        for region in touched:
+    def update(self, members: Mapping[str, Member], regions: Iterable[str]) -> None:
+        """Rewrite the rows of the changed regions."""
+        for region in regions:
             row = self.index.get(region)
             if row is None:
                 row = self._add(region)
             self._fill(row, members[region])
             self._journal.append(row)
         if len(self.kinds) > 64 + 2 * self.kind.size:
-            self._forget_kinds()
+            self._compact_kinds()
         if len(self._journal) > 64 + 4 * len(self.regions):
             keep = len(self.regions)
             self._dropped += len(self._journal) - keep
             del self._journal[:-keep]
 
-    def load(self, members: Mapping[str, Member], loaded: Iterable[str]) -> None:
-        """Take over the sends under way to regions of which nothing else has changed, and how old
-        their summaries are.
-        """
-        assert all(region in self.index for region in loaded), "sent to a region without a row"
+    def update_load(self, members: Mapping[str, Member], loaded: Iterable[str]) -> None:
+        """Update only the in-flight count and the summary time of these regions."""
+        assert all(region in self.index for region in loaded), "a region has no row"
         for region in loaded:
             row, member = self.index[region], members[region]
             if self.inflight[row] != member.inflight:
@@ -100,20 +93,20 @@ class Columns:
                 self._age(row, member)
 
     def advance(self, now: Now) -> None:
-        """Mark the rows whose summaries have grown too old meanwhile."""
+        """Add the rows whose summaries have become too old to the journal."""
         while self._expiry and self._expiry[0][0] < now.boot_ns:
             _, row = heapq.heappop(self._expiry)
-            if self.summary_ns[row] + self._max_age_ns < now.boot_ns:  # else a newer one has come
+            if self.summary_ns[row] + self._max_age_ns < now.boot_ns:  # Not renewed since.
                 self._journal.append(row)
 
     @property
     def position(self) -> int:
-        """Where the journal ends; give it to `since` later."""
+        """The end of the journal, for a later call of `since`."""
         return self._dropped + len(self._journal)
 
     def since(self, position: int) -> list[int] | None:
-        """The rows that changed after a position; None = too many, read everything."""
-        assert position <= self.position, "a position that nobody was given"
+        """Return the rows changed after a position, or None if the journal no longer covers it."""
+        assert position <= self.position, "the position is past the end of the journal"
         if position < self._dropped:
             return None
         if position == self._dropped + len(self._journal):
@@ -174,8 +167,8 @@ class Columns:
     # --- reads -----------------------------------------------------------------------------------
 
     def device_units(self, devices: int, rows: Ints) -> Ints:
-        """How many units with so many devices fit into the free blocks, by row and slot."""
-        assert devices > 0, "a block of no devices"
+        """Return how many units of `devices` devices fit into the free blocks, by row and slot."""
+        assert devices > 0, "the number of devices must be positive"
         units: Ints = np.zeros((len(rows), self.width), np.int64)
         for size, nodes in self._blocks.items():
             if size >= devices:
@@ -190,13 +183,13 @@ class Columns:
             self.kinds.append(c)
         return number
 
-    def _forget_kinds(self) -> None:
-        """Number again what rows still have: software and tags may change for ever."""
+    def _compact_kinds(self) -> None:
+        """Drop unused node kinds, which would otherwise pile up as software and tags change."""
         used = np.union1d([NO_KIND], self.kind)
         self.kinds = [self.kinds[number] for number in used.tolist()]
         self._kind_of = {_key(c): number for number, c in enumerate(self.kinds) if number}
         self.kind = np.searchsorted(used, self.kind)
-        self.suited.clear()
+        self.compatible_kinds.clear()
 
     def _place(self, path: str) -> int:
         number = self._place_of.get(path)
@@ -207,6 +200,6 @@ class Columns:
 
 
 def _key(c: NodeClass) -> object:
-    """What makes nodes a kind: all of a class but numbers."""
+    """Return the identity of a node kind: the fields of a node class that are not numbers."""
     software, tags = frozenset(c.software.items()), frozenset(c.tags.items())
     return c.architecture, c.vendor, c.model, software, tags

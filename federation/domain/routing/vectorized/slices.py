@@ -1,16 +1,16 @@
-"""The rows of the columns that changed together, with what does not depend on the class of a task.
+"""A slice holds the rows that changed since a journal position.
 
-Many candidate sets follow the same changes: what they all read is gathered once, and classes of
-the same shape count room once.
+Many candidate sets process the same changes. The slice extracts those rows once, and computes the
+fit once for each list of resource requests.
 """
 
 import numpy as np
 from numpy.typing import NDArray
 
-from federation.domain.routing.facts import Facts
+from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FILTERS
-from federation.domain.routing.fitting import suits
-from federation.domain.routing.lending import left_units
+from federation.domain.routing.fitting import is_compatible
+from federation.domain.routing.lending import lendable_units
 from federation.domain.routing.vectorized.columns import NO_KIND, Columns, Ints
 from federation.domain.routing.weights import Floats
 from intertie.model.pool import ResourceRequest
@@ -22,13 +22,13 @@ Flags = NDArray[np.bool_]
 Rows = NDArray[np.int64]
 
 BIT = {row.name: np.uint16(1 << number) for number, row in enumerate(FILTERS)}
-HOLDS = np.uint16(0)
+PASSED = np.uint16(0)
 
 
-class Room(Value, frozen=True):
-    """By row: free units, capacity, the first variant that fits (-1: none), and its first slot.
+class Fit(Value, frozen=True):
+    """By row: free units, capacity, the first fitting variant (-1 if none) and its first slot.
 
-    `fails` has the bits of the filters that ask no more of a task than its shapes.
+    `fails` has the bits of the state, reachable and capability filters.
     """
 
     fails: Bits
@@ -39,58 +39,60 @@ class Room(Value, frozen=True):
 
 
 class Slice:
-    """See the module's text."""
+    """Copies of some rows of the columns, with cached results."""
 
-    def __init__(self, columns: Columns, rows: Rows, facts: Facts) -> None:
+    def __init__(self, columns: Columns, rows: Rows, facts: RoutingInputs) -> None:
         self.rows = rows
         self.factors: dict[object, Floats] = {}
         self._columns = columns
-        assert len(rows) <= len(columns), "each row once"
+        assert len(rows) <= len(columns), "more rows than regions"
         self._kind = columns.kind[rows]
         self._slots = {name: column[rows] for name, column in columns.slots.items()}
         self._devices: dict[int, Rows] = {}
-        self._rooms: dict[tuple[ResourceRequest, ...], Room] = {}
+        self._fits: dict[tuple[ResourceRequest, ...], Fit] = {}
         age = facts.now.boot_ns - columns.summary_ns[rows]
         fresh = columns.reachable[rows] & (age <= facts.timing.summary_max_age_ms * NS_PER_MS)
-        self._fails: Bits = np.where(columns.active[rows], HOLDS, BIT["state"])
-        self._fails |= np.where(fresh, HOLDS, BIT["reachable"])
+        self._fails: Bits = np.where(columns.active[rows], PASSED, BIT["state"])
+        self._fails |= np.where(fresh, PASSED, BIT["reachable"])
 
-    def room(self, shapes: tuple[ResourceRequest, ...]) -> Room:
-        """Room for a task that may run in any of these shapes, the first before the others."""
-        found = self._rooms.get(shapes)
-        if found is None:
-            found = self._rooms[shapes] = self._count(shapes)
-        return found
+    def fit(self, requests: tuple[ResourceRequest, ...]) -> Fit:
+        """Return the fit of each row for the variants of a task, given in order of preference."""
+        cached = self._fits.get(requests)
+        if cached is None:
+            cached = self._fits[requests] = self._count(requests)
+        return cached
 
-    def _count(self, shapes: tuple[ResourceRequest, ...]) -> Room:
-        room = self._of_shape(shapes[0])
-        for number, shape in enumerate(shapes[1:], start=1):
-            room = _first(room, self._of_shape(shape), number)
+    def _count(self, requests: tuple[ResourceRequest, ...]) -> Fit:
+        fit = self._fit_request(requests[0])
+        for number, request in enumerate(requests[1:], start=1):
+            fit = _first_fit(fit, self._fit_request(request), number)
         for at, row in enumerate(self.rows.tolist() if self._columns.lending else ()):
             terms = self._columns.lending.get(row)
-            if terms is not None and room.variant[at] >= 0:
-                shape = shapes[room.variant[at]]
-                room.free[at] = min(room.free[at], left_units(shape, terms))
-        return room
+            if terms is not None and fit.variant[at] >= 0:
+                request = requests[fit.variant[at]]
+                fit.free[at] = min(fit.free[at], lendable_units(request, terms))
+        return fit
 
-    def _of_shape(self, shape: ResourceRequest) -> Room:
+    def _fit_request(self, request: ResourceRequest) -> Fit:
         slots, nodes = self._slots, self._slots["nodes"]
-        able_kind = kinds_that_suit(self._columns, shape)[self._kind]
-        able_kind &= slots["max_disk"] >= shape.disk
-        most = np.minimum(slots["max_cpu"] // shape.cpu, slots["max_memory"] // shape.memory)
-        units = np.minimum(slots["free_cpu"] // shape.cpu, slots["free_memory"] // shape.memory)
-        if shape.devices:
-            able_kind &= slots["device_memory"] >= shape.device_memory
-            np.minimum(most, slots["max_devices"] // shape.devices, out=most)
-            np.minimum(units, self._device_units(shape.devices), out=units)
-        most *= able_kind
-        fits = np.minimum(most, 1)
-        able = _by_row(nodes, fits) >= shape.nodes
-        return Room(
-            fails=np.where(able, self._fails, self._fails | BIT["capability"]),
-            free=_by_row(units, fits) // shape.nodes,
-            capacity=_by_row(nodes, most) // shape.nodes,
-            variant=np.where(able, 0, -1),
+        is_compatible_kind = compatible_kinds(self._columns, request)[self._kind]
+        is_compatible_kind &= slots["max_disk"] >= request.disk
+        per_node = np.minimum(
+            slots["max_cpu"] // request.cpu, slots["max_memory"] // request.memory
+        )
+        units = np.minimum(slots["free_cpu"] // request.cpu, slots["free_memory"] // request.memory)
+        if request.devices:
+            is_compatible_kind &= slots["device_memory"] >= request.device_memory
+            np.minimum(per_node, slots["max_devices"] // request.devices, out=per_node)
+            np.minimum(units, self._device_units(request.devices), out=units)
+        per_node *= is_compatible_kind
+        fits = np.minimum(per_node, 1)
+        is_feasible = _by_row(nodes, fits) >= request.nodes
+        return Fit(
+            fails=np.where(is_feasible, self._fails, self._fails | BIT["capability"]),
+            free=_by_row(units, fits) // request.nodes,
+            capacity=_by_row(nodes, per_node) // request.nodes,
+            variant=np.where(is_feasible, 0, -1),
             slot=fits.argmax(axis=1),
         )
 
@@ -102,35 +104,35 @@ class Slice:
 
 
 def _by_row(a: Ints, b: Ints) -> Rows:
-    """Sums of products over the slots of each row."""
+    """Return the sum of products over the slots of each row."""
     sums: Rows = np.einsum("ij,ij->i", a, b)
     return sums
 
 
-def _first(room: Room, other: Room, number: int) -> Room:
-    """The room for a task whose next variant, of this number, has other room."""
-    has = room.variant >= 0
-    return Room(
-        fails=np.where(has, room.fails, other.fails),
-        free=np.where(has, room.free, other.free),
-        capacity=np.where(has, room.capacity, other.capacity),
-        variant=np.where(has, room.variant, np.where(other.variant >= 0, number, -1)),
-        slot=np.where(has, room.slot, other.slot),
+def _first_fit(fit: Fit, other: Fit, number: int) -> Fit:
+    """Combine two fits: use variant `number` in the rows where no earlier variant fits."""
+    has = fit.variant >= 0
+    return Fit(
+        fails=np.where(has, fit.fails, other.fails),
+        free=np.where(has, fit.free, other.free),
+        capacity=np.where(has, fit.capacity, other.capacity),
+        variant=np.where(has, fit.variant, np.where(other.variant >= 0, number, -1)),
+        slot=np.where(has, fit.slot, other.slot),
     )
 
 
-def kinds_that_suit(columns: Columns, shape: ResourceRequest) -> Flags:
-    """Which kinds of nodes can run a shape, whatever their size; kept with the columns."""
-    known = columns.suited.get(shape)
+def compatible_kinds(columns: Columns, request: ResourceRequest) -> Flags:
+    """Return which node kinds are compatible with a request. The columns cache the result."""
+    known = columns.compatible_kinds.get(request)
     if known is None or len(known) < len(columns.kinds):
         start = 0 if known is None else len(known)
-        more = np.array([suits(shape, kind) for kind in columns.kinds[start:]], bool)
-        known = more if known is None else np.concatenate([known, more])
+        added = np.array([is_compatible(request, kind) for kind in columns.kinds[start:]], bool)
+        known = added if known is None else np.concatenate([known, added])
         known[NO_KIND] = False
-        if len(columns.suited) >= MAX_SHAPES:
-            columns.suited.clear()
-        columns.suited[shape] = known
+        if len(columns.compatible_kinds) >= MAX_CACHED_REQUESTS:
+            columns.compatible_kinds.clear()
+        columns.compatible_kinds[request] = known
     return known
 
 
-MAX_SHAPES = 10_000
+MAX_CACHED_REQUESTS = 10_000

@@ -1,4 +1,4 @@
-"""Grants are read back from the store, in order; what cannot be read costs no later question."""
+"""Stored grants are read in request order, and a failed read does not affect later ones."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -27,39 +27,37 @@ async def store() -> AsyncIterator[FaultyStore]:
 
 
 @pytest.fixture
-async def told(store: FaultyStore) -> AsyncIterator[Any]:
-    """The reader, with what it told."""
-    heard: list[GrantRead] = []
-    reads = GrantReader(store, heard.append)
+async def reported(store: FaultyStore) -> AsyncIterator[Any]:
+    """A running reader and the list of its results."""
+    results: list[GrantRead] = []
+    reads = GrantReader(store, results.append)
     reads.start()
-    yield reads, heard
+    yield reads, results
     await reads.stop()
     await reads.stop()
 
 
-def asked(n: int) -> ReadGrant:
+def requested(n: int) -> ReadGrant:
     return ReadGrant(task=f"task-{n}", epoch=Epoch(1, n), shard=1, sha256=f"digest-{n}")
 
 
-async def test_grants_are_told_as_they_were_stored_in_the_order_of_the_questions(told: Any) -> None:
-    reads, heard = told
+async def test_grants_are_read_in_request_order(reported: Any) -> None:
+    reads, results = reported
     for n in (2, 0, 1):
-        reads.ask(asked(n))
-    await eventually(lambda: len(heard) == 3)
-    assert [(h.task, h.epoch.n, h.grant) for h in heard] == [
+        reads.enqueue(requested(n))
+    await eventually(lambda: len(results) == 3)
+    assert [(h.task, h.epoch.n, h.grant) for h in results] == [
         (f"task-{n}", n, b"grant %d" % n) for n in (2, 0, 1)
     ]
 
 
-async def test_a_store_that_is_away_costs_the_question_and_no_later_one(
-    store: FaultyStore, told: Any
-) -> None:
-    reads, heard = told
+async def test_failed_read_does_not_block_later_reads(store: FaultyStore, reported: Any) -> None:
+    reads, results = reported
     store.unreachable = True
-    reads.ask(asked(0))
-    await eventually(lambda: reads._asked.empty())
+    reads.enqueue(requested(0))
+    await eventually(lambda: reads._queue.empty())
     store.unreachable = False
-    reads.ask(asked(7))  # is not there
-    reads.ask(asked(1))
-    await eventually(lambda: heard)
-    assert [h.task for h in heard] == ["task-1"]
+    reads.enqueue(requested(7))  # Does not exist.
+    reads.enqueue(requested(1))
+    await eventually(lambda: results)
+    assert [h.task for h in results] == ["task-1"]

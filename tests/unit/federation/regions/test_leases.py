@@ -1,13 +1,13 @@
-"""The longest lease ever granted is durable: a restart with a shorter one waits for the old one."""
-
-from typing import Any
+"""The longest lease is stored, so a restart with a shorter lease still waits for the old one."""
 
 import pytest
 
 from federation.domain.effects import Send
+from federation.domain.regions.registry import RegionRecord
 from federation.domain.rows import REGION
 from intertie.model.federation_session import InventoryEntry, LeaseGrant
 from intertie.model.states import OnDisconnect, RunState, TaskState
+from intertie.model.task import Task
 from intertie.model.token import Token
 from intertie.runtime.effects import CheckOwnership, Write
 from intertie.values import changed
@@ -18,8 +18,8 @@ LONG_MS, SHORT_MS = 20_000, 6_000
 
 
 @pytest.fixture
-def moving(harness: CoreHarness) -> Any:
-    """A task that moves when its region is silent, under a lease of 20 s."""
+def moving(harness: CoreHarness) -> Task:
+    """A running `move` task under a lease of 20 s."""
     task = harness.run_task(make_spec(on_disconnect=MOVE, move_after=1_000))
     harness.renew()
     return task
@@ -31,7 +31,7 @@ def restart_with(harness: CoreHarness, lease_ms: int) -> None:
     harness.restart()
 
 
-def test_a_longer_lease_is_durable_before_it_is_granted(harness: CoreHarness) -> None:
+def test_longer_lease_is_stored_before_it_is_sent(harness: CoreHarness) -> None:
     harness.connect()
     effects = harness.renew()
     writes = [i for i, e in enumerate(effects) if isinstance(e, Write) and e.kind == REGION]
@@ -42,27 +42,25 @@ def test_a_longer_lease_is_durable_before_it_is_granted(harness: CoreHarness) ->
     ]
     assert (len(writes), len(grants)) == (1, 1)
     assert writes < grants
-    assert harness.rows[REGION, "eu"].lease_ms == LONG_MS
+    assert harness.row(REGION, "eu", RegionRecord).lease_ms == LONG_MS
 
 
-def test_a_renewal_by_the_same_lease_writes_nothing(harness: CoreHarness) -> None:
+def test_unchanged_lease_writes_nothing(harness: CoreHarness) -> None:
     harness.connect()
     harness.renew()
     assert not all_of(harness.renew(seq=2), Write)
 
 
-def test_a_lease_is_granted_only_while_the_shards_are_ours(harness: CoreHarness) -> None:
+def test_lease_requires_leadership(harness: CoreHarness) -> None:
     harness.connect()
     harness.core.effects.is_shared = True
     harness.renew()
     kinds = [type(effect) for effect in harness.renew(seq=2)]
-    assert kinds.index(CheckOwnership) < kinds.index(Send), (
-        "it leaves with a commit that a successor fences"
-    )
+    assert kinds.index(CheckOwnership) < kinds.index(Send), "a newer leader fences the commit"
 
 
-def test_a_restart_with_a_shorter_lease_waits_for_the_longer_one(
-    harness: CoreHarness, moving: Any
+def test_restart_with_shorter_lease_waits_for_longer_one(
+    harness: CoreHarness, moving: Task
 ) -> None:
     restart_with(harness, SHORT_MS)
     harness.advance(LONG_MS / 1000 + 1)
@@ -71,9 +69,7 @@ def test_a_restart_with_a_shorter_lease_waits_for_the_longer_one(
     assert harness.state(moving) is TaskState.PENDING
 
 
-def test_a_short_renewal_does_not_end_a_longer_lease_of_an_earlier_life(
-    harness: CoreHarness, moving: Any
-) -> None:
+def test_short_renewal_does_not_shorten_earlier_lease(harness: CoreHarness, moving: Task) -> None:
     restart_with(harness, SHORT_MS)
     harness.connect()
     harness.renew()
@@ -84,9 +80,7 @@ def test_a_short_renewal_does_not_end_a_longer_lease_of_an_earlier_life(
     assert harness.state(moving) is TaskState.PENDING
 
 
-def test_a_second_restart_still_waits_for_the_longer_lease(
-    harness: CoreHarness, moving: Any
-) -> None:
+def test_second_restart_still_waits_for_longer_lease(harness: CoreHarness, moving: Task) -> None:
     restart_with(harness, SHORT_MS)
     harness.connect()
     harness.renew()
@@ -95,14 +89,14 @@ def test_a_second_restart_still_waits_for_the_longer_lease(
     assert harness.state(moving) is TaskState.UNKNOWN
 
 
-def test_the_longest_lease_shrinks_when_every_longer_one_is_over(
-    harness: CoreHarness, moving: Any
+def test_stored_lease_shrinks_after_longer_leases_expire(
+    harness: CoreHarness, moving: Task
 ) -> None:
     restart_with(harness, SHORT_MS)
     harness.connect()
     harness.advance(LONG_MS / 1000 + 1.1)
     harness.renew()
-    assert harness.rows[REGION, "eu"].lease_ms == SHORT_MS
+    assert harness.row(REGION, "eu", RegionRecord).lease_ms == SHORT_MS
     restart_with(harness, SHORT_MS)
     harness.advance(SHORT_MS / 1000 + 1)
     assert harness.state(moving) is TaskState.UNKNOWN
@@ -110,9 +104,7 @@ def test_the_longest_lease_shrinks_when_every_longer_one_is_over(
     assert harness.state(moving) is TaskState.PENDING
 
 
-def test_a_run_that_its_region_forgot_is_kept_until_the_longer_lease_is_over(
-    harness: CoreHarness, moving: Any
-) -> None:
+def test_missing_run_is_kept_until_longer_lease_expires(harness: CoreHarness, moving: Task) -> None:
     restart_with(harness, SHORT_MS)
     harness.send_inventory(harness.connect())
     assert harness.state(moving) is TaskState.UNKNOWN
@@ -124,9 +116,7 @@ def test_a_run_that_its_region_forgot_is_kept_until_the_longer_lease_is_over(
     assert harness.state(moving) is TaskState.PENDING
 
 
-def test_a_step_of_the_wall_clock_gives_up_no_run_that_its_region_forgot(
-    harness: CoreHarness, moving: Any
-) -> None:
+def test_wall_clock_step_does_not_expire_missing_run(harness: CoreHarness, moving: Task) -> None:
     harness.disconnect()
     harness.send_inventory(harness.connect())
     assert harness.state(moving) is TaskState.UNKNOWN
@@ -135,9 +125,7 @@ def test_a_step_of_the_wall_clock_gives_up_no_run_that_its_region_forgot(
     assert harness.state(moving) is TaskState.UNKNOWN
 
 
-def test_a_run_that_is_known_again_is_waited_for_anew_when_it_is_forgotten_once_more(
-    harness: CoreHarness, moving: Any
-) -> None:
+def test_missing_timer_restarts_after_run_reappears(harness: CoreHarness, moving: Task) -> None:
     harness.disconnect()
     harness.send_inventory(harness.connect())
     known = InventoryEntry(

@@ -1,6 +1,7 @@
-"""Before a planned stop the leases of the regions are made longer, durably."""
+"""Leases are extended and stored before a planned stop."""
 
 from federation.domain.events import PlannedStop
+from federation.domain.regions.registry import RegionRecord
 from intertie.model.federation_session import LeaseGrant
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.runtime.effects import Reply
@@ -11,7 +12,7 @@ def _stop(harness: CoreHarness) -> list[object]:
     return list(harness.handle(PlannedStop(correlation_id=5)))
 
 
-def test_each_attached_region_gets_a_longer_lease_for_its_newest_renewal(
+def test_planned_stop_extends_leases_of_connected_regions(
     harness: CoreHarness,
 ) -> None:
     harness.connect("eu")
@@ -25,12 +26,12 @@ def test_each_attached_region_gets_a_longer_lease_for_its_newest_renewal(
     granted = {to: (grant.seq, grant.lease_ms) for to, grant in messages(effects, LeaseGrant)}
     assert granted == {"eu": (3, 40_000), "us": (7, 40_000)}
     assert one(effects, Reply).value == 2
-    assert harness.rows["region", "eu"].lease_ms == 40_000
+    assert harness.row("region", "eu", RegionRecord).lease_ms == 40_000
     kinds = [type(effect).__name__ for effect in effects]
-    assert kinds.index("Write") < kinds.index("Send"), "durable before it leaves"
+    assert kinds.index("Write") < kinds.index("Send"), "stored before it is sent"
 
 
-def test_a_replica_makes_leases_longer_only_while_the_shards_are_its_own(
+def test_lease_extension_requires_leadership(
     harness: CoreHarness,
 ) -> None:
     harness.connect()
@@ -38,11 +39,11 @@ def test_a_replica_makes_leases_longer_only_while_the_shards_are_its_own(
     harness.renew()
     _stop(harness)
     kinds = [type(effect).__name__ for effect in _stop(harness)]
-    assert "Write" not in kinds, "so long a lease was granted before: nothing is new"
-    assert kinds.index("CheckOwnership") < kinds.index("Send"), "yet it leaves only with a commit"
+    assert "Write" not in kinds, "this lease length is already stored"
+    assert kinds.index("CheckOwnership") < kinds.index("Send"), "leadership is still checked"
 
 
-def test_whoever_starts_next_waits_for_the_longer_lease(harness: CoreHarness) -> None:
+def test_next_leader_waits_for_extended_lease(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=OnDisconnect.MOVE))
     harness.renew()
     _stop(harness)
@@ -53,7 +54,7 @@ def test_whoever_starts_next_waits_for_the_longer_lease(harness: CoreHarness) ->
     assert harness.state(task) is TaskState.PENDING
 
 
-def test_the_lease_is_as_long_as_ever_once_the_longer_one_is_over(harness: CoreHarness) -> None:
+def test_lease_returns_to_normal_after_extension_expires(harness: CoreHarness) -> None:
     harness.connect()
     harness.renew()
     _stop(harness)
@@ -62,4 +63,4 @@ def test_the_lease_is_as_long_as_ever_once_the_longer_one_is_over(harness: CoreH
     harness.advance(42)
     ((_, grant),) = messages(harness.renew(), LeaseGrant)
     assert grant.lease_ms == 20_000
-    assert harness.rows["region", "eu"].lease_ms == 20_000
+    assert harness.row("region", "eu", RegionRecord).lease_ms == 20_000

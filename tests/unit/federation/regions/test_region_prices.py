@@ -1,4 +1,4 @@
-"""The price lists of regions: which one holds where, and what is refused of them."""
+"""Selection and validation of regional price lists."""
 
 import json
 from pathlib import Path
@@ -19,7 +19,9 @@ from intertie.store.memory import MemoryStore
 SIGNER = StatementSigner.from_seed(b"\5" * 32)
 
 
-def listed(directory: Path, name: str, version: str, units: int = 1, currency: str = "EUR") -> Path:
+def write_price_list(
+    directory: Path, name: str, version: str, units: int = 1, currency: str = "EUR"
+) -> Path:
     fields: dict[str, Any] = {
         "type": "intertie.prices/v1",
         "version": version,
@@ -34,8 +36,8 @@ def listed(directory: Path, name: str, version: str, units: int = 1, currency: s
     return path
 
 
-def test_a_region_has_its_own_list_or_that_of_the_federation(tmp_path: Path) -> None:
-    common, own = listed(tmp_path, "a", "p1"), listed(tmp_path, "b", "eu-1", 2)
+def test_region_uses_own_or_common_price_list(tmp_path: Path) -> None:
+    common, own = write_price_list(tmp_path, "a", "p1"), write_price_list(tmp_path, "b", "eu-1", 2)
     prices = read_prices(common, {"eu": own})
     assert (prices.of("eu").version, prices.of("cn").version) == ("eu-1", "p1")
     assert read_prices(None, {}) == Prices(NO_PRICES, {})
@@ -45,23 +47,21 @@ def test_a_region_has_its_own_list_or_that_of_the_federation(tmp_path: Path) -> 
     ("write", "why"),
     [
         (lambda directory: directory / "none", "No such file"),
-        (lambda directory: listed(directory, "b", "eu-1", currency="CNY"), "is in CNY"),
-        (lambda directory: listed(directory, "b", "eu-1", units=-1), "not a price list"),
+        (lambda directory: write_price_list(directory, "b", "eu-1", currency="CNY"), "is in CNY"),
+        (lambda directory: write_price_list(directory, "b", "eu-1", units=-1), "not a price list"),
     ],
     ids=["missing", "other currency", "negative"],
 )
-def test_what_is_no_list_for_this_federation_is_refused_by_the_name_of_its_region(
-    tmp_path: Path, write: Any, why: str
-) -> None:
+def test_invalid_price_list_error_names_region(tmp_path: Path, write: Any, why: str) -> None:
     with pytest.raises(IntertieError) as caught:
-        read_prices(listed(tmp_path, "a", "p1"), {"eu": write(tmp_path)})
+        read_prices(write_price_list(tmp_path, "a", "p1"), {"eu": write(tmp_path)})
     assert caught.value.reason is Reason.CONFIG_INVALID
     assert "region_prices.eu" in str(caught.value)
     assert why in str(caught.value)
 
 
-def test_lists_of_regions_need_one_for_all_others(tmp_path: Path) -> None:
-    own = listed(tmp_path, "b", "eu-1")
+def test_regional_lists_require_common_list(tmp_path: Path) -> None:
+    own = write_price_list(tmp_path, "b", "eu-1")
     for flags, why in (
         ([f"region_prices.eu={own}"], "prices_file is needed"),
         ([f"region_prices.EU={own}", f"prices_file={own}"], "'EU' is not a region id"),
@@ -70,32 +70,32 @@ def test_lists_of_regions_need_one_for_all_others(tmp_path: Path) -> None:
             load(Config, flags=[f"state_dir={tmp_path}", *flags], environment={})
 
 
-async def test_every_version_that_was_ever_used_stays_and_never_gets_other_prices(
+async def test_price_list_versions_are_kept_and_immutable(
     tmp_path: Path,
 ) -> None:
     store = MemoryStore()
-    common, own = listed(tmp_path, "a", "p1"), listed(tmp_path, "b", "eu-1", 2)
+    common, own = write_price_list(tmp_path, "a", "p1"), write_price_list(tmp_path, "b", "eu-1", 2)
     first = await register_prices(store, read_prices(common, {"eu": own, "de": own}), SIGNER)
     assert sorted(first) == ["eu-1", "p1"]
-    newer = listed(tmp_path, "b", "eu-2", 3)
+    newer = write_price_list(tmp_path, "b", "eu-2", 3)
     second = await register_prices(store, read_prices(common, {"eu": newer}), SIGNER)
     assert {
         version: signed.prices.rates["cpu.held_core_ms"].units for version, signed in second.items()
     } == {"p1": 1, "eu-1": 2, "eu-2": 3}
     assert second["eu-1"] == first["eu-1"], "signed once"
-    with pytest.raises(IntertieError, match=r"region_prices\.de: version eu-1 has had other"):
+    with pytest.raises(IntertieError, match=r"region_prices\.de: version eu-1 is already stored"):
         await register_prices(
-            store, read_prices(common, {"de": listed(tmp_path, "c", "eu-1", 9)}), SIGNER
+            store, read_prices(common, {"de": write_price_list(tmp_path, "c", "eu-1", 9)}), SIGNER
         )
 
 
-async def test_lists_are_shown_with_where_they_hold_and_old_ones_by_their_version(
+async def test_price_lists_are_listed_with_regions_and_by_version(
     tmp_path: Path,
 ) -> None:
     store = MemoryStore()
-    common = listed(tmp_path, "a", "p1")
-    await register_prices(store, read_prices(listed(tmp_path, "o", "p0"), {}), SIGNER)
-    held = read_prices(common, {"eu": listed(tmp_path, "b", "eu-1", 2), "de": common})
+    common = write_price_list(tmp_path, "a", "p1")
+    await register_prices(store, read_prices(write_price_list(tmp_path, "o", "p0"), {}), SIGNER)
+    held = read_prices(common, {"eu": write_price_list(tmp_path, "b", "eu-1", 2), "de": common})
     lists = PriceLists(await register_prices(store, held, SIGNER), held)
 
     def opened(envelope: bytes) -> str:
@@ -114,9 +114,12 @@ async def test_lists_are_shown_with_where_they_hold_and_old_ones_by_their_versio
     assert caught.value.reason is Reason.NOT_FOUND
 
 
-async def test_two_regions_cannot_have_other_prices_under_one_version(tmp_path: Path) -> None:
-    lists = {"de": listed(tmp_path, "b", "v", 2), "eu": listed(tmp_path, "c", "v", 3)}
+async def test_one_version_cannot_have_two_prices(tmp_path: Path) -> None:
+    lists = {
+        "de": write_price_list(tmp_path, "b", "v", 2),
+        "eu": write_price_list(tmp_path, "c", "v", 3),
+    }
     with pytest.raises(IntertieError, match=r"region_prices\.eu"):
         await register_prices(
-            MemoryStore(), read_prices(listed(tmp_path, "a", "p1"), lists), SIGNER
+            MemoryStore(), read_prices(write_price_list(tmp_path, "a", "p1"), lists), SIGNER
         )

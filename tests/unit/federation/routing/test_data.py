@@ -1,10 +1,9 @@
-"""Data and where they may come from: copies draw a task, and a class needs a rule to be moved."""
-
-from typing import Any
+"""Data locality: regions with a copy are preferred, and classified data needs a transfer rule."""
 
 from federation.domain.events import PolicyChanged
 from intertie.model.inputs import FEDERATION
 from intertie.model.spec import DataItem, Residency, TaskSpec
+from intertie.model.task import Verdict, Weight
 from intertie.residency import Policy, TransferRule
 from intertie.values import changed
 from tests.support.federation import CoreHarness, make_spec
@@ -19,44 +18,44 @@ def with_data(spec: TaskSpec, *at: str, data_class: str = "", size: int = 10 << 
     return changed(spec, data=(item,))
 
 
-def verdicts(harness: CoreHarness, spec: TaskSpec) -> dict[str, Any]:
+def verdicts(harness: CoreHarness, spec: TaskSpec) -> dict[str, Verdict]:
     router = harness.core.router
     return {v.region: v for v in router.verdicts(router.classes.of(spec), harness.clock.now())}
 
 
-def factor(verdict: Any, name: str) -> Any:
+def factor(verdict: Verdict, name: str) -> Weight:
     return next(w for w in verdict.weights if w.name == name)
 
 
-def test_a_copy_at_a_region_draws_the_task_and_what_is_assumed_is_said(
+def test_region_with_copy_has_higher_gravity(
     harness: CoreHarness,
 ) -> None:
     harness.connect("eu")
     harness.connect("fr", jurisdiction="FR")
-    told = verdicts(harness, with_data(make_spec(), "eu"))
-    assert factor(told["eu"], "gravity").value == 1.0
-    assert factor(told["fr"], "gravity").value < 0.95
-    assert "bandwidth 1 Gbit/s" in told["fr"].assumed
-    assert "bandwidth 1 Gbit/s" not in told["eu"].assumed
-    assert told["eu"].success_ms < told["fr"].success_ms
+    reported = verdicts(harness, with_data(make_spec(), "eu"))
+    assert factor(reported["eu"], "gravity").value == 1.0
+    assert factor(reported["fr"], "gravity").value < 0.95
+    assert "bandwidth 1 Gbit/s" in reported["fr"].assumed
+    assert "bandwidth 1 Gbit/s" not in reported["eu"].assumed
+    assert reported["eu"].success_ms < reported["fr"].success_ms
 
 
-def test_classed_data_go_from_the_federation_by_a_rule_or_stay_where_a_copy_is() -> None:
+def test_classified_data_needs_rule_or_local_copy() -> None:
     harness = CoreHarness()
     harness.core.router.places[FEDERATION] = "DE"
     for region, place in (("de", "DE/DE-HE/fra1"), ("fr", "FR"), ("us", "US")):
         harness.connect(region, jurisdiction=place)
     harness.handle(PolicyChanged(policy=POLICY))
-    told = verdicts(harness, with_data(make_spec(), "us", data_class="personal"))
-    held = {region: v.feasible for region, v in told.items()}
+    reported = verdicts(harness, with_data(make_spec(), "us", data_class="personal"))
+    held = {region: v.feasible for region, v in reported.items()}
     assert held == {"de": False, "fr": True, "us": True}
-    told = verdicts(
+    reported = verdicts(
         harness, changed(with_data(make_spec()), residency=Residency(data_class="personal"))
     )
-    assert [region for region, v in told.items() if v.feasible] == ["fr"]
+    assert [region for region, v in reported.items() if v.feasible] == ["fr"]
 
 
-def test_classed_data_do_not_leave_a_federation_that_declared_no_place(
+def test_classified_data_stays_in_federation_without_jurisdiction(
     harness: CoreHarness,
 ) -> None:
     harness.connect("fr", jurisdiction="FR")
@@ -67,7 +66,7 @@ def test_classed_data_do_not_leave_a_federation_that_declared_no_place(
     assert "invalid location 'the federation'" in failed[0].have
 
 
-def test_an_assignment_says_where_its_data_are_for_the_region_to_judge(
+def test_assignment_lists_data_jurisdictions(
     harness: CoreHarness,
 ) -> None:
     harness.core.router.places[FEDERATION] = "DE"
@@ -77,7 +76,7 @@ def test_an_assignment_says_where_its_data_are_for_the_region_to_judge(
     assert sent.places == {FEDERATION: "DE", "fr": "FR"}
 
 
-def test_a_region_that_joins_with_a_copy_is_judged_by_its_place(harness: CoreHarness) -> None:
+def test_task_is_reclassified_when_region_with_copy_joins(harness: CoreHarness) -> None:
     harness.handle(PolicyChanged(policy=POLICY))
     task = harness.submit(with_data(make_spec(), "us", data_class="personal"))
     harness.advance(1)

@@ -1,4 +1,4 @@
-"""The file of declared round trips: estimates by direction, and how it is refused."""
+"""Parsing and validation of the file of declared latencies."""
 
 import json
 from pathlib import Path
@@ -19,7 +19,7 @@ def written(tmp_path: Path, pairs: Any, kind: str = TYPE) -> Path:
     return path
 
 
-def test_what_is_declared_is_an_estimate_of_one_direction(tmp_path: Path) -> None:
+def test_declared_latency_is_one_way_estimate(tmp_path: Path) -> None:
     known = read_latencies(written(tmp_path, [PAIR]))
     assert known.p95("eu", "cn") == Estimated(195.0)
     assert known.p95("cn", "eu") is None
@@ -40,14 +40,14 @@ def test_what_is_declared_is_an_estimate_of_one_direction(tmp_path: Path) -> Non
         ([1], "pairs[0]: needs from, to and p95_ms"),
     ],
 )
-def test_a_faulty_file_is_refused_and_names_the_pair(tmp_path: Path, pairs: Any, why: str) -> None:
+def test_invalid_pair_is_named_in_error(tmp_path: Path, pairs: Any, why: str) -> None:
     with pytest.raises(IntertieError) as caught:
         read_latencies(written(tmp_path, pairs))
     assert caught.value.reason is Reason.CONFIG_INVALID
     assert why in str(caught.value)
 
 
-def test_bandwidths_are_declared_by_region_in_megabits(tmp_path: Path) -> None:
+def test_bandwidths_are_declared_in_megabits(tmp_path: Path) -> None:
     path = tmp_path / "latencies.json"
 
     def read(*rows: Any) -> Any:
@@ -61,6 +61,6 @@ def test_bandwidths_are_declared_by_region_in_megabits(tmp_path: Path) -> None:
             read({"region": "us", "mbit_per_s": 1}, wrong)
 
 
-def test_a_file_of_another_kind_is_refused(tmp_path: Path) -> None:
+def test_wrong_file_type_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(IntertieError, match="type: must be"):
         read_latencies(written(tmp_path, [], "intertie.prices/v1"))

@@ -1,4 +1,4 @@
-"""Checkpoints and hours in what is expected: writing, reading, owners who end before the work."""
+"""How checkpoints and lending hours affect the estimated time."""
 
 from typing import Any
 
@@ -6,6 +6,7 @@ import pytest
 
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import CheckpointSpec, Estimate, TaskSpec, Tolerance
+from intertie.model.task import Verdict
 from intertie.values import changed
 from tests.support.federation import CoreHarness, make_spec
 
@@ -13,7 +14,7 @@ HOUR = 3_600_000
 
 
 def long(spec: TaskSpec, *, interruptible: bool = False, **saving: Any) -> TaskSpec:
-    """Ten hours of work."""
+    """Return the spec with ten hours of work."""
     return changed(
         spec,
         estimate=Estimate(duration=10 * HOUR),
@@ -22,13 +23,13 @@ def long(spec: TaskSpec, *, interruptible: bool = False, **saving: Any) -> TaskS
     )
 
 
-def verdict(harness: CoreHarness, spec: TaskSpec) -> Any:
+def verdict(harness: CoreHarness, spec: TaskSpec) -> Verdict:
     router = harness.core.router
-    (found,) = router.verdicts(router.classes.of(spec), harness.clock.now())
-    assert found.feasible == (
-        router.set_of(router.classes.of(spec), harness.clock.now()).fails == 0
+    (result,) = router.verdicts(router.classes.of(spec), harness.clock.now())
+    assert result.feasible == (
+        router.candidate_set(router.classes.of(spec), harness.clock.now()).fails == 0
     )
-    return found
+    return result
 
 
 def lent(**terms: Any) -> LendingTerms:
@@ -36,7 +37,7 @@ def lent(**terms: Any) -> LendingTerms:
     return LendingTerms(**(amount | terms))
 
 
-def test_writing_checkpoints_and_reading_them_again_take_time(harness: CoreHarness) -> None:
+def test_checkpoints_increase_estimate(harness: CoreHarness) -> None:
     harness.connect()
     plain = verdict(harness, long(make_spec(), interval=HOUR)).success_ms
     writing = verdict(harness, long(make_spec(), interval=HOUR, write_time=HOUR // 10)).success_ms
@@ -45,7 +46,7 @@ def test_writing_checkpoints_and_reading_them_again_take_time(harness: CoreHarne
     assert large > plain
 
 
-def test_an_owner_that_closes_before_the_work_is_done_is_left_to_what_may_be_interrupted(
+def test_short_lending_hours_require_interruptible_task(
     harness: CoreHarness,
 ) -> None:
     harness.connect(lending=lent(closes_in_ms=2 * HOUR))
@@ -57,7 +58,7 @@ def test_an_owner_that_closes_before_the_work_is_done_is_left_to_what_may_be_int
     assert verdict(harness, long(make_spec(), interruptible=True)).feasible
 
 
-def test_a_certain_interruption_costs_the_work_since_the_last_checkpoint(
+def test_interruption_costs_work_since_last_checkpoint(
     harness: CoreHarness,
 ) -> None:
     harness.connect(lending=lent(closes_in_ms=2 * HOUR))
@@ -65,15 +66,17 @@ def test_a_certain_interruption_costs_the_work_since_the_last_checkpoint(
     saved = verdict(harness, long(make_spec(), interruptible=True, interval=HOUR // 2)).success_ms
     harness.send_summary(lending=lent())
     whole = verdict(harness, long(make_spec(), interruptible=True)).success_ms
-    kept = verdict(harness, long(make_spec(), interruptible=True, interval=HOUR // 2)).success_ms
+    published = verdict(
+        harness, long(make_spec(), interruptible=True, interval=HOUR // 2)
+    ).success_ms
     assert bare - whole == pytest.approx(2 * HOUR + 30_000, abs=2)
-    assert saved - kept == pytest.approx(HOUR // 4 + 30_000, abs=2)
+    assert saved - published == pytest.approx(HOUR // 4 + 30_000, abs=2)
 
 
-def test_notice_that_is_too_short_for_a_checkpoint_fails_the_lending_filter(
+def test_short_notice_fails_lending_filter(
     harness: CoreHarness,
 ) -> None:
     harness.connect(lending=lent(notice_ms=10_000))
-    found = verdict(harness, long(make_spec(), interval=HOUR, write_time=60_000))
-    (failed,) = [c for c in found.checks if not c.passed]
+    result = verdict(harness, long(make_spec(), interval=HOUR, write_time=60_000))
+    (failed,) = [c for c in result.checks if not c.passed]
     assert failed.have == "gives notice of 10s, and writing a checkpoint takes 1m"

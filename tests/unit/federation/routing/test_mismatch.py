@@ -1,9 +1,9 @@
-"""Whatever keeps a task from fitting a region, the remedy names a field to change."""
+"""If a task fits no node, the remedy names a field to change."""
 
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from federation.domain.routing.fitting import chosen
+from federation.domain.routing.fitting import choose_variant
 from federation.domain.routing.mismatch import capability_remedy
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.values import changed
@@ -12,7 +12,7 @@ GIB = 1 << 30
 CPU = NodeClass(architecture="x86_64", nodes=2, max_cpu=8_000, max_memory=GIB, max_disk=GIB)
 GPU = changed(CPU, nodes=1, max_cpu=2_000, max_devices=2, model="A10", device_memory=GIB)
 SMALL = ResourceRequest(cpu=1_000, memory=GIB, disk=GIB)
-DEMANDS: dict[str, object] = {
+MISMATCHES: dict[str, object] = {
     "cpu": 4_000,
     "memory": 2 * GIB,
     "disk": 2 * GIB,
@@ -26,21 +26,21 @@ DEMANDS: dict[str, object] = {
 
 
 @given(
-    st.sets(st.sampled_from(sorted(DEMANDS)), min_size=1, max_size=2),
+    st.sets(st.sampled_from(sorted(MISMATCHES)), min_size=1, max_size=2),
     st.integers(0, 3),
     st.sampled_from([(), (CPU,), (GPU,), (CPU, GPU)]),
 )
-def test_every_misfit_has_a_remedy(
+def test_every_mismatch_has_remedy(
     fields: set[str], devices: int, classes: tuple[NodeClass, ...]
 ) -> None:
-    shapes = [changed(SMALL, devices=devices, **{field: DEMANDS[field] for field in fields})]
-    assume(chosen(shapes, classes)[1] is None)
-    remedy = capability_remedy(shapes, classes, "eu")
+    requests = [changed(SMALL, devices=devices, **{field: MISMATCHES[field] for field in fields})]
+    assume(choose_variant(requests, classes)[1] is None)
+    remedy = capability_remedy(requests, classes, "eu")
     assert "`" in remedy
     assert "``" not in remedy
 
 
-def test_the_remedy_is_for_the_closest_variant_and_keeps_its_accelerators() -> None:
+def test_remedy_uses_closest_variant_and_keeps_accelerators() -> None:
     far = changed(SMALL, devices=4, device_models=("H100",))
     near = changed(SMALL, devices=1, cpu=4_000)
     remedy = capability_remedy([far, near], [CPU, GPU], "eu")

@@ -1,4 +1,4 @@
-"""The router in columns, the router of single verdicts, and a dumb one agree on every region."""
+"""Candidate sets, verdicts and the reference router agree on every region."""
 
 import random
 from typing import Any
@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from federation.domain.regions.fleet import Fleet
-from federation.domain.routing.history import Record
+from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
@@ -141,9 +141,9 @@ specs = st.builds(
 )
 regions = st.tuples(
     st.sampled_from([True, True, True, False]),  # active
-    st.sampled_from([True, True, True, False]),  # linked
+    st.sampled_from([True, True, True, False]),  # connected
     st.sampled_from([0, 29_000, 31_000]),  # age
-    st.integers(0, 5),  # under way
+    st.integers(0, 5),  # in flight
     st.none() | st.lists(classes, max_size=3).map(tuple),
     st.sampled_from([True, True, False]),  # accepting
 )
@@ -170,13 +170,13 @@ def hello(region: str, place: str) -> RegionHello:
     )
 
 
-def build(drawn: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any, Router]:
-    """The same world for both."""
+def build(generated: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any, Router]:
+    """Build the same state for the reference router and the real one."""
     timing = Timing(summary_max_age_ms=30_000)
     fleet = Fleet(NOW, timing)
-    told = []
+    reported = []
     for number, (region, place) in enumerate(zip(NAMES, where, strict=True)):
-        active, linked, age_ms, inflight, has, accepting = drawn[number]
+        active, connected, age_ms, inflight, has, accepting = generated[number]
         summary = None
         if has is not None:
             summary = Summary(
@@ -194,18 +194,18 @@ def build(drawn: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any, Ro
             summary=summary,
             summary_ns=NOW.boot_ns - age_ms * NS_PER_MS,
             inflight=inflight,
-            session=number + 1 if linked else 0,
+            session=number + 1 if connected else 0,
             state=RegionState.ACTIVE if active else RegionState.CORDONED,
         )
-        told.append(
-            reference_router.Region(region, place, active, linked, age_ms, inflight, summary)
+        reported.append(
+            reference_router.Region(region, place, active, connected, age_ms, inflight, summary)
         )
     pairs = {("edge", r): Estimated(p) if e else Measured(p) for r, (p, e) in known.items()}
     router = Router(fleet, timing, random.Random(1))
     router.latencies = KnownLatencies(pairs, {"us": 1e9})
     router.prices = Prices(list_)
     rtt = {("edge", region): value for region, value in known.items()}
-    return reference_router.World(told, rtt, {"us": 1e9}, list_), router
+    return reference_router.World(reported, rtt, {"us": 1e9}, list_), router
 
 
 @settings(
@@ -214,31 +214,31 @@ def build(drawn: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any, Ro
 )
 @given(
     spec=specs,
-    drawn=st.lists(regions, min_size=4, max_size=4),
+    generated=st.lists(regions, min_size=4, max_size=4),
     where=places,
     known=rtts,
     excluded=names,
     list_=prices,
 )
-def test_columns_and_verdicts_agree_with_a_dumb_router(
-    drawn: Any, where: Any, spec: TaskSpec, known: Any, excluded: Any, list_: Any
+def test_candidate_sets_and_verdicts_match_reference_router(
+    generated: Any, where: Any, spec: TaskSpec, known: Any, excluded: Any, list_: Any
 ) -> None:
-    world, router = build(drawn, where, known, list_)
-    demand = router.classes.of(spec, excluded)
-    found = router.set_of(demand, NOW)
-    verdicts = {v.region: v for v in router.verdicts(demand, NOW)}
+    world, router = build(generated, where, known, list_)
+    scheduling_class = router.classes.of(spec, excluded)
+    result = router.candidate_set(scheduling_class, NOW)
+    verdicts = {v.region: v for v in router.verdicts(scheduling_class, NOW)}
     for row, region in enumerate(router.regions):
-        told = next(r for r in world.regions if r.id == region)
-        wanted = reference_router.failing(world, spec, told, excluded)
+        reported = next(r for r in world.regions if r.id == region)
+        requested_spec = reference_router.failing(world, spec, reported, excluded)
         by_verdict = {c.name for c in verdicts[region].checks if not c.passed}
-        by_column = {name for name, bit in BIT.items() if found.fails[row] & bit}
-        assert by_verdict == wanted, region
-        assert by_column == wanted, region
-        assert verdicts[region].feasible == (not wanted)
-        if not wanted:
-            expected = reference_router.weight(world, spec, told)
+        by_column = {name for name, bit in BIT.items() if result.fails[row] & bit}
+        assert by_verdict == requested_spec, region
+        assert by_column == requested_spec, region
+        assert verdicts[region].feasible == (not requested_spec)
+        if not requested_spec:
+            expected = reference_router.weight(world, spec, reported)
             assert abs(verdicts[region].weights[-1].value - expected) <= 1e-9 * max(1, expected)
-            assert abs(float(found.weight[row]) - expected) <= 1e-9 * max(1, expected)
+            assert abs(float(result.weight[row]) - expected) <= 1e-9 * max(1, expected)
 
 
 @settings(
@@ -247,15 +247,15 @@ def test_columns_and_verdicts_agree_with_a_dumb_router(
 )
 @given(
     specs_=st.lists(specs, min_size=1, max_size=3),
-    drawn=st.lists(regions, min_size=4, max_size=4),
+    generated=st.lists(regions, min_size=4, max_size=4),
     changes=st.lists(st.tuples(st.integers(0, 3), regions, st.booleans()), max_size=6),
     known=rtts,
 )
-def test_a_set_that_follows_changes_is_the_set_made_anew(
-    specs_: Any, drawn: Any, changes: Any, known: Any
+def test_incremental_candidate_set_equals_rebuilt_one(
+    specs_: Any, generated: Any, changes: Any, known: Any
 ) -> None:
-    _, router = build(drawn, PLACES, known, NO_PRICES)
-    demands = [router.classes.of(spec) for spec in specs_]
+    _, router = build(generated, PLACES, known, NO_PRICES)
+    scheduling_classes = [router.classes.of(spec) for spec in specs_]
     for number, (_, _, age_ms, inflight, has, accepting), only_load in changes:
         fleet = router._fleet
         member = fleet.members[NAMES[number]]
@@ -272,56 +272,58 @@ def test_a_set_that_follows_changes_is_the_set_made_anew(
             )
             summary_ns = NOW.boot_ns - age_ms * NS_PER_MS
             fleet.update(member, summary=summary, summary_ns=summary_ns, inflight=inflight)
-        for demand in demands:
-            followed = router.set_of(demand, NOW)
+        for scheduling_class in scheduling_classes:
+            followed = router.candidate_set(scheduling_class, NOW)
             again = Router(fleet, router._timing, random.Random(1))
             again.latencies = router.latencies
             for region in fleet.members:
                 fleet.mark_changed(region)
-            rebuilt = again.set_of(demand, NOW)
+            rebuilt = again.candidate_set(scheduling_class, NOW)
             by_region = dict(zip(again.regions, rebuilt.weight.tolist(), strict=True))
             now_ = dict(zip(router.regions, followed.weight.tolist(), strict=True))
             assert now_ == by_region
 
 
-def test_nodes_whose_tags_always_change_are_not_remembered_for_ever() -> None:
+def test_unused_node_kinds_are_dropped() -> None:
     had = (NodeClass(architecture="x86_64", nodes=1, max_cpu=8_000, max_memory=GIB, max_disk=GIB),)
-    drawn = [(True, True, 0, 0, had, True)] * 4
-    _, router = build(drawn, PLACES, {}, NO_PRICES)
-    asked = Resources(cpu=1_000, memory=GIB, disk=GIB)
-    demand = router.classes.of(TaskSpec(run=RunSpec(command=("true",)), resources=asked))
+    generated = [(True, True, 0, 0, had, True)] * 4
+    _, router = build(generated, PLACES, {}, NO_PRICES)
+    requested = Resources(cpu=1_000, memory=GIB, disk=GIB)
+    scheduling_class = router.classes.of(
+        TaskSpec(run=RunSpec(command=("true",)), resources=requested)
+    )
     for revision in range(500):
         member = router._fleet.members[NAMES[0]]
         assert member.summary is not None
         other = changed(had[0], free_cpu=3_000, free_memory=GIB, tags={"build": str(revision)})
         router._fleet.update(member, summary=changed(member.summary, classes=(other,)))
-        free = router.set_of(demand, NOW).free
+        free = router.candidate_set(scheduling_class, NOW).free
         assert free[router.regions.index(NAMES[0])] == 1
     assert len(router._columns.kinds) < 100
 
 
-def test_a_summary_that_says_nothing_new_has_no_region_judged_anew() -> None:
+def test_unchanged_summary_causes_no_reevaluation() -> None:
     had = (NodeClass(architecture="x86_64", nodes=1, max_cpu=8_000, max_memory=GIB, max_disk=GIB),)
     _, router = build([(True, True, 0, 0, had, True)] * 4, PLACES, {}, NO_PRICES)
-    demand = router.classes.of(TaskSpec(run=RunSpec(command=("true",))))
-    now, judged = NOW, []
+    scheduling_class = router.classes.of(TaskSpec(run=RunSpec(command=("true",))))
+    now, misses = NOW, []
     for _ in range(100):
         now = changed(now, boot_ns=now.boot_ns + 500 * NS_PER_MS)
         for member in list(router._fleet.members.values()):
             assert member.summary is not None
             summary = changed(member.summary, revision=member.summary.revision + 1)
             router._fleet.update(member, summary=summary, summary_ns=now.boot_ns)
-        found = router.set_of(demand, now)
-        judged.append(router.candidates.asked - router.candidates.hits)
-        assert not found.fails.any(), "no summary grows old"
-    assert judged[-1] == judged[0]
+        result = router.candidate_set(scheduling_class, now)
+        misses.append(router.candidates.lookups - router.candidates.hits)
+        assert not result.fails.any(), "no summary grows old"
+    assert misses[-1] == misses[0]
 
 
-def test_a_region_that_always_says_the_same_outlives_its_old_failures() -> None:
+def test_old_failures_decay_despite_unchanged_summaries() -> None:
     week_ms = 7 * 24 * 3_600_000
     fleet = Fleet(NOW, Timing(summary_max_age_ms=10 * week_ms))
     router = Router(fleet, fleet._timing, random.Random(1))
-    failed = Record(key=f"keeps/eu/{Kind.GENERIC}", at_ms=NOW.utc_ms, bad=20.0, hours=1.0)
+    failed = HistoryRecord(key=f"keeps/eu/{Kind.GENERIC}", at_ms=NOW.utc_ms, bad=20.0, hours=1.0)
     router.history.load(failed)
     has = NodeClass(
         architecture="x86_64",
@@ -335,9 +337,11 @@ def test_a_region_that_always_says_the_same_outlives_its_old_failures() -> None:
     said = Summary(region="eu", incarnation="i", revision=1, jurisdiction="DE", classes=(has,))
     member = fleet.attach(1, hello("eu", "DE"), NOW)
     fleet.update(member, summary=said, summary_ns=NOW.boot_ns)
-    asked = Resources(cpu=1_000, memory=GIB, disk=GIB)
-    demand = router.classes.of(TaskSpec(run=RunSpec(command=("true",)), resources=asked))
-    before = float(router.set_of(demand, NOW).weight[0])
+    requested = Resources(cpu=1_000, memory=GIB, disk=GIB)
+    scheduling_class = router.classes.of(
+        TaskSpec(run=RunSpec(command=("true",)), resources=requested)
+    )
+    before = float(router.candidate_set(scheduling_class, NOW).weight[0])
     later = Now(NOW.boot_ns + 4 * week_ms * NS_PER_MS, NOW.boot_id, NOW.utc_ms + 4 * week_ms)
     fleet.update(fleet.members["eu"], summary=changed(said, revision=2), summary_ns=later.boot_ns)
-    assert float(router.set_of(demand, later).weight[0]) > 4 * before
+    assert float(router.candidate_set(scheduling_class, later).weight[0]) > 4 * before

@@ -1,4 +1,4 @@
-"""What a plan advises when nothing can take a task: what would help, and never past the law."""
+"""The remedies that a plan suggests when no region can take a task."""
 
 from typing import Any
 
@@ -23,13 +23,13 @@ from intertie.model.spec import (
 from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import Plan
 from intertie.residency import Policy, Zone
-from tests.support.federation import CoreHarness, make_spec, messages, reply
+from tests.support.federation import CoreHarness, make_spec, messages, present, reply
 
 DOWN = WhatIf(regions_down=frozenset({"eu"}))
 
 
 @pytest.mark.parametrize(
-    ("asked", "what_if", "remedy"),
+    ("requested", "what_if", "remedy"),
     [
         (
             {"residency": Residency(within=("FR",))},
@@ -46,13 +46,13 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
         (
             {"latency": Latency(origin="48.1,11.6", max_rtt=9, allow_estimated=True)},
             WhatIf(),
-            "eu is nearest. eu does not say where it is: name a region that is near as"
+            "eu is nearest. eu has not declared its position: name a nearby region as"
             " `latency.origin`.",
         ),
         (
             {"latency": Latency(origin="eu", max_rtt=9)},
             WhatIf(),
-            "eu is nearest. Nobody has measured eu from there: let its beacon be probed.",
+            "eu is nearest. eu has not been measured from there: allow probes of its beacon.",
         ),
         (
             {"placement": Placement(only=("us",))},
@@ -61,15 +61,17 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
         ),
     ],
 )
-def test_a_remedy_is_what_a_colleague_would_say(
-    harness: CoreHarness, asked: dict[str, Any], what_if: WhatIf, remedy: str
+def test_remedy_describes_failed_filter(
+    harness: CoreHarness, requested: dict[str, Any], what_if: WhatIf, remedy: str
 ) -> None:
     harness.connect("eu")
-    effects = harness.handle(PlanTask(correlation_id=9, spec=make_spec(**asked), what_if=what_if))
+    effects = harness.handle(
+        PlanTask(correlation_id=9, spec=make_spec(**requested), what_if=what_if)
+    )
     assert reply(effects, Plan).remedy == remedy
 
 
-def test_what_an_owner_lends_no_more_of_is_not_called_full(harness: CoreHarness) -> None:
+def test_remedy_distinguishes_lending_limit_from_full(harness: CoreHarness) -> None:
     harness.connect("eu", lending=LendingTerms(left_cpu=0, left_memory=1 << 40, notice_ms=60_000))
     effects = harness.handle(PlanTask(correlation_id=9, spec=make_spec()))
     for region, request in messages(effects, OfferRequest):
@@ -79,7 +81,7 @@ def test_what_an_owner_lends_no_more_of_is_not_called_full(harness: CoreHarness)
     )
 
 
-def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(harness: CoreHarness) -> None:
+def test_remedy_mentions_guests_that_use_lending_limit(harness: CoreHarness) -> None:
     harness.connect("eu")
     harness.submit(make_spec())
     assert harness.place("eu")
@@ -94,12 +96,12 @@ def test_where_guests_have_all_that_is_lent_it_starts_when_one_ends(harness: Cor
 @pytest.mark.parametrize(
     ("refusal", "variant", "feasible", "remedy"),
     [
-        ("its queue is full", 0, True, "eu may and can run it and is full"),
-        ("nothing more is lent now", 0, True, "eu may and can run it and is full"),
+        ("its queue is full", 0, True, "eu can run it but is full"),
+        ("nothing more is lent now", 0, True, "eu can run it but is full"),
         ("no node could ever run it", -1, False, "eu is nearest. It refuses: no node could"),
     ],
 )
-def test_a_region_that_is_only_full_can_run_it_later(
+def test_full_region_remains_feasible(
     harness: CoreHarness, refusal: str, variant: int, feasible: bool, remedy: str
 ) -> None:
     harness.connect("eu")
@@ -113,9 +115,7 @@ def test_a_region_that_is_only_full_can_run_it_later(
 
 
 @pytest.mark.parametrize("units", [0, 1])
-def test_a_region_that_offers_a_variant_that_there_is_not_refuses(
-    harness: CoreHarness, units: int
-) -> None:
+def test_offer_for_unknown_variant_counts_as_refusal(harness: CoreHarness, units: int) -> None:
     harness.connect("eu")
     ((region, request),) = messages(
         harness.handle(PlanTask(correlation_id=9, spec=make_spec())), OfferRequest
@@ -125,7 +125,7 @@ def test_a_region_that_offers_a_variant_that_there_is_not_refuses(
     assert plan.remedy == "eu is nearest. It refuses: no variant of the task."
 
 
-def test_who_cordoned_a_region_may_end_it_and_the_reason_is_told(harness: CoreHarness) -> None:
+def test_plan_shows_cordon_reason(harness: CoreHarness) -> None:
     harness.connect("eu")
     harness.handle(
         ChangeRegion(
@@ -139,18 +139,18 @@ def test_who_cordoned_a_region_may_end_it_and_the_reason_is_told(harness: CoreHa
     )
 
 
-def test_a_budget_in_another_currency_is_not_to_be_raised(harness: CoreHarness) -> None:
+def test_remedy_for_other_currency_asks_to_convert_budget(harness: CoreHarness) -> None:
     harness.core.router.prices = Prices(
         PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 3)})
     )
     harness.connect("eu")
-    dear = make_spec(budget=Budget(total=Money("CNY", 500)), estimate=Estimate(duration=1_000))
-    remedy = reply(harness.handle(PlanTask(correlation_id=9, spec=dear)), Plan).remedy
+    expensive = make_spec(budget=Budget(total=Money("CNY", 500)), estimate=Estimate(duration=1_000))
+    remedy = reply(harness.handle(PlanTask(correlation_id=9, spec=expensive)), Plan).remedy
     assert "EUR" in remedy
     assert remedy.endswith("give the budget in that currency.")
 
 
-def test_a_zone_that_a_new_policy_empties_leaves_its_tasks_waiting_until_it_has_a_place_again(
+def test_policy_change_that_fills_zone_releases_task(
     harness: CoreHarness,
 ) -> None:
     def zone(*paths: str) -> PolicyChanged:
@@ -160,7 +160,7 @@ def test_a_zone_that_a_new_policy_empties_leaves_its_tasks_waiting_until_it_has_
     harness.connect("eu")
     task = harness.submit(make_spec(residency=Residency(within=("west",))))
     harness.advance(1)
-    assert harness.wait_of(task).reason is WaitReason.RESIDENCY
+    assert present(harness.wait_of(task)).reason is WaitReason.RESIDENCY
     harness.handle(zone("DE"))
     harness.advance(61)
     harness.send_summary("eu")

@@ -1,4 +1,4 @@
-"""What routing promises of rounds: preference, price, memory, credit, and decisions made again."""
+"""Routing end to end: preferences, prices, history, request limits and decision replay."""
 
 from typing import Any
 
@@ -6,8 +6,8 @@ import pytest
 
 from federation.domain.effects import SendAssignment
 from federation.domain.events import PlanTask
-from federation.domain.routing.decisions import DECISION, differences
-from federation.domain.routing.history import History, Record, beta_quantile
+from federation.domain.routing.decisions import DECISION, replay_differences
+from federation.domain.routing.history import History, HistoryRecord, beta_quantile
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
 from federation.domain.routing.offers import MAX_OUTSTANDING_OFFERS
 from federation.domain.routing.prices import Prices
@@ -38,14 +38,22 @@ from intertie.model.task import Plan, Run
 from intertie.model.token import Epoch, Token
 from intertie.runtime.effects import Fail, Reply, Write
 from intertie.values import changed
-from tests.support.federation import CoreHarness, all_of, make_node_class, make_spec, messages, one
+from tests.support.federation import (
+    CoreHarness,
+    all_of,
+    make_node_class,
+    make_spec,
+    messages,
+    one,
+    present,
+)
 
 EDGE_FIRST = Placement(prefer=("edge",), spill_after=20_000)
 
 
-def asked_of(harness: CoreHarness, seconds: float) -> list[tuple[str, OfferRequest]]:
-    found: list[tuple[str, OfferRequest]] = messages(harness.advance(seconds), OfferRequest)
-    return found
+def offer_requests(harness: CoreHarness, seconds: float) -> list[tuple[str, OfferRequest]]:
+    result: list[tuple[str, OfferRequest]] = messages(harness.advance(seconds), OfferRequest)
+    return result
 
 
 def prices(version: str, euros: int) -> PriceList:
@@ -56,170 +64,170 @@ def plan(harness: CoreHarness, spec: TaskSpec, **more: Any) -> Plan:
     effects = harness.handle(PlanTask(correlation_id=99, spec=spec, **more))
     for region, request in messages(effects, OfferRequest):
         effects = harness.offer(request, region)
-    found = one(effects, Reply).value
-    assert isinstance(found, Plan)
-    return found
+    result = one(effects, Reply).value
+    assert isinstance(result, Plan)
+    return result
 
 
 def taken_back(**amount: int) -> WhatIf:
     return WhatIf(reclaims=(WhatIfReclaim(region="eu", **amount),))
 
 
-def test_news_of_regions_do_not_let_a_class_ask_again_each_time(harness: CoreHarness) -> None:
-    """A large federation has news every moment; what waits costs by its backoff, not by news."""
+def test_summaries_wake_class_at_limited_rate(harness: CoreHarness) -> None:
+    """A large federation receives summaries constantly, and they must not defeat the backoff."""
     harness.connect()
     task = harness.submit(make_spec())
     for _ in range(8):
-        for _, request in asked_of(harness, 0.6):
+        for _, request in offer_requests(harness, 0.6):
             harness.offer(request, units=0, units_now=0)
-    asked = 0
-    for _ in range(100):  # in a second
+    requested = 0
+    for _ in range(100):  # One second in total.
         harness.send_summary()
-        for _, request in asked_of(harness, 0.01):
-            asked += 1
+        for _, request in offer_requests(harness, 0.01):
+            requested += 1
             harness.offer(request, units=0, units_now=0)
-    assert asked <= 4
+    assert requested <= 4
     harness.clock.advance(1.0)
     harness.send_summary()
     assert len(harness.place()) == 1, "what became free is taken within a second"
     assert harness.state(task) is TaskState.ASSIGNED
 
 
-def test_an_edge_that_has_room_is_taken_before_a_larger_centre(harness: CoreHarness) -> None:
+def test_preferred_region_is_asked_first(harness: CoreHarness) -> None:
     harness.connect("edge")
     harness.connect("core", classes=())
     harness.connect("core")
     task = harness.submit(make_spec(placement=EDGE_FIRST))
-    asked = asked_of(harness, 0.001)
-    assert [region for region, _ in asked] == ["edge"]
-    harness.offer(asked[0][1], "edge")
+    requested = offer_requests(harness, 0.001)
+    assert [region for region, _ in requested] == ["edge"]
+    harness.offer(requested[0][1], "edge")
     assert harness.task(task).region == "edge"
 
 
-def test_a_task_spills_to_the_centre_when_the_edge_gives_nothing_for_long_enough(
+def test_task_spills_from_preferred_region_after_timeout(
     harness: CoreHarness,
 ) -> None:
     harness.connect("edge")
     harness.connect("core")
     task = harness.submit(make_spec(placement=EDGE_FIRST))
-    began = harness.clock.now().boot_ns
+    started = harness.clock.now().boot_ns
     while True:
         harness.send_summary("edge")
         harness.send_summary("core")
-        asked = asked_of(harness, 0.2)
-        waited_s = (harness.clock.now().boot_ns - began) / 1e9
-        if any(region == "core" for region, _ in asked):
+        requested = offer_requests(harness, 0.2)
+        waited_s = (harness.clock.now().boot_ns - started) / 1e9
+        if any(region == "core" for region, _ in requested):
             break
         assert waited_s < 25, "it never spills"
-        for region, request in asked:
+        for region, request in requested:
             harness.offer(request, region, units=1, units_now=0, expected_wait_ms=60_000)
     assert waited_s >= 20
-    for region, request in asked:
+    for region, request in requested:
         units = 1 if region == "core" else 0
         harness.offer(request, region, units=units, units_now=units)
     assert harness.task(task).region == "core"
 
 
-def test_price_breaks_a_tie_and_never_outweighs_time(harness: CoreHarness) -> None:
+def test_price_only_breaks_ties(harness: CoreHarness) -> None:
     harness.connect("dear")
     harness.connect("cheap")
     harness.core.router.prices = Prices(prices("p1", 1), {"dear": prices("p2", 5)})
     task = harness.submit()
-    for region, request in asked_of(harness, 0.001):
+    for region, request in offer_requests(harness, 0.001):
         harness.offer(request, region)
     assert harness.task(task).region == "cheap"
     other = harness.submit()
-    for region, request in asked_of(harness, 0.001):
+    for region, request in offer_requests(harness, 0.001):
         wait_ms = 600_000 if region == "cheap" else 0
         now = 0 if region == "cheap" else 1
         harness.offer(request, region, units_now=now, expected_wait_ms=wait_ms)
     assert harness.task(other).region == "dear"
 
 
-def test_a_task_waits_here_rather_than_in_a_long_queue_and_takes_what_comes_free_first(
+def test_task_avoids_long_regional_queue(
     harness: CoreHarness,
 ) -> None:
     harness.connect("eu")
     harness.connect("us")
     task = harness.submit()
-    for region, request in asked_of(harness, 0.001):
+    for region, request in offer_requests(harness, 0.001):
         harness.offer(request, region, units_now=0, expected_wait_ms=3_600_000)
     assert harness.task(task).state is TaskState.PENDING
-    for region, request in asked_of(harness, 0.5):
+    for region, request in offer_requests(harness, 0.5):
         harness.offer(request, region, units_now=int(region == "us"), expected_wait_ms=3_600_000)
     assert harness.task(task).region == "us"
 
 
-def test_a_task_that_only_one_region_can_take_waits_there_however_long(
+def test_task_accepts_long_queue_of_only_region(
     harness: CoreHarness,
 ) -> None:
     harness.connect("eu")
     task = harness.submit()
-    for region, request in asked_of(harness, 0.001):
+    for region, request in offer_requests(harness, 0.001):
         harness.offer(request, region, units_now=0, expected_wait_ms=3_600_000)
     assert harness.task(task).region == "eu"
 
 
-def test_a_task_that_wants_it_cheap_goes_where_it_is_cheap(harness: CoreHarness) -> None:
+def test_cost_objective_chooses_cheapest_region(harness: CoreHarness) -> None:
     harness.connect("dear", classes=())
     harness.connect("dear")
     harness.connect("west", jurisdiction="CN/CN-GZ/guian")
     harness.core.router.prices = Prices(prices("p1", 5), {"west": prices("p2", 1)})
     for _ in range(5):
         task = harness.submit(make_spec(objective=Objective.COST))
-        ((region, request),) = asked_of(harness, 0.001)
+        ((region, request),) = offer_requests(harness, 0.001)
         harness.offer(request, region)
         assert harness.task(task).region == "west"
     sent = all_of(harness.effects, SendAssignment)
     assert b'"price_version":"p2"' in sent[-1].grant.replace(b" ", b"")
 
 
-def test_a_budget_is_a_filter_with_the_quote_in_it(harness: CoreHarness) -> None:
+def test_budget_filter_uses_quote(harness: CoreHarness) -> None:
     harness.connect()
     harness.core.router.prices = Prices(prices("p1", 3))
-    asked = make_spec(
+    requested = make_spec(
         budget=Budget(total=Money("EUR", 5)), estimate=Estimate(duration=2 * 3_600_000)
     )
-    (verdict,) = plan(harness, asked).verdicts
+    (verdict,) = plan(harness, requested).verdicts
     assert verdict.reason is WaitReason.BUDGET
     assert verdict.per_hour == Money("EUR", 3)
     other = make_spec(budget=Budget(total=Money("CNY", 500)), estimate=Estimate(duration=1_000))
     assert not plan(harness, other).verdicts[0].feasible
 
 
-def test_a_budget_where_nothing_has_a_price_fails_and_says_so(harness: CoreHarness) -> None:
+def test_budget_filter_fails_without_prices(harness: CoreHarness) -> None:
     harness.connect()
     (verdict,) = plan(harness, make_spec(budget=Budget(total=Money("EUR", 5)))).verdicts
     assert verdict.reason is WaitReason.BUDGET
     assert [c.have for c in verdict.checks if c.name == "budget"] == ["no price list"]
 
 
-def test_an_unmeasured_pair_fails_a_bound_and_a_near_one_holds(harness: CoreHarness) -> None:
+def test_latency_filter_requires_measurement(harness: CoreHarness) -> None:
     harness.connect()
     harness.connect("us", jurisdiction="US")
-    wanted = make_spec(latency=Latency(origin="us", max_rtt=50))
-    verdict, other = plan(harness, wanted).verdicts
-    assert verdict.reason is other.reason is WaitReason.LATENCY, "nobody is near by being there"
+    requested_spec = make_spec(latency=Latency(origin="us", max_rtt=50))
+    verdict, other = plan(harness, requested_spec).verdicts
+    assert verdict.reason is other.reason is WaitReason.LATENCY, "an unmeasured pair fails"
     harness.core.router.latencies = KnownLatencies({("us", "eu"): Measured(20.0)}, {}, 1)
-    verdict, _ = plan(harness, wanted).verdicts
+    verdict, _ = plan(harness, requested_spec).verdicts
     assert verdict.feasible
     assert verdict.rtt_p95_ms == 20.0
 
 
-def test_a_region_that_lends_to_others_is_not_asked(harness: CoreHarness) -> None:
+def test_region_lending_to_other_projects_is_not_asked(harness: CoreHarness) -> None:
     harness.connect(lending=LendingTerms(projects=("theirs",), left_cpu=8_000, left_memory=1 << 36))
     harness.submit(make_spec())
-    assert not asked_of(harness, 1)
+    assert not offer_requests(harness, 1)
     harness.send_summary(
         lending=LendingTerms(projects=("demo",), left_cpu=8_000, left_memory=1 << 36)
     )
-    assert asked_of(harness, 1)
+    assert offer_requests(harness, 1)
 
 
-def test_who_bounds_runs_is_asked_only_for_tasks_that_bound_themselves(
+def test_lending_time_limit_requires_task_timeout(
     harness: CoreHarness,
 ) -> None:
-    """The same rule as the region's: it refuses the others for good."""
+    """The region applies the same rule and would reject the other tasks."""
     lent = LendingTerms(longest_run_ms=3_600_000, left_cpu=8_000, left_memory=1 << 36)
     harness.connect(lending=lent)
     for timeout, fits in ((0, False), (7_200_000, False), (3_600_000, True)):
@@ -230,9 +238,7 @@ def test_who_bounds_runs_is_asked_only_for_tasks_that_bound_themselves(
 
 
 @pytest.mark.parametrize("estimate", [None, Estimate(duration=600_000)])
-def test_work_is_expected_to_take_no_longer_than_it_may_run(
-    harness: CoreHarness, estimate: Estimate | None
-) -> None:
+def test_timeout_caps_expected_duration(harness: CoreHarness, estimate: Estimate | None) -> None:
     harness.core.router.prices = Prices(prices("p1", 1))
     harness.connect()
     minute = Budget(total=Money("EUR", 0, 20_000_000))
@@ -244,7 +250,7 @@ def test_work_is_expected_to_take_no_longer_than_it_may_run(
     assert verdict.success_ms < 61_000
 
 
-def test_models_that_are_not_lent_leave_the_other_variants(harness: CoreHarness) -> None:
+def test_lent_models_restrict_variants(harness: CoreHarness) -> None:
     lent = LendingTerms(models=("910B",), left_cpu=8_000, left_memory=1 << 36, left_devices=8)
     kind = {"vendor": "huawei", "model": "910B", "max_devices": 8, "device_memory": 64 << 30}
     harness.connect(lending=lent, classes=(make_node_class(**kind, free_blocks={8: 1}),))
@@ -257,54 +263,52 @@ def test_models_that_are_not_lent_leave_the_other_variants(harness: CoreHarness)
     assert "lending" in {check.name for check in verdict.checks if not check.passed}
 
 
-def test_a_refusal_is_remembered_for_a_while_and_forgotten(harness: CoreHarness) -> None:
+def test_rejection_penalty_decays(harness: CoreHarness) -> None:
     harness.connect()
     harness.submit()
-    ((region, request),) = asked_of(harness, 0.001)
+    ((region, request),) = offer_requests(harness, 0.001)
     harness.offer(request, region, units=0, units_now=0, refusal="full")
     task = next(iter(harness.core.tasks.live.values()))
-    demand = harness.core.router.classes.of(task.spec, (), task.project)
+    scheduling_class = harness.core.router.classes.of(present(task.spec), (), task.project)
     memory = harness.core.router.rejections
-    assert memory.factors(demand, harness.clock.now().boot_ns)[region] < 0.2
-    assert not memory.factors(demand, harness.clock.now().boot_ns + 100 * 10**9)
+    assert memory.factors(scheduling_class, harness.clock.now().boot_ns)[region] < 0.2
+    assert not memory.factors(scheduling_class, harness.clock.now().boot_ns + 100 * 10**9)
 
 
-def test_a_region_that_owes_too_many_offers_is_asked_no_more(harness: CoreHarness) -> None:
+def test_outstanding_offer_requests_are_limited(harness: CoreHarness) -> None:
     harness.connect()
     for number in range(MAX_OUTSTANDING_OFFERS + 5):
         harness.submit(make_spec(resources=Resources(cpu=100 + number)))
-    assert len(asked_of(harness, 0.001)) == MAX_OUTSTANDING_OFFERS
+    assert len(offer_requests(harness, 0.001)) == MAX_OUTSTANDING_OFFERS
 
 
-def test_a_decision_is_kept_and_comes_out_the_same_again(harness: CoreHarness) -> None:
+def test_stored_decision_replays_identically(harness: CoreHarness) -> None:
     for region in ("eu", "us", "cn"):
         harness.connect(region)
     task = harness.submit()
-    for region, request in asked_of(harness, 0.001):
+    for region, request in offer_requests(harness, 0.001):
         harness.offer(request, region)
     run = harness.task(task).run
     (row,) = [w for w in all_of(harness.effects, Write) if w.kind == DECISION]
-    assert (row.key, row.shard) == (run.decision, 1)
+    assert (row.key, row.shard) == (present(run).decision, 1)
     decision = row.value
     assert isinstance(decision, Decision)
     assert len(decision.sampled) == 2
     assert len(decision.candidates) == 3
-    assert differences(decision) == ()
-    told = harness.core.explainer.explain_decision(harness.task(task), decision)
-    assert (told.chosen, told.differences) == (run.region, ())
-    harness.send_summary(run.region)
-    told = harness.core.explainer.explain_decision(harness.task(task), decision)
-    assert any(run.region in text for text in told.changed_inputs)
+    assert replay_differences(decision) == ()
+    reported = harness.core.explainer.explain_decision(harness.task(task), decision)
+    assert (reported.chosen, reported.differences) == (present(run).region, ())
+    harness.send_summary(present(run).region)
+    reported = harness.core.explainer.explain_decision(harness.task(task), decision)
+    assert any(present(run).region in text for text in reported.changed_inputs)
 
 
 @pytest.mark.parametrize("change", ["seed", "weights", "lots"])
-def test_a_decision_that_was_tampered_with_comes_out_different(
-    harness: CoreHarness, change: str
-) -> None:
+def test_replay_detects_tampered_decision(harness: CoreHarness, change: str) -> None:
     for region in ("eu", "us", "cn"):
         harness.connect(region)
     harness.submit()
-    for region, request in asked_of(harness, 0.001):
+    for region, request in offer_requests(harness, 0.001):
         wait_ms = 0 if region == "us" else 6_000
         harness.offer(request, region, units_now=0, expected_wait_ms=wait_ms + 1_000)
     (row,) = [w for w in all_of(harness.effects, Write) if w.kind == DECISION]
@@ -321,10 +325,10 @@ def test_a_decision_that_was_tampered_with_comes_out_different(
             tampered = [changed(decision, candidates=tuple(without))]
         case _:
             tampered = [changed(decision, offer_parts=decision.offer_parts[::-1])]
-    assert any(differences(one) for one in tampered)
+    assert any(replay_differences(one) for one in tampered)
 
 
-def test_regions_that_fail_are_trusted_less_and_users_mistakes_do_not_count(
+def test_reliability_ignores_user_errors(
     harness: CoreHarness,
 ) -> None:
     def seen(history: History, outcome: Outcome, failure: FailureClass | None) -> float:
@@ -339,8 +343,8 @@ def test_regions_that_fail_are_trusted_less_and_users_mistakes_do_not_count(
             ended_ms=61_000,
         )
         for _ in range(5):
-            history.ended(run, kind=Kind.TRAINING, name="n", model="", now_ms=61_000)
-        return history.keeps("eu", Kind.TRAINING, 61_000).low
+            history.record_run(run, kind=Kind.TRAINING, name="n", model="", now_ms=61_000)
+        return history.reliability("eu", Kind.TRAINING, 61_000).low
 
     good = seen(History(), Outcome.SUCCEEDED, None)
     bad = seen(History(), Outcome.FAILED, FailureClass.HARDWARE)
@@ -348,80 +352,80 @@ def test_regions_that_fail_are_trusted_less_and_users_mistakes_do_not_count(
     assert bad < users == beta_quantile(1, 1) < good
 
 
-def test_half_of_what_was_seen_is_forgotten_in_seven_days() -> None:
-    record = Record(key="keeps/eu/generic", at_ms=0, good=8.0, bad=4.0)
+def test_history_halves_in_seven_days() -> None:
+    record = HistoryRecord(key="keeps/eu/generic", at_ms=0, good=8.0, bad=4.0)
     week_ms = 7 * 24 * 3_600_000
-    aged = record.at(week_ms)
+    aged = record.decayed(week_ms)
     assert (aged.good, aged.bad) == (4.0, 2.0)
     history = History()
     history.load(changed(record, hours=1_000.0))
-    rate = [history.keeps("eu", Kind.GENERIC, weeks * week_ms).rate for weeks in (0, 1, 60)]
+    rate = [history.reliability("eu", Kind.GENERIC, weeks * week_ms).rate for weeks in (0, 1, 60)]
     assert rate[1] == pytest.approx((2.7e-4 * 720 + 2) / (720 + 500)), "failures and hours alike"
-    assert rate[2] == pytest.approx(2.7e-4), "what is forgotten leaves the prior"
+    assert rate[2] == pytest.approx(2.7e-4), "only the prior remains"
 
 
 @pytest.mark.parametrize(
-    ("failure", "is_remembered"), [(FailureClass.HARDWARE, True), (FailureClass.USER, False)]
+    ("failure", "is_penalized"), [(FailureClass.HARDWARE, True), (FailureClass.USER, False)]
 )
-def test_a_region_where_a_run_has_just_failed_is_asked_less(
-    harness: CoreHarness, failure: FailureClass, is_remembered: bool
+def test_infrastructure_failure_penalizes_region(
+    harness: CoreHarness, failure: FailureClass, is_penalized: bool
 ) -> None:
     task = harness.run_task(make_spec(name="resnet"))
     router = harness.core.router
     harness.end(task, Outcome.FAILED, failure)
     ended = harness.task(task)
-    demand = router.classes.of_task(ended)
-    factors = router.rejections.factors(demand, harness.clock.now().boot_ns)
-    assert (factors.get("eu", 1.0) < 0.2) is is_remembered
+    scheduling_class = router.classes.of_task(ended)
+    factors = router.rejections.factors(scheduling_class, harness.clock.now().boot_ns)
+    assert (factors.get("eu", 1.0) < 0.2) is is_penalized
 
 
-def test_what_runs_taught_outlives_a_restart(harness: CoreHarness) -> None:
+def test_history_survives_restart(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(name="resnet"))
     now_ms = harness.clock.now().utc_ms
     harness.end(task, started_ms=now_ms - 60_000, ended_ms=now_ms)
     assert harness.state(task) is TaskState.SUCCEEDED
     harness.advance(11)
     harness.restart()
-    demand = harness.core.router.classes.of(make_spec(name="resnet"), (), task.project)
-    assert demand.work.source == "history"
-    assert 54_000 < demand.work.ms < 66_000
+    scheduling_class = harness.core.router.classes.of(make_spec(name="resnet"), (), task.project)
+    assert scheduling_class.work.source == "history"
+    assert 54_000 < scheduling_class.work.ms < 66_000
     others = harness.core.router.classes.of(make_spec(name="resnet"), (), "other")
-    assert others.work.source == "assumed", "nobody learns of another project's work by its name"
+    assert others.work.source == "assumed", "history is per project"
 
 
-def test_a_plan_supposes_that_devices_are_taken_back(harness: CoreHarness) -> None:
+def test_what_if_reclaims_devices(harness: CoreHarness) -> None:
     gpus = make_node_class(model="A100", max_devices=8, free_blocks={4: 1}, device_memory=80 << 30)
     harness.connect(classes=(gpus,))
-    wanted = make_spec(resources=Resources(accelerators=Accelerators(count=4)))
-    assert plan(harness, wanted).chosen == "eu"
-    supposed = plan(harness, wanted, what_if=taken_back(devices=3))
-    assert not supposed.chosen
-    assert "has 1: ask for `count: 1`, or wait" in supposed.remedy
-    down = plan(harness, wanted, what_if=WhatIf(regions_down=frozenset({"eu"})))
+    requested_spec = make_spec(resources=Resources(accelerators=Accelerators(count=4)))
+    assert plan(harness, requested_spec).chosen == "eu"
+    what_if_plan = plan(harness, requested_spec, what_if=taken_back(devices=3))
+    assert not what_if_plan.chosen
+    assert "has 1: ask for `count: 1`, or wait" in what_if_plan.remedy
+    down = plan(harness, requested_spec, what_if=WhatIf(regions_down=frozenset({"eu"})))
     assert not down.verdicts[0].feasible
     unknown = harness.handle(
-        PlanTask(correlation_id=1, spec=wanted, what_if=WhatIf(regions_down=frozenset({"mars"})))
+        PlanTask(
+            correlation_id=1, spec=requested_spec, what_if=WhatIf(regions_down=frozenset({"mars"}))
+        )
     )
     assert "mars" in str(one(unknown, Fail).error)
 
 
 @pytest.mark.parametrize("lending", [None, LendingTerms(left_cpu=6_000, left_memory=64 << 30)])
-def test_a_plan_supposes_that_a_region_has_fewer_cores_to_lend(
-    harness: CoreHarness, lending: LendingTerms | None
-) -> None:
+def test_what_if_reclaims_cores(harness: CoreHarness, lending: LendingTerms | None) -> None:
     plain = make_node_class(max_cpu=8_000, free_cpu=6_000)
     gpus = make_node_class(
         model="A100", max_devices=8, free_blocks={8: 1}, max_cpu=8_000, free_cpu=0
     )
     harness.connect(classes=(gpus, plain), lending=lending)
-    wanted = make_spec(resources=Resources(cpu=4_000))
+    requested_spec = make_spec(resources=Resources(cpu=4_000))
     for cores, chosen in ((2, "eu"), (3, ""), (600, "")):
-        supposed = plan(harness, wanted, what_if=taken_back(cpu=1_000 * cores))
-        assert (supposed.chosen, supposed.verdicts[0].feasible) == (chosen, True)
-    assert plan(harness, wanted).chosen == "eu", "nothing real has changed"
+        what_if_plan = plan(harness, requested_spec, what_if=taken_back(cpu=1_000 * cores))
+        assert (what_if_plan.chosen, what_if_plan.verdicts[0].feasible) == (chosen, True)
+    assert plan(harness, requested_spec).chosen == "eu", "nothing real has changed"
 
 
-def test_to_suppose_that_devices_are_taken_back_where_there_are_none_is_refused(
+def test_what_if_rejects_reclaim_of_absent_devices(
     harness: CoreHarness,
 ) -> None:
     harness.connect()
@@ -431,7 +435,7 @@ def test_to_suppose_that_devices_are_taken_back_where_there_are_none_is_refused(
     assert "eu has no devices: this changes nothing" in str(one(effects, Fail).error)
 
 
-def test_an_estimate_that_is_near_enough_says_what_would_admit_it(harness: CoreHarness) -> None:
+def test_estimated_latency_check_names_allow_estimated(harness: CoreHarness) -> None:
     harness.connect()
     harness.connect("us", jurisdiction="US")
     harness.core.router.latencies = KnownLatencies({("us", "eu"): Estimated(0.9)}, {}, 1)
@@ -445,11 +449,11 @@ def test_an_estimate_that_is_near_enough_says_what_would_admit_it(harness: CoreH
         assert (check.have, check.passed) == (has, allowed)
 
 
-def test_what_is_assumed_is_named_in_a_plan(harness: CoreHarness) -> None:
+def test_plan_lists_assumptions(harness: CoreHarness) -> None:
     harness.connect()
     (verdict,) = plan(harness, make_spec()).verdicts
     assert "duration 10 min" in verdict.assumed
     assert any(factor.name == "success" and factor.assumed for factor in verdict.weights)
-    told = make_spec(estimate=Estimate(duration=60_000), residency=Residency(within=("DE",)))
-    (verdict,) = plan(harness, told).verdicts
+    reported = make_spec(estimate=Estimate(duration=60_000), residency=Residency(within=("DE",)))
+    (verdict,) = plan(harness, reported).verdicts
     assert not any("duration" in text for text in verdict.assumed)

@@ -1,6 +1,4 @@
-"""Digests repair whatever was lost on a link, in both directions."""
-
-from typing import Any
+"""Inventory reconciliation repairs lost messages in both directions."""
 
 from federation.domain.effects import ReadGrant, SendAssignment
 from intertie.model.federation_session import (
@@ -12,25 +10,26 @@ from intertie.model.federation_session import (
 )
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState, TaskState
+from intertie.model.task import Task
 from intertie.model.token import Epoch, Token
 from intertie.runtime.effects import Write
-from tests.support.federation import CoreHarness, all_of, messages
+from tests.support.federation import CoreHarness, all_of, messages, present
 
 
-def entry_of(task: Any, state: RunState, sub: int = 1) -> InventoryEntry:
+def entry_of(task: Task, state: RunState, sub: int = 1) -> InventoryEntry:
     return InventoryEntry(
         task=str(task.name), token=Token(task.epoch, sub), state=state, revision=1
     )
 
 
-def test_a_digest_is_asked_for_when_a_region_attaches_and_then_regularly(
+def test_inventory_is_requested_on_connect_and_periodically(
     harness: CoreHarness,
 ) -> None:
     assert len(messages(harness.connect(), InventoryRequest)) == 1
     assert len(messages(harness.advance(61), InventoryRequest)) == 1
 
 
-def test_an_assignment_that_was_lost_is_sent_again_unchanged(harness: CoreHarness) -> None:
+def test_lost_assignment_is_resent_unchanged(harness: CoreHarness) -> None:
     harness.connect()
     task = harness.submit()
     (sent,) = harness.place()
@@ -41,7 +40,7 @@ def test_an_assignment_that_was_lost_is_sent_again_unchanged(harness: CoreHarnes
     assert harness.task(task).epoch.n == 1
 
 
-def test_an_assignment_that_is_sent_again_after_new_prices_cites_the_grant_it_had(
+def test_resent_assignment_keeps_grant_after_price_change(
     harness: CoreHarness,
 ) -> None:
     harness.connect()
@@ -52,36 +51,38 @@ def test_an_assignment_that_is_sent_again_after_new_prices_cites_the_grant_it_ha
     effects = harness.send_inventory(harness.connect())
     (again,) = all_of(effects, SendAssignment)
     assert again.grant == sent.grant
-    assert harness.task(task).run.grant_sha256 == sent.task.run.grant_sha256
+    assert present(harness.task(task).run).grant_sha256 == present(sent.task.run).grant_sha256
     assert len([key for kind, key in harness.rows if kind == "grant"]) == 1
 
 
-def test_a_grant_that_is_read_when_its_run_is_over_goes_nowhere(harness: CoreHarness) -> None:
+def test_grant_read_for_ended_run_is_ignored(harness: CoreHarness) -> None:
     harness.connect()
     task = harness.submit()
     harness.place()
-    asked = ReadGrant(
+    requested = ReadGrant(
         task=task.id,
         epoch=harness.task(task).epoch,
         shard=1,
-        sha256=harness.task(task).run.grant_sha256,
+        sha256=present(harness.task(task).run).grant_sha256,
     )
     harness.reject(task, "NO_CAPACITY")
-    assert not harness.handle(harness.read_grant(asked))
+    assert not harness.handle(harness.read_grant(requested))
     harness.place_after_backoff()
-    assert not harness.handle(harness.read_grant(asked)), "a grant of an earlier epoch"
+    assert not harness.handle(harness.read_grant(requested)), "a grant of an earlier epoch"
 
 
-def test_a_run_that_its_region_has_forgotten_is_not_given_to_another(harness: CoreHarness) -> None:
+def test_missing_run_is_not_reassigned(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.disconnect()
     harness.send_inventory(harness.connect())
     assert harness.state(task) is TaskState.UNKNOWN
     wait = harness.wait_of(task)
-    assert wait.detail == "eu is in touch and does not report the run; nothing was restarted"
+    assert (
+        present(wait).detail == "eu is connected but does not report the run; nothing was restarted"
+    )
 
 
-def test_an_update_that_was_lost_is_asked_for_by_sending_the_assignment_again(
+def test_lost_update_triggers_resend(
     harness: CoreHarness,
 ) -> None:
     harness.connect()
@@ -94,7 +95,7 @@ def test_an_update_that_was_lost_is_asked_for_by_sending_the_assignment_again(
     assert len(all_of(effects, SendAssignment)) == 1
 
 
-def test_a_cancel_that_was_lost_is_repeated(harness: CoreHarness) -> None:
+def test_lost_cancel_is_repeated(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.cancel(task)
     harness.disconnect()
@@ -103,7 +104,7 @@ def test_a_cancel_that_was_lost_is_repeated(harness: CoreHarness) -> None:
     assert not stop.superseded
 
 
-def test_a_cancel_of_a_run_that_was_never_accepted_is_repeated_until_the_region_says_so(
+def test_cancel_of_unaccepted_run_is_repeated_until_confirmed(
     harness: CoreHarness,
 ) -> None:
     harness.connect()
@@ -117,7 +118,7 @@ def test_a_cancel_of_a_run_that_was_never_accepted_is_repeated_until_the_region_
     assert harness.state(task) is TaskState.CANCELLED
 
 
-def test_a_live_run_of_a_task_that_is_over_is_stopped(harness: CoreHarness) -> None:
+def test_live_run_of_final_task_is_stopped(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.end(task)
     effects = harness.send_inventory(harness.connect(), [entry_of(task, RunState.RUNNING)])
@@ -125,7 +126,7 @@ def test_a_live_run_of_a_task_that_is_over_is_stopped(harness: CoreHarness) -> N
     assert stop.superseded
 
 
-def test_an_ended_run_of_a_task_that_is_over_is_closed(harness: CoreHarness) -> None:
+def test_ended_run_of_final_task_is_closed(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.end(task)
     effects = harness.send_inventory(harness.connect(), [entry_of(task, RunState.ENDED)])
@@ -133,7 +134,7 @@ def test_an_ended_run_of_a_task_that_is_over_is_closed(harness: CoreHarness) -> 
     assert not all_of(effects, Write)
 
 
-def test_a_run_of_a_task_that_never_was_is_stopped(harness: CoreHarness) -> None:
+def test_run_of_unknown_task_is_stopped(harness: CoreHarness) -> None:
     stranger = TaskName("demo", "01-00000000-0000-7000-8000-000000000000")
     entry = InventoryEntry(
         task=str(stranger), token=Token(Epoch(1, 1), 1), state=RunState.RUNNING, revision=1
@@ -142,26 +143,26 @@ def test_a_run_of_a_task_that_never_was_is_stopped(harness: CoreHarness) -> None
     assert len(messages(effects, CancelRun)) == 1
 
 
-def test_parts_of_a_digest_count_together_and_only_when_the_last_has_come(
+def test_inventory_is_applied_after_last_page(
     harness: CoreHarness,
 ) -> None:
     first, second = harness.run_task(), harness.run_task()
-    ((_, asked),) = messages(harness.connect(), InventoryRequest)
-    part = RunInventory(id=asked.id, entries=(entry_of(first, RunState.RUNNING),), last=False)
+    ((_, requested),) = messages(harness.connect(), InventoryRequest)
+    part = RunInventory(id=requested.id, entries=(entry_of(first, RunState.RUNNING),), last=False)
     assert not all_of(harness.receive(part), Write)
-    last = RunInventory(id=asked.id, entries=(entry_of(second, RunState.RUNNING),), last=True)
+    last = RunInventory(id=requested.id, entries=(entry_of(second, RunState.RUNNING),), last=True)
     assert not all_of(harness.receive(last), Write)
     assert harness.state(first) is TaskState.RUNNING
 
 
-def test_a_digest_that_was_not_asked_for_is_passed_over(harness: CoreHarness) -> None:
+def test_unrequested_inventory_is_ignored(harness: CoreHarness) -> None:
     task = harness.run_task()
     effects = harness.receive(RunInventory(id=999, entries=(), last=True))
     assert not effects
     assert harness.state(task) is TaskState.RUNNING
 
 
-def test_an_older_run_of_a_task_that_is_at_the_region_again_is_stopped(
+def test_older_run_at_same_region_is_stopped(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task()

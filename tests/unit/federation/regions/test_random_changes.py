@@ -1,4 +1,4 @@
-"""Whatever is decided about regions, in whatever order: no work where none may go, no false end."""
+"""Random sequences of region changes: only active regions get work, and no drain ends early."""
 
 from typing import Any
 
@@ -25,24 +25,22 @@ STEPS = st.lists(
 
 
 class History:
-    """Runs steps on a core and checks what must hold after each."""
+    """Runs steps on a core and checks the invariants after each."""
 
     def __init__(self, harness: CoreHarness) -> None:
-        self.wait_for_backlog, self.count, self.seen = harness, 0, 0
+        self.harness, self.count, self.seen = harness, 0, 0
 
     def do(self, step: str, region: str) -> None:
         self.count += 1
-        states = {
-            r: record.state for r, record in self.wait_for_backlog.core.registry.records.items()
-        }
-        needs_link = step in {"lose", "offer_late", "run", "end", "evicted"}
-        if not needs_link or self.linked(region):
+        states = {r: record.state for r, record in self.harness.core.registry.records.items()}
+        needs_session = step in {"lose", "offer_late", "run", "end", "evicted"}
+        if not needs_session or self.connected(region):
             getattr(self, step)(region)
         self.check(states)
-        self.look_at_assignments()
+        self.check_assignments()
 
     def submit(self, _: str) -> None:
-        self.wait_for_backlog.submit(make_spec())
+        self.harness.submit(make_spec())
 
     def stay(self, _: str) -> None:
         self.busy(OnDisconnect.STAY)
@@ -51,39 +49,39 @@ class History:
         self.busy(OnDisconnect.MOVE)
 
     def busy(self, on_disconnect: OnDisconnect) -> None:
-        """A task that is placed, where there is a place for it."""
-        self.wait_for_backlog.submit(make_spec(on_disconnect=on_disconnect))
+        """Submit a task and place it if possible."""
+        self.harness.submit(make_spec(on_disconnect=on_disconnect))
         for region in REGIONS:
-            if self.linked(region):
+            if self.connected(region):
                 self.place(region)
 
     def attach(self, region: str) -> None:
-        self.wait_for_backlog.open_session(region)
-        if self.linked(region):
-            self.wait_for_backlog.send_summary(region)
+        self.harness.open_session(region)
+        if self.connected(region):
+            self.harness.send_summary(region)
 
     def lose(self, region: str) -> None:
-        self.wait_for_backlog.disconnect(region)
+        self.harness.disconnect(region)
 
     def offer_late(self, region: str) -> None:
-        """Regions are asked for offers, and a decision comes before the answer."""
-        self.wait_for_backlog.submit(make_spec())
-        self.wait_for_backlog.advance(0.001)
-        self.look_at_assignments()
+        """Cordon a region between an offer request and its answer."""
+        self.harness.submit(make_spec())
+        self.harness.advance(0.001)
+        self.check_assignments()
         self.cordon(region)
         self.place(region)
 
     def place(self, region: str) -> None:
-        self.wait_for_backlog.place(region)
-        self.look_at_assignments()
+        self.harness.place(region)
+        self.check_assignments()
 
-    def look_at_assignments(self) -> None:
-        """What was assigned since the last look went to regions that may have new work."""
-        for effect in self.wait_for_backlog.effects[self.seen :]:
+    def check_assignments(self) -> None:
+        """Assert that all new assignments went to active regions."""
+        for effect in self.harness.effects[self.seen :]:
             if isinstance(effect, SendAssignment):
-                state = self.wait_for_backlog.core.registry.records[effect.task.region].state
+                state = self.harness.core.registry.records[effect.task.region].state
                 assert state is RegionState.ACTIVE, f"new work for a region that is {state}"
-        self.seen = len(self.wait_for_backlog.effects)
+        self.seen = len(self.harness.effects)
 
     def run(self, region: str) -> None:
         self.post(region, RunState.RUNNING)
@@ -113,57 +111,55 @@ class History:
             wait_ms=2_000,
             leave=leave,
         )
-        self.wait_for_backlog.handle(event)
+        self.harness.handle(event)
 
     def leave(self, region: str) -> None:
         self.drain(region, leave=True)
 
     def cancel(self, region: str) -> None:
-        for drain in list(self.wait_for_backlog.core.drains.by_key.values()):
+        for drain in list(self.harness.core.drains.by_key.values()):
             if drain.region == region:
                 event = CancelDrain(
                     correlation_id=1, region=region, id=drain.id, reason="why", actor="root"
                 )
-                self.wait_for_backlog.handle(event)
+                self.harness.handle(event)
 
     def admit(self, region: str) -> None:
         event = AdmitRegion(
             correlation_id=1, region=region, jurisdiction="DE/DE-HE/fra1", actor="root"
         )
-        self.wait_for_backlog.handle(event)
+        self.harness.handle(event)
 
     def wait(self, _: str) -> None:
-        self.wait_for_backlog.advance(3)
+        self.harness.advance(3)
 
     def restart(self, _: str) -> None:
-        self.wait_for_backlog.restart()
+        self.harness.restart()
 
-    def linked(self, region: str) -> bool:
-        member = self.wait_for_backlog.core.fleet.members.get(region)
+    def connected(self, region: str) -> bool:
+        member = self.harness.core.fleet.members.get(region)
         return member is not None and bool(member.session)
 
     def change(self, region: str, to: RegionState) -> None:
-        effects = self.wait_for_backlog.handle(
+        effects = self.harness.handle(
             ChangeRegion(correlation_id=1, region=region, to=to, reason="why", actor="root")
         )
         if any(isinstance(effect, CloseSession) for effect in effects):
-            assert not self.linked(region)
+            assert not self.connected(region)
 
     def post(self, region: str, state: RunState, **changes: Any) -> None:
-        for id_ in sorted(self.wait_for_backlog.core.tasks.at_region.get(region, ()))[:1]:
-            self.wait_for_backlog.update(
-                self.wait_for_backlog.core.tasks.live[id_], state, region, **changes
-            )
+        for id_ in sorted(self.harness.core.tasks.at_region.get(region, ()))[:1]:
+            self.harness.update(self.harness.core.tasks.live[id_], state, region, **changes)
 
     def check(self, before: dict[str, RegionState]) -> None:
-        core = self.wait_for_backlog.core
-        self.wait_for_backlog.check_invariants()
+        core = self.harness.core
+        self.harness.check_invariants()
         for region, state in before.items():
             if state is RegionState.REMOVED:
                 assert core.registry.records[region].state is RegionState.REMOVED, (
-                    "removed is for good"
+                    "REMOVED is permanent"
                 )
-                assert not self.linked(region)
+                assert not self.connected(region)
         running: dict[str, int] = {}
         for drain in core.drains.by_key.values():
             if drain.state is DrainState.RUNNING:
@@ -174,19 +170,18 @@ class History:
             if record.state is RegionState.LEFT:
                 live = [core.tasks.live[id_].state for id_ in core.tasks.at_region.get(region, ())]
                 assert not live, f"a region left with {live}"
-        stored = {key for kind, key in self.wait_for_backlog.rows if kind == "drain"}
+        stored = {key for kind, key in self.harness.rows if kind == "drain"}
         assert stored == set(core.drains.by_key)
         assert all(task.state is not TaskState.HELD for task in core.tasks.live.values())
 
 
-# The fixtures hand out makers; nothing of one history is left for the next.
 @settings(
     max_examples=300,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
     deadline=None,
 )
 @given(steps=STEPS)
-def test_no_order_of_decisions_gives_work_to_a_closed_region_or_ends_a_drain_early(
+def test_random_region_changes_keep_assignments_and_drains_valid(
     steps: list[tuple[str, str]],
 ) -> None:
     history = History(CoreHarness())

@@ -1,4 +1,4 @@
-"""The origin of a latency bound is a place that can be known, or the nearest region is named."""
+"""Validation of `latency.origin`."""
 
 from federation.domain.effects import Send
 from federation.domain.events import PlanTask
@@ -8,7 +8,7 @@ from intertie.runtime.effects import Fail
 from tests.support.federation import CoreHarness, all_of, make_spec, one
 
 
-def test_a_misspelt_origin_is_refused_at_submit_and_in_plans_naming_the_nearest(
+def test_misspelled_origin_is_rejected_with_suggestion(
     harness: CoreHarness,
 ) -> None:
     harness.connect("suzhou-edge", jurisdiction="CN/CN-JS/suzhou-park")
@@ -23,23 +23,23 @@ def test_a_misspelt_origin_is_refused_at_submit_and_in_plans_naming_the_nearest(
         )
 
 
-def test_a_region_that_is_unreachable_is_an_origin_all_the_same(harness: CoreHarness) -> None:
+def test_unreachable_region_is_valid_origin(harness: CoreHarness) -> None:
     harness.connect("eu")
     harness.disconnect("eu")
     harness.submit(make_spec(latency=Latency(origin="eu", max_rtt=40)))
 
 
-def test_a_bound_from_here_goes_by_what_the_client_measured_and_by_nothing_else(
+def test_origin_here_uses_only_client_measurements(
     harness: CoreHarness,
 ) -> None:
     for region in ("cn", "eu", "us"):
         harness.connect(region)
-    unheard = make_spec(latency=Latency(origin="here", max_rtt=40))
-    error = one(harness.create(unheard), Fail).error
+    unmeasured = make_spec(latency=Latency(origin="here", max_rtt=40))
+    error = one(harness.create(unmeasured), Fail).error
     assert error.fields[0].field == "latency.measured"
     trips = (MeasuredRtt(region="cn", p95=190), MeasuredRtt(region="eu", p95=12))
-    asked = make_spec(
+    requested = make_spec(
         latency=Latency(origin="here", max_rtt=40, measured=trips, allow_estimated=True)
     )
-    asked_of = all_of(harness.handle(PlanTask(correlation_id=9, spec=asked)), Send)
-    assert [sent.region for sent in asked_of] == ["eu"], "cn is too far, us did not answer"
+    offer_requests = all_of(harness.handle(PlanTask(correlation_id=9, spec=requested)), Send)
+    assert [sent.region for sent in offer_requests] == ["eu"], "cn is too far, us did not answer"

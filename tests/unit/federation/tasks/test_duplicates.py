@@ -1,4 +1,4 @@
-"""`duplicate`: a second run beside one that may have died, and the first result counts."""
+"""`on_disconnect: duplicate` starts a second run, and the first result counts."""
 
 import pytest
 
@@ -19,34 +19,34 @@ from intertie.model.states import (
 from intertie.model.task import CheckpointRef, Task, Wait
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
-from tests.support.federation import CoreHarness, all_of, make_spec, messages
+from tests.support.federation import CoreHarness, all_of, make_spec, messages, present
 
 PRICES = PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 1)})
 ONE_CORE = Resources(cpu=1_000, memory=1 << 27, disk=1 << 20)
 DUPLICATE = OnDisconnect.DUPLICATE
-SUSPECTED_S = 4.1
+UNKNOWN_AFTER_S = 4.1
 FIRST, SECOND = Token(Epoch(1, 1), 1), Token(Epoch(1, 2), 1)
-SILENT = Wait(reason=WaitReason.STALE, detail="n1 is unreachable")
+NODE_UNREACHABLE = Wait(reason=WaitReason.STALE, detail="n1 is unreachable")
 
 
 @pytest.fixture
-def silent(harness: CoreHarness) -> Task:
-    """A task whose region, eu, has just become UNKNOWN; us is well."""
+def unreachable(harness: CoreHarness) -> Task:
+    """A task whose region eu has just become UNKNOWN. Region us is connected."""
     task: Task = harness.run_task(make_spec(on_disconnect=DUPLICATE))
     harness.connect("us")
     harness.disconnect("eu")
-    harness.advance(SUSPECTED_S)
+    harness.advance(UNKNOWN_AFTER_S)
     assert harness.state(task) is TaskState.UNKNOWN
     return task
 
 
 @pytest.fixture
-def doubled(harness: CoreHarness, silent: Task) -> Task:
-    """The same when its second run goes on at us."""
+def doubled(harness: CoreHarness, unreachable: Task) -> Task:
+    """The same task with a second run at us."""
     harness.send_summary("us")
     assert harness.place("us")
-    harness.update(silent, RunState.RUNNING, "us", token=SECOND)
-    return silent
+    harness.update(unreachable, RunState.RUNNING, "us", token=SECOND)
+    return unreachable
 
 
 def saved(step: int, token: Token) -> CheckpointRef:
@@ -54,46 +54,44 @@ def saved(step: int, token: Token) -> CheckpointRef:
 
 
 def runs_of(harness: CoreHarness, task: Task) -> dict[str, tuple[str, str]]:
-    """State and outcome of each run by its region."""
+    """Return the state and outcome of each run by region."""
     return {r.region: (r.state.value, str(r.outcome or "")) for r in harness.task(task).runs}
 
 
-def test_a_second_run_starts_when_the_region_of_the_first_is_unknown(
-    harness: CoreHarness, silent: Task
-) -> None:
-    assert harness.task(silent).region == "eu"
+def test_duplicate_starts_when_region_is_unknown(harness: CoreHarness, unreachable: Task) -> None:
+    assert harness.task(unreachable).region == "eu"
     harness.send_summary("us")
     (sent,) = harness.place("us")
-    assert (sent.task.run.region, str(sent.task.run.token.epoch)) == ("us", "1-2")
-    assert set(harness.task(silent).regions) == {"eu", "us"}
+    assert (present(sent.task.run).region, str(present(sent.task.run).token.epoch)) == ("us", "1-2")
+    assert set(harness.task(unreachable).regions) == {"eu", "us"}
 
 
-def test_a_cut_that_heals_before_the_second_run_is_assigned_starts_nothing(
-    harness: CoreHarness, silent: Task
+def test_duplicate_is_dropped_if_region_reconnects_first(
+    harness: CoreHarness, unreachable: Task
 ) -> None:
     harness.connect("eu")
-    harness.update(silent, RunState.RUNNING, "eu", token=FIRST)
+    harness.update(unreachable, RunState.RUNNING, "eu", token=FIRST)
     harness.send_summary("us")
     assert not harness.place("us")
-    assert harness.state(silent) is TaskState.RUNNING
-    assert len(harness.task(silent).runs) == 1
+    assert harness.state(unreachable) is TaskState.RUNNING
+    assert len(harness.task(unreachable).runs) == 1
 
 
 @pytest.mark.parametrize(("wins", "loses"), [("eu", "us"), ("us", "eu")])
-def test_the_first_result_counts_and_the_other_run_is_superseded(
+def test_first_result_supersedes_other_run(
     harness: CoreHarness, doubled: Task, wins: str, loses: str
 ) -> None:
     tokens = {"eu": FIRST, "us": SECOND}
     harness.connect("eu")
     effects = harness.end(doubled, region=wins, token=tokens[wins])
     assert harness.state(doubled) is TaskState.SUCCEEDED
-    assert harness.task(doubled).run.region == wins
+    assert present(harness.task(doubled).run).region == wins
     assert runs_of(harness, doubled)[loses] == ("ENDED", "SUPERSEDED")
     ((to, stop),) = messages(effects, CancelRun)
     assert (to, stop.superseded, stop.epoch) == (loses, True, tokens[loses].epoch)
 
 
-def test_a_second_result_changes_nothing(harness: CoreHarness, doubled: Task) -> None:
+def test_second_result_is_ignored(harness: CoreHarness, doubled: Task) -> None:
     harness.end(doubled, region="us", token=SECOND, exit_code=0)
     harness.connect("eu")
     before = harness.task(doubled)
@@ -102,9 +100,7 @@ def test_a_second_result_changes_nothing(harness: CoreHarness, doubled: Task) ->
     assert [to for to, _ in messages(effects, RunClosed)] == ["eu"]
 
 
-def test_a_run_that_ends_without_a_result_leaves_the_task_to_the_other(
-    harness: CoreHarness, doubled: Task
-) -> None:
+def test_task_continues_with_other_run_after_failure(harness: CoreHarness, doubled: Task) -> None:
     harness.connect("eu")
     harness.end(doubled, Outcome.FAILED, FailureClass.HARDWARE, region="eu", token=FIRST)
     after = harness.task(doubled)
@@ -113,7 +109,7 @@ def test_a_run_that_ends_without_a_result_leaves_the_task_to_the_other(
     assert harness.state(doubled) is TaskState.SUCCEEDED
 
 
-def test_the_second_run_is_replaced_but_there_is_never_a_third_beside_two(
+def test_duplicate_is_replaced_but_never_third_live_run(
     harness: CoreHarness, doubled: Task
 ) -> None:
     harness.connect("jp")
@@ -125,18 +121,18 @@ def test_the_second_run_is_replaced_but_there_is_never_a_third_beside_two(
     harness.advance(61)
     harness.send_summary("jp")
     (sent,) = harness.place("jp")
-    assert str(sent.task.run.token.epoch) == "1-3"
+    assert str(present(sent.task.run).token.epoch) == "1-3"
     assert {r.region for r in harness.task(doubled).runs if r.state is not RunState.ENDED} == {
         "eu",
         "jp",
     }
 
 
-def test_attempts_are_counted_over_both(harness: CoreHarness) -> None:
+def test_both_runs_count_as_attempts(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=DUPLICATE, max_attempts=2))
     harness.connect("us")
     harness.disconnect("eu")
-    harness.advance(SUSPECTED_S)
+    harness.advance(UNKNOWN_AFTER_S)
     harness.send_summary("us")
     assert harness.place("us")
     harness.end(task, Outcome.FAILED, FailureClass.HARDWARE, region="us", token=SECOND)
@@ -146,7 +142,7 @@ def test_attempts_are_counted_over_both(harness: CoreHarness) -> None:
     assert harness.state(task) is TaskState.UNKNOWN, "it waits for its first run"
 
 
-def test_a_cancel_ends_both_and_waits_for_both(harness: CoreHarness, doubled: Task) -> None:
+def test_cancel_stops_and_awaits_both_runs(harness: CoreHarness, doubled: Task) -> None:
     harness.connect("eu")
     stops = messages(harness.cancel(doubled), CancelRun)
     assert {(to, stop.epoch) for to, stop in stops} == {("eu", FIRST.epoch), ("us", SECOND.epoch)}
@@ -156,7 +152,7 @@ def test_a_cancel_ends_both_and_waits_for_both(harness: CoreHarness, doubled: Ta
     assert harness.state(doubled) is TaskState.CANCELLED
 
 
-def test_a_digest_stops_neither_and_finds_what_was_lost_on_the_way(
+def test_inventory_keeps_both_runs_and_resends_assignment(
     harness: CoreHarness, doubled: Task
 ) -> None:
     effects = harness.connect("eu")
@@ -164,30 +160,31 @@ def test_a_digest_stops_neither_and_finds_what_was_lost_on_the_way(
     effects = harness.send_inventory(effects, [entry], "eu")
     assert not messages(effects, CancelRun)
     (again,) = all_of(effects, SendAssignment)
-    assert (again.task.run.region, again.task.run.token.epoch) == ("eu", FIRST.epoch)
+    assert (present(again.task.run).region, present(again.task.run).token.epoch) == (
+        "eu",
+        FIRST.epoch,
+    )
 
 
-def test_the_checkpoint_of_the_first_run_never_replaces_one_of_the_second(
-    harness: CoreHarness, doubled: Task
-) -> None:
+def test_older_run_does_not_replace_checkpoint(harness: CoreHarness, doubled: Task) -> None:
     harness.update(doubled, RunState.RUNNING, "us", token=SECOND, checkpoint=saved(3, SECOND))
     harness.connect("eu")
     harness.update(doubled, RunState.RUNNING, "eu", token=FIRST, checkpoint=saved(99, FIRST))
-    assert harness.task(doubled).checkpoint.step == 3
+    assert present(harness.task(doubled).checkpoint).step == 3
 
 
 @pytest.mark.parametrize("is_back", [False, True], ids=["silent", "back"])
-def test_a_node_unreachable_is_reason_enough(harness: CoreHarness, is_back: bool) -> None:
+def test_unreachable_node_starts_duplicate(harness: CoreHarness, is_back: bool) -> None:
     task = harness.run_task(make_spec(on_disconnect=DUPLICATE))
     harness.connect("us")
-    harness.update(task, RunState.RUNNING, "eu", wait=SILENT)
+    harness.update(task, RunState.RUNNING, "eu", wait=NODE_UNREACHABLE)
     if is_back:
         harness.update(task, RunState.RUNNING, "eu")
     harness.send_summary("us")
     assert bool(harness.place("us")) is not is_back
 
 
-def test_a_gang_that_waits_for_its_nodes_is_not_taken_for_lost(harness: CoreHarness) -> None:
+def test_gang_wait_does_not_start_duplicate(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=DUPLICATE))
     harness.connect("us")
     waits = Wait(reason=WaitReason.GANG_WAIT, detail="2 nodes are needed at once")
@@ -196,10 +193,10 @@ def test_a_gang_that_waits_for_its_nodes_is_not_taken_for_lost(harness: CoreHarn
     assert not harness.place("us")
 
 
-def test_after_a_refusal_another_region_is_sought_for_the_second_run(harness: CoreHarness) -> None:
+def test_rejected_duplicate_is_routed_again(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=DUPLICATE))
     harness.connect("us")
-    harness.update(task, RunState.RUNNING, "eu", wait=SILENT)
+    harness.update(task, RunState.RUNNING, "eu", wait=NODE_UNREACHABLE)
     harness.send_summary("us")
     assert harness.place("us")
     harness.reject(task, "QUOTA_EXCEEDED", "us")
@@ -210,13 +207,13 @@ def test_after_a_refusal_another_region_is_sought_for_the_second_run(harness: Co
     assert harness.place("jp")
 
 
-def test_the_deadline_of_both_runs_takes_no_result_from_the_first(harness: CoreHarness) -> None:
+def test_timeout_of_duplicate_keeps_result_of_first_run(harness: CoreHarness) -> None:
     limited = make_spec(on_disconnect=DUPLICATE)
     limited = changed(limited, tolerance=changed(limited.tolerance, deadline=60_000))
     task = harness.run_task(limited)
     harness.connect("us")
     harness.disconnect("eu")
-    harness.advance(SUSPECTED_S)
+    harness.advance(UNKNOWN_AFTER_S)
     harness.send_summary("us")
     assert harness.place("us")
     harness.update(task, RunState.RUNNING, "us", token=SECOND)
@@ -227,19 +224,19 @@ def test_the_deadline_of_both_runs_takes_no_result_from_the_first(harness: CoreH
     assert harness.state(task) is TaskState.SUCCEEDED
 
 
-def test_a_second_run_at_a_silent_region_is_doubted_when_the_first_is_lost(
+def test_task_becomes_unknown_if_remaining_run_is_unreachable(
     harness: CoreHarness, doubled: Task
 ) -> None:
     harness.disconnect("us")
-    harness.advance(SUSPECTED_S)
+    harness.advance(UNKNOWN_AFTER_S)
     harness.connect("eu")
     harness.end(doubled, Outcome.LOST, region="eu", token=FIRST)
-    harness.advance(SUSPECTED_S)
+    harness.advance(UNKNOWN_AFTER_S)
     assert (harness.state(doubled), harness.task(doubled).region) == (TaskState.UNKNOWN, "us")
 
 
-def test_the_second_run_gets_what_the_first_leaves_of_the_budget(harness: CoreHarness) -> None:
-    """An hour costs 1 EUR anywhere: 2 EUR an hour pay for two runs, 1.5 EUR for one."""
+def test_duplicate_gets_remaining_budget(harness: CoreHarness) -> None:
+    """An hour costs 1 EUR everywhere, so 2 EUR per hour pay for two runs and 1.5 EUR for one."""
     harness.core.router.prices = Prices(common=PRICES)
     bounds = {"enough": Money("EUR", 2), "short": Money("EUR", 1, 500_000_000)}
     tasks = {}
@@ -250,7 +247,7 @@ def test_the_second_run_gets_what_the_first_leaves_of_the_budget(harness: CoreHa
         tasks[name] = harness.run_task(task)
     harness.connect("us")
     harness.disconnect("eu")
-    harness.advance(SUSPECTED_S)
+    harness.advance(UNKNOWN_AFTER_S)
     harness.send_summary("us")
     harness.place("us")
     assert {name: harness.task(task).region for name, task in tasks.items()} == {
@@ -259,7 +256,7 @@ def test_the_second_run_gets_what_the_first_leaves_of_the_budget(harness: CoreHa
     }
 
 
-def test_it_goes_on_after_a_restart(harness: CoreHarness, doubled: Task) -> None:
+def test_both_runs_survive_restart(harness: CoreHarness, doubled: Task) -> None:
     harness.restart()
     harness.connect("eu")
     harness.end(doubled, region="eu", token=FIRST)
@@ -267,24 +264,24 @@ def test_it_goes_on_after_a_restart(harness: CoreHarness, doubled: Task) -> None
     assert runs_of(harness, doubled)["us"] == ("ENDED", "SUPERSEDED")
 
 
-def test_people_are_told_what_happens_next(harness: CoreHarness, silent: Task) -> None:
-    seeking = harness.core.explainer.wait_of(harness.task(silent), harness.clock.now())
-    assert seeking is not None
-    assert "a second run starts elsewhere" in seeking.next
+def test_wait_explains_duplicate(harness: CoreHarness, unreachable: Task) -> None:
+    queued = harness.core.explainer.wait_of(harness.task(unreachable), harness.clock.now())
+    assert queued is not None
+    assert "a second run starts elsewhere" in queued.next
     harness.send_summary("us")
     harness.place("us")
-    both = harness.core.explainer.wait_of(harness.task(silent), harness.clock.now())
+    both = harness.core.explainer.wait_of(harness.task(unreachable), harness.clock.now())
     assert both is not None
-    assert "runs 1 at eu and 2 at us may both live" in both.detail
+    assert "runs 1 at eu and 2 at us may both be running" in both.detail
 
 
-def test_three_silent_regions_of_five_start_no_second_runs(harness: CoreHarness) -> None:
+def test_open_circuit_breaker_blocks_duplicates(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=DUPLICATE))
     for region in ("us", "jp", "au", "br"):
         harness.connect(region)
     for region in ("eu", "jp", "au"):
         harness.disconnect(region)
-    harness.advance(SUSPECTED_S)
+    harness.advance(UNKNOWN_AFTER_S)
     harness.send_summary("us")
     assert not harness.place("us")
     assert harness.state(task) is TaskState.UNKNOWN

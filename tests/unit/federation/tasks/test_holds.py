@@ -1,4 +1,4 @@
-"""Tasks that are not tried again by themselves, and what a person does about them."""
+"""Held tasks, manual retries and force-fencing."""
 
 from typing import Any
 
@@ -10,12 +10,12 @@ from intertie.model.failure import Failure
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task
 from intertie.runtime.effects import Fail, Reserve
-from tests.support.federation import CoreHarness, make_spec, one, reply
+from tests.support.federation import CoreHarness, make_spec, one, present, reply
 
 FAILED, IO = Outcome.FAILED, FailureClass.IO
 
 
-def _retry(harness: CoreHarness, task: Task, **changes: Any) -> Any:
+def _retry(harness: CoreHarness, task: Task, **changes: Any) -> list[object]:
     return harness.handle(
         RetryTask(
             correlation_id=99,
@@ -30,7 +30,7 @@ def _retry(harness: CoreHarness, task: Task, **changes: Any) -> Any:
     )
 
 
-def _fence(harness: CoreHarness, task: Task) -> Any:
+def _fence(harness: CoreHarness, task: Task) -> list[object]:
     return harness.handle(
         FenceRun(
             correlation_id=98,
@@ -53,10 +53,10 @@ def _fails(harness: CoreHarness, task: Task, node: str, signature: str = "IO exi
 def _held(harness: CoreHarness) -> Task:
     task = harness.run_task(make_spec(max_attempts=1))
     _fails(harness, task, "n1")
-    return harness.task(task)  # type: ignore[no-any-return]  # a task
+    return harness.task(task)
 
 
-def test_used_up_attempts_park_a_task_with_an_explanation(harness: CoreHarness) -> None:
+def test_task_is_held_with_reason_after_last_attempt(harness: CoreHarness) -> None:
     task = _held(harness)
     assert task.state is TaskState.HELD
     assert task.held is not None
@@ -70,7 +70,7 @@ def test_used_up_attempts_park_a_task_with_an_explanation(harness: CoreHarness) 
     harness.check_invariants()
 
 
-def test_one_signature_on_disjoint_nodes_parks_before_the_attempts_are_used_up(
+def test_same_failure_on_different_nodes_holds_task_early(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task(make_spec(max_attempts=9))
@@ -80,11 +80,11 @@ def test_one_signature_on_disjoint_nodes_parks_before_the_attempts_are_used_up(
     _fails(harness, task, "n2")
     after = harness.task(task)
     assert after.state is TaskState.HELD
-    assert "it is the task" in after.held.reason
-    assert "eu/n1, eu/n2" in after.held.reason
+    assert "the cause is the task" in present(after.held).reason
+    assert "eu/n1, eu/n2" in present(after.held).reason
 
 
-def test_one_signature_on_one_node_uses_its_attempts(harness: CoreHarness) -> None:
+def test_same_failure_on_one_node_is_retried(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(max_attempts=3))
     for _ in range(2):
         _fails(harness, task, "n1")
@@ -92,14 +92,14 @@ def test_one_signature_on_one_node_uses_its_attempts(harness: CoreHarness) -> No
         harness.place_after_backoff()
 
 
-def test_an_older_region_that_names_no_failures_is_still_explained(harness: CoreHarness) -> None:
+def test_hold_is_explained_without_reported_failures(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(max_attempts=1))
     harness.end(task, FAILED, IO, node="n7", message="gone")
-    (failure,) = harness.task(task).held.failures
+    (failure,) = present(harness.task(task).held).failures
     assert (failure.node, failure.failure_class, failure.signature) == ("n7", IO, "")
 
 
-def test_a_held_task_stays_held_over_time_and_restarts(harness: CoreHarness) -> None:
+def test_held_task_stays_held_after_restart(harness: CoreHarness) -> None:
     task = _held(harness)
     harness.restart()
     harness.connect()
@@ -109,7 +109,7 @@ def test_a_held_task_stays_held_over_time_and_restarts(harness: CoreHarness) -> 
     harness.check_invariants()
 
 
-def test_a_retry_gives_a_held_task_all_its_attempts_again(harness: CoreHarness) -> None:
+def test_retry_resets_attempts(harness: CoreHarness) -> None:
     task = _held(harness)
     effects = _retry(harness, task)
     after = harness.task(task)
@@ -127,7 +127,7 @@ def test_a_retry_gives_a_held_task_all_its_attempts_again(harness: CoreHarness) 
     assert harness.task(task).epoch.n == 2
 
 
-def test_after_a_retry_earlier_failures_blame_nobody(harness: CoreHarness) -> None:
+def test_retry_ignores_earlier_failures(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(max_attempts=3))
     _fails(harness, task, "n1")
     harness.place_after_backoff()
@@ -139,7 +139,7 @@ def test_after_a_retry_earlier_failures_blame_nobody(harness: CoreHarness) -> No
     assert harness.state(task) is TaskState.PENDING
 
 
-def test_a_retry_forgets_no_exclusion(harness: CoreHarness) -> None:
+def test_retry_of_held_task_keeps_exclusions(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(max_attempts=1))
     harness.end(task, FAILED, FailureClass.HARDWARE, node="n1", excluded=("n1",))
     _retry(harness, task)
@@ -147,7 +147,7 @@ def test_a_retry_forgets_no_exclusion(harness: CoreHarness) -> None:
     assert run.excluded == ("n1",), "the next assignment names it (I10)"
 
 
-def test_a_retry_of_a_task_that_waits_lifts_its_exclusions(harness: CoreHarness) -> None:
+def test_retry_of_pending_task_clears_exclusions(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.end(task, Outcome.REJECTED, excluded=("n1",))
     assert harness.task(task).excluded == ("eu",)
@@ -156,34 +156,37 @@ def test_a_retry_of_a_task_that_waits_lifts_its_exclusions(harness: CoreHarness)
 
 
 @pytest.mark.parametrize("how", ["waits", "runs"])
-def test_what_is_not_held_is_not_retried(harness: CoreHarness, how: str) -> None:
+def test_retry_of_active_task_is_rejected(harness: CoreHarness, how: str) -> None:
     task = harness.submit() if how == "waits" else harness.run_task()
     assert one(_retry(harness, task), Fail).error.reason is Reason.WRONG_STATE
 
 
-def test_a_retry_of_what_changed_meanwhile_is_refused(harness: CoreHarness) -> None:
+def test_retry_with_stale_etag_is_rejected(harness: CoreHarness) -> None:
     task = _held(harness)
-    refused = one(_retry(harness, task, etag="1"), Fail).error
-    assert refused.reason is Reason.ETAG_MISMATCH
+    rejection = one(_retry(harness, task, etag="1"), Fail).error
+    assert rejection.reason is Reason.ETAG_MISMATCH
     assert harness.state(task) is TaskState.HELD
 
 
-def test_a_held_task_is_cancelled_at_once(harness: CoreHarness) -> None:
+def test_held_task_is_cancelled_at_once(harness: CoreHarness) -> None:
     task = _held(harness)
     harness.cancel(task)
     assert harness.state(task) is TaskState.CANCELLED
     harness.check_invariants()
 
 
-def test_a_fenced_run_is_lost_and_its_task_placed_anew(harness: CoreHarness) -> None:
+def test_fenced_run_is_lost_and_task_is_reassigned(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=OnDisconnect.STAY))
     harness.connect("us")
     harness.disconnect("eu")
     harness.advance(86_400)
     answer = reply(_fence(harness, task), Task)
     assert answer.state is TaskState.PENDING
-    word = answer.run.attestation
-    assert (word.by, word.reason) == ("olga", "the hall burned down")
+    attestation = present(answer.run).attestation
+    assert (present(attestation).by, present(attestation).reason) == (
+        "olga",
+        "the hall burned down",
+    )
     assert harness.events(task)[-1].reason == "FENCED"
     harness.check_invariants()
     harness.advance(1)
@@ -191,10 +194,10 @@ def test_a_fenced_run_is_lost_and_its_task_placed_anew(harness: CoreHarness) -> 
     assert harness.place("us")
     after = harness.task(task)
     assert (after.region, after.epoch.n) == ("us", 2)
-    assert after.runs[0].attestation == word, "kept with the run"
+    assert after.runs[0].attestation == attestation, "kept with the run"
 
 
-def test_a_cancelled_task_of_a_lost_region_ends_by_a_fence(harness: CoreHarness) -> None:
+def test_fence_completes_cancellation(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.disconnect("eu")
     harness.advance(10)
@@ -203,18 +206,18 @@ def test_a_cancelled_task_of_a_lost_region_ends_by_a_fence(harness: CoreHarness)
     assert harness.state(task) is TaskState.CANCELLED
 
 
-@pytest.mark.parametrize("silent_s", [None, 1])
-def test_a_fence_is_refused_while_the_run_may_live(
-    harness: CoreHarness, silent_s: float | None
+@pytest.mark.parametrize("unreachable_s", [None, 1])
+def test_fence_is_rejected_while_run_may_be_alive(
+    harness: CoreHarness, unreachable_s: float | None
 ) -> None:
     task = harness.run_task()
-    if silent_s is not None:
+    if unreachable_s is not None:
         harness.disconnect("eu")
-        harness.advance(silent_s)
-    refused = one(_fence(harness, task), Fail).error
-    assert refused.reason is Reason.WRONG_STATE
+        harness.advance(unreachable_s)
+    rejection = one(_fence(harness, task), Fail).error
+    assert rejection.reason is Reason.WRONG_STATE
     assert harness.state(task) is TaskState.RUNNING
 
 
-def test_a_task_that_holds_no_run_has_none_to_fence(harness: CoreHarness) -> None:
+def test_fence_is_rejected_without_run(harness: CoreHarness) -> None:
     assert one(_fence(harness, harness.submit()), Fail).error.reason is Reason.WRONG_STATE

@@ -1,14 +1,14 @@
-"""Cancelling in every state."""
+"""Cancelling a task in each state."""
 
 from intertie.errors import Reason
 from intertie.model.federation_session import CancelRun, OfferRelease, OfferRequest
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Task
 from intertie.runtime.effects import Erase, Fail, Reply, Reserve, Write
-from tests.support.federation import CoreHarness, all_of, make_spec, messages, one, reply
+from tests.support.federation import CoreHarness, all_of, make_spec, messages, one, present, reply
 
 
-def test_a_waiting_task_is_cancelled_at_once(harness: CoreHarness) -> None:
+def test_pending_task_is_cancelled_at_once(harness: CoreHarness) -> None:
     task = harness.submit()
     effects = harness.cancel(task)
     assert reply(effects, Task).state is TaskState.CANCELLED
@@ -18,20 +18,20 @@ def test_a_waiting_task_is_cancelled_at_once(harness: CoreHarness) -> None:
     harness.check_invariants()
 
 
-def test_a_task_that_is_cancelled_between_offer_and_assignment_is_sent_nowhere(
+def test_task_cancelled_during_offer_round_is_not_assigned(
     harness: CoreHarness,
 ) -> None:
     harness.connect()
     task = harness.submit()
-    ((_, asked),) = messages(harness.advance(0.001), OfferRequest)
+    ((_, requested),) = messages(harness.advance(0.001), OfferRequest)
     harness.cancel(task)
-    effects = harness.offer(asked)
+    effects = harness.offer(requested)
     assert not all_of(effects, Write), "neither an assignment nor its grant"
     assert messages(effects, OfferRelease)
     assert harness.state(task) is TaskState.CANCELLED
 
 
-def test_a_task_in_backoff_is_cancelled_at_once_and_never_placed(harness: CoreHarness) -> None:
+def test_task_in_backoff_is_cancelled_at_once(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec())
     harness.end(task, Outcome.EVICTED)
     harness.cancel(task)
@@ -39,7 +39,7 @@ def test_a_task_in_backoff_is_cancelled_at_once_and_never_placed(harness: CoreHa
     assert not harness.place_after_backoff()
 
 
-def test_a_running_task_is_cancelling_until_its_region_confirms(harness: CoreHarness) -> None:
+def test_running_task_is_cancelling_until_region_confirms(harness: CoreHarness) -> None:
     task = harness.run_task()
     effects = harness.cancel(task)
     assert reply(effects, Task).state is TaskState.CANCELLING
@@ -49,7 +49,7 @@ def test_a_running_task_is_cancelling_until_its_region_confirms(harness: CoreHar
     assert harness.state(task) is TaskState.CANCELLED
 
 
-def test_a_task_that_ends_well_before_its_cancel_arrives_has_succeeded(
+def test_success_wins_over_late_cancel(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task()
@@ -58,14 +58,14 @@ def test_a_task_that_ends_well_before_its_cancel_arrives_has_succeeded(
     assert harness.state(task) is TaskState.SUCCEEDED
 
 
-def test_a_cancelling_task_whose_run_fails_is_cancelled_not_retried(harness: CoreHarness) -> None:
+def test_cancelling_task_is_not_retried(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.cancel(task)
     harness.end(task, Outcome.EVICTED)
     assert harness.state(task) is TaskState.CANCELLED
 
 
-def test_cancelling_twice_changes_nothing(harness: CoreHarness) -> None:
+def test_cancel_is_idempotent(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.cancel(task)
     effects = harness.cancel(task)
@@ -73,7 +73,7 @@ def test_cancelling_twice_changes_nothing(harness: CoreHarness) -> None:
     assert not all_of(effects, Write)
 
 
-def test_a_task_of_unknown_state_stays_cancelling_until_its_region_is_back(
+def test_unknown_task_stays_cancelling_until_region_reconnects(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task()
@@ -87,17 +87,17 @@ def test_a_task_of_unknown_state_stays_cancelling_until_its_region_is_back(
     assert harness.state(task) is TaskState.CANCELLED
 
 
-def test_a_cancelling_task_says_whom_it_waits_for(harness: CoreHarness) -> None:
+def test_cancelling_task_reports_its_wait(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.cancel(task)
-    assert harness.wait_of(task).detail == "stopping run 1 at eu"
+    assert present(harness.wait_of(task)).detail == "stopping run 1 at eu"
     harness.update(task, RunState.STOPPING, message="n1 is unreachable")
-    assert harness.wait_of(task).detail == "n1 is unreachable"
+    assert present(harness.wait_of(task)).detail == "n1 is unreachable"
     harness.disconnect()
-    assert "hears of the cancellation when it is back" in harness.wait_of(task).detail
+    assert "gets the cancellation when it reconnects" in present(harness.wait_of(task)).detail
 
 
-def test_a_late_update_of_a_cancelling_task_repeats_the_cancel(harness: CoreHarness) -> None:
+def test_update_of_cancelling_task_repeats_cancel(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.cancel(task)
     effects = harness.update(task, RunState.STOPPING)
@@ -105,21 +105,21 @@ def test_a_late_update_of_a_cancelling_task_repeats_the_cancel(harness: CoreHarn
     assert len(messages(effects, CancelRun)) == 1
 
 
-def test_a_task_that_is_over_is_not_found_by_the_core(harness: CoreHarness) -> None:
+def test_cancel_of_final_task_is_not_found(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.end(task)
     assert one(harness.cancel(task), Fail).error.reason is Reason.NOT_FOUND
 
 
-def test_a_task_of_another_project_is_not_found(harness: CoreHarness) -> None:
+def test_cancel_in_other_project_is_not_found(harness: CoreHarness) -> None:
     task = harness.submit()
-    refused = one(harness.cancel(task, project="other"), Fail)
-    assert refused.error.reason is Reason.NOT_FOUND
+    rejection = one(harness.cancel(task, project="other"), Fail)
+    assert rejection.error.reason is Reason.NOT_FOUND
 
 
-def test_an_etag_that_is_not_the_present_one_cancels_nothing(harness: CoreHarness) -> None:
+def test_cancel_with_stale_etag_is_rejected(harness: CoreHarness) -> None:
     task = harness.run_task()
-    refused = one(harness.cancel(task, etag=str(task.version - 1)), Fail)
-    assert refused.error.reason is Reason.ETAG_MISMATCH
+    rejection = one(harness.cancel(task, etag=str(task.version - 1)), Fail)
+    assert rejection.error.reason is Reason.ETAG_MISMATCH
     assert harness.state(task) is TaskState.RUNNING
     assert all_of(harness.cancel(task, etag=str(task.version)), Reply)

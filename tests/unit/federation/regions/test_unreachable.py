@@ -1,4 +1,4 @@
-"""What silence means: who is moved, when, and what a restarted grantor must wait for."""
+"""Unreachable regions: which runs are rescheduled, and when."""
 
 import pytest
 
@@ -8,18 +8,18 @@ from intertie.model.token import Token
 from intertie.runtime.effects import Write
 from tests.support.federation import CoreHarness, all_of, make_spec, messages
 
-LEASE_OVER_S = 21.1
+LEASE_EXPIRY_S = 21.1
 """20 s, the drift of two clocks, and delta."""
 MOVE = OnDisconnect.MOVE
 
 
-def test_a_renewal_is_answered_with_its_own_number(harness: CoreHarness) -> None:
+def test_lease_grant_echoes_renewal_number(harness: CoreHarness) -> None:
     harness.connect()
     ((to, grant),) = messages(harness.renew(seq=9), LeaseGrant)
     assert (to, grant.seq, grant.lease_ms) == ("eu", 9, 20_000)
 
 
-def test_a_silent_region_is_shown_as_unknown_and_nothing_is_restarted(harness: CoreHarness) -> None:
+def test_task_of_unreachable_region_becomes_unknown(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.disconnect()
     harness.advance(3.9)
@@ -29,7 +29,7 @@ def test_a_silent_region_is_shown_as_unknown_and_nothing_is_restarted(harness: C
     assert len(harness.task(task).runs) == 1
 
 
-def test_a_task_that_stays_is_never_moved_by_silence(harness: CoreHarness) -> None:
+def test_stay_task_is_never_rescheduled(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=OnDisconnect.STAY))
     harness.connect("us")
     harness.disconnect("eu")
@@ -38,20 +38,20 @@ def test_a_task_that_stays_is_never_moved_by_silence(harness: CoreHarness) -> No
     assert harness.task(task).region == "eu"
 
 
-def test_a_task_that_moves_waits_for_the_lease_when_its_window_is_shorter(
+def test_move_task_waits_for_lease_longer_than_move_after(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task(make_spec(on_disconnect=MOVE, move_after=5_000))
     harness.renew()
     harness.disconnect()
-    harness.advance(LEASE_OVER_S - 0.1)
+    harness.advance(LEASE_EXPIRY_S - 0.1)
     assert harness.state(task) is TaskState.UNKNOWN
     harness.advance(0.2)
     assert harness.state(task) is TaskState.PENDING
     assert harness.task(task).runs[-1].outcome is Outcome.LOST
 
 
-def test_a_task_that_moves_waits_for_its_window_when_the_lease_is_shorter(
+def test_move_task_waits_for_move_after_longer_than_lease(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task(make_spec(on_disconnect=MOVE, move_after=100_000))
@@ -63,7 +63,7 @@ def test_a_task_that_moves_waits_for_its_window_when_the_lease_is_shorter(
     assert harness.state(task) is TaskState.PENDING
 
 
-def test_the_window_counts_from_when_the_region_was_last_heard(harness: CoreHarness) -> None:
+def test_move_after_counts_from_last_message(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=MOVE, move_after=25_000))
     harness.renew()
     harness.advance(3)
@@ -74,20 +74,20 @@ def test_the_window_counts_from_when_the_region_was_last_heard(harness: CoreHarn
     assert harness.state(task) is TaskState.PENDING
 
 
-def test_a_restarted_grantor_waits_the_longest_lease_before_it_moves_anything(
+def test_restarted_federation_waits_for_full_lease(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task(make_spec(on_disconnect=MOVE, move_after=5_000))
     harness.disconnect()
     harness.advance(3)
     harness.restart()
-    harness.advance(LEASE_OVER_S - 0.1)
+    harness.advance(LEASE_EXPIRY_S - 0.1)
     assert harness.state(task) is TaskState.UNKNOWN
     harness.advance(0.2)
     assert harness.state(task) is TaskState.PENDING
 
 
-def test_a_region_that_comes_back_in_time_keeps_its_run(harness: CoreHarness) -> None:
+def test_region_that_reconnects_in_time_keeps_run(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=MOVE, move_after=5_000))
     harness.disconnect()
     harness.advance(10)
@@ -102,7 +102,7 @@ def test_a_region_that_comes_back_in_time_keeps_its_run(harness: CoreHarness) ->
     assert harness.state(task) is TaskState.RUNNING
 
 
-def test_a_run_that_was_replaced_is_superseded_when_its_region_is_back(
+def test_replaced_run_is_superseded_on_reconnect(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task(make_spec(on_disconnect=MOVE, move_after=5_000))
@@ -120,7 +120,7 @@ def test_a_run_that_was_replaced_is_superseded_when_its_region_is_back(
     assert harness.task(task).region == "us"
 
 
-def test_a_break_that_heals_before_the_replacement_starts_nothing(harness: CoreHarness) -> None:
+def test_reconnect_before_lease_expiry_starts_no_new_run(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=MOVE, move_after=5_000))
     harness.disconnect()
     harness.advance(20)
@@ -130,7 +130,7 @@ def test_a_break_that_heals_before_the_replacement_starts_nothing(harness: CoreH
     assert harness.task(task).epoch.n == 1
 
 
-def test_a_stream_that_ends_after_its_successor_began_changes_nothing(harness: CoreHarness) -> None:
+def test_closing_replaced_session_has_no_effect(harness: CoreHarness) -> None:
     task = harness.run_task()
     old = harness.sessions["eu"]
     harness.connect()
@@ -141,7 +141,7 @@ def test_a_stream_that_ends_after_its_successor_began_changes_nothing(harness: C
     assert harness.state(task) is TaskState.RUNNING
 
 
-def test_words_that_come_by_an_earlier_stream_are_not_heard(harness: CoreHarness) -> None:
+def test_messages_of_replaced_session_are_ignored(harness: CoreHarness) -> None:
     task = harness.run_task()
     old = harness.sessions["eu"]
     harness.connect()
@@ -150,9 +150,7 @@ def test_words_that_come_by_an_earlier_stream_are_not_heard(harness: CoreHarness
 
 
 @pytest.mark.parametrize("state", ["ASSIGNED", "RUNNING", "CANCELLING"])
-def test_each_state_that_holds_a_run_is_given_up_only_after_the_lease(
-    harness: CoreHarness, state: str
-) -> None:
+def test_run_is_lost_only_after_lease_in_every_state(harness: CoreHarness, state: str) -> None:
     harness.connect()
     task = harness.submit(make_spec(on_disconnect=MOVE, move_after=1_000))
     harness.place()
@@ -162,7 +160,7 @@ def test_each_state_that_holds_a_run_is_given_up_only_after_the_lease(
     if state == "CANCELLING":
         harness.cancel(task)
     harness.disconnect()
-    harness.advance(LEASE_OVER_S - 0.1)
+    harness.advance(LEASE_EXPIRY_S - 0.1)
     assert harness.task(task).runs[-1].outcome is None
     harness.advance(0.2)
     assert harness.task(task).runs[-1].outcome is Outcome.LOST

@@ -1,4 +1,4 @@
-"""A restored federation learns from its regions what became of tasks, and gets its grants back."""
+"""A restored federation recovers runs, results and grants from its regions."""
 
 from typing import Any
 
@@ -26,16 +26,16 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
 from intertie.model.token import Token
 from intertie.values import changed
-from tests.support.federation import CoreHarness, all_of, messages
+from tests.support.federation import CoreHarness, all_of, messages, present
 
 
 def _spec(**tolerance: Any) -> TaskSpec:
     return TaskSpec(run=RunSpec(command=("true",)), tolerance=Tolerance(**tolerance))
 
 
-def _restore(harness: CoreHarness, copy: dict[Any, Any]) -> None:
-    began = next_generation(None, harness.clock.now().utc_ms, "olga", "disk died")
-    harness.rows = {**copy, (GENERATION, GENERATION_KEY): began}
+def _restore(harness: CoreHarness, backup: dict[Any, Any]) -> None:
+    started = next_generation(None, harness.clock.now().utc_ms, "olga", "disk died")
+    harness.rows = {**backup, (GENERATION, GENERATION_KEY): started}
     harness.features = (RESTORES,)
     harness.effects.clear()
     harness._answered.clear()
@@ -50,13 +50,13 @@ def _run(sent: SendAssignment, outcome: Outcome | None = None, **more: Any) -> R
 
 
 def _assigned_since(harness: CoreHarness, spec: TaskSpec | None = None) -> SendAssignment:
-    """A task waits in the copy, and went to `eu` afterwards; `us` has told that it has nothing."""
+    """Restore a backup taken before a task was assigned to `eu`. Only `us` has resynced."""
     harness.open_session("us")
     harness.connect()
     harness.submit(spec)
-    copy = dict(harness.rows)
+    backup = dict(harness.rows)
     sent: SendAssignment = harness.place()[0]
-    _restore(harness, copy)
+    _restore(harness, backup)
     harness.connect("us")
     harness.receive(ResyncPage(), "us")
     return sent
@@ -72,7 +72,7 @@ def _assigned_since(harness: CoreHarness, spec: TaskSpec | None = None) -> SendA
         (Outcome.SUPERSEDED, TaskState.PENDING),
     ],
 )
-def test_a_task_that_waits_in_the_copy_becomes_what_its_region_tells(
+def test_resync_applies_reported_run_to_pending_task(
     harness: CoreHarness, outcome: Outcome | None, state: TaskState
 ) -> None:
     sent = _assigned_since(harness)
@@ -86,7 +86,7 @@ def test_a_task_that_waits_in_the_copy_becomes_what_its_region_tells(
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-def test_a_task_of_the_copy_waits_until_each_region_has_told_or_is_gone(
+def test_restored_task_waits_until_regions_resync_or_are_removed(
     harness: CoreHarness, is_removed: bool
 ) -> None:
     task = _assigned_since(harness).task
@@ -94,7 +94,7 @@ def test_a_task_of_the_copy_waits_until_each_region_has_told_or_is_gone(
     harness.connect("us")
     harness.advance(3_600)
     assert not harness.place_after_backoff("us")
-    assert harness.wait_of(task).detail.endswith("may have run since at eu")
+    assert present(harness.wait_of(task)).detail.endswith("may have run since at eu")
     new = harness.submit()
     assert [sent.task.id for sent in harness.place("us")] == [new.id]
     if is_removed:
@@ -107,7 +107,7 @@ def test_a_task_of_the_copy_waits_until_each_region_has_told_or_is_gone(
     assert [str(sent.task.epoch) for sent in harness.place("us")] == ["2-1"]
 
 
-def test_a_task_that_may_move_waits_as_long_as_a_lease_of_a_planned_stop(
+def test_restored_move_task_waits_for_planned_stop_lease(
     harness: CoreHarness,
 ) -> None:
     _assigned_since(harness, _spec(on_disconnect=OnDisconnect.MOVE))
@@ -118,7 +118,7 @@ def test_a_task_that_may_move_waits_as_long_as_a_lease_of_a_planned_stop(
     assert harness.place_after_backoff("us")
 
 
-def test_a_task_of_the_copy_waits_though_the_clock_was_set_back_before_the_restore(
+def test_restored_task_waits_although_clock_was_set_back(
     harness: CoreHarness,
 ) -> None:
     _assigned_since(harness)
@@ -128,7 +128,7 @@ def test_a_task_of_the_copy_waits_though_the_clock_was_set_back_before_the_resto
     assert not harness.place_after_backoff("us")
 
 
-def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(harness: CoreHarness) -> None:
+def test_deadline_waits_for_resync(harness: CoreHarness) -> None:
     sent = _assigned_since(harness, _spec(deadline=7_200_000))
     harness.advance(7_300)
     harness.connect()
@@ -136,18 +136,18 @@ def test_a_deadline_does_not_fail_a_task_that_has_ended_in_time(harness: CoreHar
     assert harness.state(sent.task) is TaskState.SUCCEEDED
 
 
-def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(
+def test_rejected_assignment_is_not_resent_during_resync(
     harness: CoreHarness,
 ) -> None:
     harness.open_session("us")
     harness.connect()
     task = harness.submit()
     harness.place()
-    copy = dict(harness.rows)
+    backup = dict(harness.rows)
     harness.reject(task, "NOT_LENT")
     harness.disconnect()
     (sent,) = harness.place_after_backoff("us")
-    _restore(harness, copy)
+    _restore(harness, backup)
     harness.connect()
     assert not all_of(harness.send_inventory(harness.receive(ResyncPage())), SendAssignment)
     harness.connect("us")
@@ -155,7 +155,7 @@ def test_an_assignment_that_was_refused_since_is_not_repeated_beside_the_next(
     assert (harness.state(task), harness.task(task).regions) == (TaskState.RUNNING, ("us",))
 
 
-def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(harness: CoreHarness) -> None:
+def test_resync_repeats_page_requests_and_runs_once_per_generation(harness: CoreHarness) -> None:
     _assigned_since(harness)
     assert not messages(harness.connect(), InventoryRequest)
     harness.receive(ResyncPage(next="2"))
@@ -166,47 +166,47 @@ def test_pages_are_asked_for_until_they_come_and_once_in_a_generation(harness: C
     assert not messages(harness.connect(), ResyncRequest)
 
 
-def test_only_our_own_grant_for_this_run_at_this_region_is_believed(harness: CoreHarness) -> None:
+def test_resync_accepts_only_authentic_matching_grants(harness: CoreHarness) -> None:
     sent = _assigned_since(harness)
-    ours, other = (StatementSigner.from_seed(bytes([n]) * 32) for n in (1, 2))
-    (signed,) = sign_grants([sent.grant], ours)
+    signer, other = (StatementSigner.from_seed(bytes([n]) * 32) for n in (1, 2))
+    (signed,) = sign_grants([sent.grant], signer)
     run = changed(_run(sent, Outcome.SUCCEEDED), proof=signed.proof, envelope=signed.envelope)
     later = changed(run.update, token=Token(sent.task.epoch.next(), 1))
-    assert is_granted(run, "eu", ours.key)
+    assert is_granted(run, "eu", signer.key)
     assert not is_granted(run, "eu", other.key)
-    assert not is_granted(run, "us", ours.key)
-    assert not is_granted(changed(run, update=later), "eu", ours.key)
+    assert not is_granted(run, "us", signer.key)
+    assert not is_granted(changed(run, update=later), "eu", signer.key)
     harness.connect()
     harness.receive(ResyncPage(runs=(ResyncRun(update=run.update),)))
     assert harness.state(sent.task) is TaskState.PENDING
 
 
-def test_a_run_that_a_restored_region_never_takes_back_can_be_vouched_for(
+def test_run_lost_by_restored_region_can_be_fenced(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task()
     for _ in range(MAX_STALLED_ROUNDS + 1):
         assert not messages(harness.effects, ResyncDone)
-        _, asked = messages(harness.effects, InventoryRequest)[-1]
-        harness.receive(RunInventory(id=asked.id, entries=(), last=True, restored=True))
+        _, requested = messages(harness.effects, InventoryRequest)[-1]
+        harness.receive(RunInventory(id=requested.id, entries=(), last=True, restored=True))
         harness.advance(1)
     assert messages(harness.effects, ResyncDone)
     harness.send_inventory(harness.advance(61))
-    words = {"reason": "off", "actor": "olga", "request_id": "f", "request_digest": "d"}
-    harness.handle(FenceRun(correlation_id=1, id=task.id, project=task.project, **words))
+    fields = {"reason": "off", "actor": "olga", "request_id": "f", "request_digest": "d"}
+    harness.handle(FenceRun(correlation_id=1, id=task.id, project=task.project, **fields))
     assert harness.state(task) is TaskState.PENDING
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_region_that_the_copy_does_not_know_is_waited_for_once_it_has_attached(
+def test_region_missing_from_backup_is_awaited_after_connecting(
     harness: CoreHarness, restarts: bool
 ) -> None:
     harness.open_session("us")
     task = harness.submit()
-    copy = dict(harness.rows)
+    backup = dict(harness.rows)
     harness.connect()
     (sent,) = harness.place()
-    _restore(harness, copy)
+    _restore(harness, backup)
     harness.open_session("us")
     harness.receive(ResyncPage(), "us")
     harness.advance(1)
@@ -221,15 +221,15 @@ def test_a_region_that_the_copy_does_not_know_is_waited_for_once_it_has_attached
     harness.check_invariants()
 
 
-def test_a_region_that_comes_and_goes_leaves_no_timers_behind(harness: CoreHarness) -> None:
+def test_reconnecting_region_leaves_no_queue_timer(harness: CoreHarness) -> None:
     _assigned_since(harness)
     harness.open_session("eu")
     harness.disconnect()
     assert harness.core.queue.deadline is None
 
 
-def test_a_generation_that_is_begun_a_second_time_only_reads(harness: CoreHarness) -> None:
-    """One copy is restored twice, and no etcd tells of the first time."""
+def test_reused_generation_number_makes_store_read_only(harness: CoreHarness) -> None:
+    """The same backup is restored twice, and etcd has no mark of the first restore."""
     _restore(harness, {})
     mark = harness.core.generations.mark()
     harness.core.generations.check_mark(mark, "eu")

@@ -1,4 +1,4 @@
-"""What is decided about regions: admitted, cordoned, removed, and what late words are worth."""
+"""Admitting, cordoning and removing regions, and late messages after such changes."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from intertie.errors import Reason
 from intertie.model.federation_session import OfferRequest
 from intertie.model.states import RegionState, RunState, TaskState
 from intertie.runtime.effects import Fail, Reply
-from tests.support.federation import CoreHarness, all_of, messages, one, reply
+from tests.support.federation import CoreHarness, all_of, messages, one, present, reply
 
 
 def admit(
@@ -26,7 +26,7 @@ def change(harness: CoreHarness, to: RegionState, region: str = "eu") -> list[ob
     return effects
 
 
-def test_a_region_that_was_admitted_attaches_where_it_was_admitted(harness: CoreHarness) -> None:
+def test_admitted_region_connects_only_from_its_jurisdiction(harness: CoreHarness) -> None:
     record = reply(admit(harness), RegionRecord)
     assert (record.state, record.jurisdiction) == (RegionState.ACTIVE, "DE/DE-HE/fra1")
     assert one(harness.open_session("eu", "FR/FR-IDF/par1"), Fail).error.reason is (
@@ -35,7 +35,7 @@ def test_a_region_that_was_admitted_attaches_where_it_was_admitted(harness: Core
     assert all_of(harness.open_session("eu"), Reply)
 
 
-def test_a_cordoned_region_keeps_its_runs_and_gets_no_new_ones(harness: CoreHarness) -> None:
+def test_cordoned_region_keeps_runs_and_gets_no_new_ones(harness: CoreHarness) -> None:
     task = harness.run_task()
     record = reply(change(harness, RegionState.CORDONED), RegionRecord)
     assert (record.state_reason, record.state_actor) == ("maintenance", "root")
@@ -43,7 +43,10 @@ def test_a_cordoned_region_keeps_its_runs_and_gets_no_new_ones(harness: CoreHarn
     harness.advance(5)
     harness.send_summary()
     assert not harness.place()
-    assert "needs an active region, has one that is cordoned" in harness.wait_of(waiting).detail
+    assert (
+        "needs an active region, has one that is cordoned"
+        in present(harness.wait_of(waiting)).detail
+    )
     harness.update(task, RunState.RUNNING)
     assert harness.state(task) is TaskState.RUNNING
     change(harness, RegionState.ACTIVE)
@@ -63,7 +66,7 @@ def cordon_for(harness: CoreHarness, for_ms: int) -> None:
     )
 
 
-def test_a_cordon_for_a_time_ends_by_itself_also_over_a_restart(harness: CoreHarness) -> None:
+def test_timed_cordon_expires_across_restart(harness: CoreHarness) -> None:
     harness.connect()
     cordon_for(harness, 60_000)
     harness.advance(40)
@@ -71,17 +74,17 @@ def test_a_cordon_for_a_time_ends_by_itself_also_over_a_restart(harness: CoreHar
     cordon_for(harness, 60_000)
     harness.advance(50)
     assert harness.core.registry.records["eu"].state is RegionState.CORDONED, (
-        "the newest word counts"
+        "the newest cordon applies"
     )
     harness.restart()
     harness.advance(11)
     record = harness.core.registry.records["eu"]
-    assert (record.state, record.state_reason) == (RegionState.ACTIVE, "the cordon is over")
+    assert (record.state, record.state_reason) == (RegionState.ACTIVE, "the cordon expired")
     assert record.until_ms == 0
     assert harness.core.deadline is None or harness.core.region_states.deadline is None
 
 
-def test_a_cordon_without_an_end_overrules_one_with(harness: CoreHarness) -> None:
+def test_permanent_cordon_replaces_timed_one(harness: CoreHarness) -> None:
     harness.connect()
     cordon_for(harness, 60_000)
     change(harness, RegionState.CORDONED)
@@ -89,7 +92,7 @@ def test_a_cordon_without_an_end_overrules_one_with(harness: CoreHarness) -> Non
     assert harness.core.registry.records["eu"].state is RegionState.CORDONED
 
 
-def test_a_region_that_there_is_not_is_not_found_and_the_nearest_is_named(
+def test_unknown_region_error_suggests_similar_name(
     harness: CoreHarness,
 ) -> None:
     harness.connect("suzhou-edge")
@@ -109,20 +112,18 @@ def test_a_region_that_there_is_not_is_not_found_and_the_nearest_is_named(
 
 
 @pytest.mark.parametrize("to", [RegionState.CORDONED, RegionState.REMOVED])
-def test_an_offer_that_comes_after_the_decision_is_not_taken(
-    harness: CoreHarness, to: RegionState
-) -> None:
+def test_offer_is_ignored_after_state_change(harness: CoreHarness, to: RegionState) -> None:
     harness.connect()
     task = harness.submit()
     harness.advance(0.001)
-    [(_, asked)] = messages(harness.effects, OfferRequest)
+    [(_, requested)] = messages(harness.effects, OfferRequest)
     change(harness, to)
-    harness.offer(asked)
+    harness.offer(requested)
     harness.advance(5)
     assert harness.state(task) is TaskState.PENDING
 
 
-def test_a_cordon_outlives_the_process_and_a_new_link(harness: CoreHarness) -> None:
+def test_cordon_survives_restart_and_reconnect(harness: CoreHarness) -> None:
     harness.connect()
     change(harness, RegionState.CORDONED)
     harness.restart()
@@ -131,21 +132,21 @@ def test_a_cordon_outlives_the_process_and_a_new_link(harness: CoreHarness) -> N
     assert not harness.place()
 
 
-def test_a_removed_region_loses_its_link_and_stays_removed(harness: CoreHarness) -> None:
+def test_removed_region_is_disconnected_permanently(harness: CoreHarness) -> None:
     harness.connect()
     effects = change(harness, RegionState.REMOVED)
     assert one(effects, CloseSession).region == "eu"
-    for refused in (
+    for rejection in (
         harness.open_session("eu"),
         admit(harness),
         change(harness, RegionState.ACTIVE),
     ):
-        assert all_of(refused, Fail)
+        assert all_of(rejection, Fail)
     harness.restart()
     assert one(harness.open_session("eu"), Fail).error.reason is Reason.PERMISSION_DENIED
 
 
-def test_a_heartbeat_in_flight_does_not_revive_a_removed_region(harness: CoreHarness) -> None:
+def test_late_messages_of_removed_region_are_ignored(harness: CoreHarness) -> None:
     harness.connect()
     change(harness, RegionState.REMOVED)
     harness.submit()
@@ -156,9 +157,7 @@ def test_a_heartbeat_in_flight_does_not_revive_a_removed_region(harness: CoreHar
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_a_run_that_a_removed_region_left_behind_waits_for_somebody_who_vouches(
-    harness: CoreHarness, is_cancelled: bool
-) -> None:
+def test_run_of_removed_region_waits_for_fence(harness: CoreHarness, is_cancelled: bool) -> None:
     task = harness.run_task()
     change(harness, RegionState.REMOVED)
     harness.disconnect("eu")
@@ -170,7 +169,7 @@ def test_a_run_that_a_removed_region_left_behind_waits_for_somebody_who_vouches(
     assert "task fence" in wait.next
 
 
-def test_what_cannot_follow_is_refused_and_says_what_can(harness: CoreHarness) -> None:
+def test_invalid_transition_lists_valid_ones(harness: CoreHarness) -> None:
     assert one(change(harness, RegionState.CORDONED), Fail).error.reason is Reason.NOT_FOUND
     admit(harness)
     problem = one(change(harness, RegionState.LEFT), Fail).error
@@ -179,7 +178,7 @@ def test_what_cannot_follow_is_refused_and_says_what_can(harness: CoreHarness) -
 
 
 @pytest.mark.parametrize("to", [RegionState.CORDONED, RegionState.ACTIVE])
-def test_the_same_decision_twice_is_no_harm(harness: CoreHarness, to: RegionState) -> None:
+def test_state_change_is_idempotent(harness: CoreHarness, to: RegionState) -> None:
     admit(harness)
     change(harness, to)
     assert reply(change(harness, to), RegionRecord).state is to

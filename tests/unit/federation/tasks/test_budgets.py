@@ -167,5 +167,5 @@ def test_spent_money_still_counts_after_a_retry_with_a_larger_budget(harness: Co
     )
     (assigned,) = (
         harness.place_after_backoff()
-    )  # The room takes the restarted core's first offer as answered.
+    )  # The harness treats the new core's first offer ID as answered.
     assert parse_grant(assigned.grant).budget_ms == 9_998

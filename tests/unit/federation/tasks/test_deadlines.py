@@ -1,16 +1,16 @@
-"""Deadlines at the federation: what waits too long ends; what is sent takes what is left along."""
+"""Deadlines: pending tasks fail when theirs passes, and assignments carry the remaining time."""
 
 from intertie.model.spec import Estimate, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.values import changed
-from tests.support.federation import CoreHarness, make_spec
+from tests.support.federation import CoreHarness, make_spec, present
 
 
 def due(spec: TaskSpec, seconds: int) -> TaskSpec:
     return changed(spec, tolerance=Tolerance(deadline=seconds * 1000))
 
 
-def test_a_task_that_waits_beyond_its_deadline_fails_by_time_limit(harness: CoreHarness) -> None:
+def test_pending_task_fails_after_deadline(harness: CoreHarness) -> None:
     task = harness.submit(due(make_spec(), 60))
     other = harness.submit(make_spec())
     harness.advance(59)
@@ -24,7 +24,7 @@ def test_a_task_that_waits_beyond_its_deadline_fails_by_time_limit(harness: Core
     harness.check_invariants()
 
 
-def test_an_assignment_tells_what_is_left_of_the_deadline(harness: CoreHarness) -> None:
+def test_assignment_carries_remaining_deadline(harness: CoreHarness) -> None:
     task = harness.submit(due(make_spec(), 60))
     harness.advance(10)
     harness.connect()
@@ -36,16 +36,16 @@ def test_an_assignment_tells_what_is_left_of_the_deadline(harness: CoreHarness) 
     assert sent.deadline_ms == 0
 
 
-def test_a_task_that_comes_back_after_its_deadline_is_not_sent_again(harness: CoreHarness) -> None:
+def test_task_returning_after_deadline_is_not_reassigned(harness: CoreHarness) -> None:
     task = harness.run_task(due(make_spec(), 30))
     harness.advance(40)
-    assert harness.state(task) is TaskState.RUNNING, "its region ends what runs"
+    assert harness.state(task) is TaskState.RUNNING, "the region enforces the deadline"
     harness.end(task, Outcome.RECLAIMED)
     harness.advance(0.001)
     assert harness.task(task).failure_class is FailureClass.TIME_LIMIT
 
 
-def test_a_deadline_outlives_a_restart(harness: CoreHarness) -> None:
+def test_deadline_survives_restart(harness: CoreHarness) -> None:
     task = harness.submit(due(make_spec(), 60))
     harness.advance(30)
     harness.restart()
@@ -53,7 +53,7 @@ def test_a_deadline_outlives_a_restart(harness: CoreHarness) -> None:
     assert harness.state(task) is TaskState.FAILED
 
 
-def test_no_deadline_passes_by_a_clock_that_nobody_has_confirmed(harness: CoreHarness) -> None:
+def test_deadline_waits_for_confirmed_clock(harness: CoreHarness) -> None:
     task = harness.submit(due(make_spec(), 60))
     harness.clock.step_utc(9 * 86_400)
     harness.restart()
@@ -68,18 +68,18 @@ def test_no_deadline_passes_by_a_clock_that_nobody_has_confirmed(harness: CoreHa
     assert harness.state(task) is TaskState.FAILED
 
 
-def test_a_region_that_cannot_be_done_in_time_is_left_out_and_the_remedy_says_so(
+def test_deadline_filter_excludes_slow_region(
     harness: CoreHarness,
 ) -> None:
     harness.connect()
-    asked = changed(due(make_spec(), 1_800), estimate=Estimate(duration=3_600_000))
-    task = harness.submit(asked)
+    requested = changed(due(make_spec(), 1_800), estimate=Estimate(duration=3_600_000))
+    task = harness.submit(requested)
     harness.advance(1)
     wait = harness.wait_of(task)
-    assert "deadline: needs success within 30m" in wait.detail
+    assert "deadline: needs success within 30m" in present(wait).detail
 
 
-def test_work_of_unknown_length_is_not_held_against_its_deadline(harness: CoreHarness) -> None:
+def test_deadline_filter_ignores_assumed_duration(harness: CoreHarness) -> None:
     harness.connect()
     harness.submit(due(make_spec(), 30))
     assert len(harness.place()) == 1

@@ -1,4 +1,4 @@
-"""What the router is told of round trips: measured, else estimated, else nothing."""
+"""Latencies for routing: measured if possible, otherwise estimated, otherwise unknown."""
 
 import pytest
 
@@ -42,14 +42,14 @@ def report(*trips: RoundTrip) -> RttReport:
     return RttReport(round_trips=trips)
 
 
-def made(clock: FakeClock, **declared: float) -> LatencyTracker:
+def make_tracker(clock: FakeClock, **declared: float) -> LatencyTracker:
     pairs = {("eu", region): Estimated(p95_ms) for region, p95_ms in declared.items()}
     return LatencyTracker(clock, KnownLatencies(pairs, {}), KEEP_MS)
 
 
-def test_what_the_origin_measured_counts_before_all_else() -> None:
+def test_measurement_from_origin_has_priority() -> None:
     clock = FakeClock()
-    known = made(clock, cn=5.0)
+    known = make_tracker(clock, cn=5.0)
     assert known.p95("eu", "cn") == Estimated(5.0)
     known.on_report("cn", report(trip("eu", p95_us=1_000)))
     assert known.p95("eu", "cn") == Estimated(5.0)
@@ -57,17 +57,17 @@ def test_what_the_origin_measured_counts_before_all_else() -> None:
     assert known.p95("eu", "cn") == Measured(187.25, 40)
 
 
-def test_what_the_other_side_measured_is_only_an_estimate() -> None:
-    known = made(FakeClock())
+def test_reverse_measurement_is_an_estimate() -> None:
+    known = make_tracker(FakeClock())
     known.on_report("cn", report(trip("eu")))
     assert known.p95("eu", "cn") == Estimated(187.25)
     assert known.p95("cn", "eu") == Measured(187.25)
     assert known.p95("eu", "us") is None
 
 
-def test_what_was_not_measured_of_late_is_unmeasured_and_the_revision_tells() -> None:
+def test_old_measurement_expires_and_changes_revision() -> None:
     clock = FakeClock()
-    known = made(clock)
+    known = make_tracker(clock)
     known.on_report("eu", report(trip("cn"), trip("us", age_ms=KEEP_MS + 1)))
     assert known.p95("eu", "us") is None
     revision = known.revision
@@ -77,8 +77,8 @@ def test_what_was_not_measured_of_late_is_unmeasured_and_the_revision_tells() ->
     assert ("eu", "cn", None) in known.pairs(["cn", "eu"])
 
 
-def test_a_report_with_the_same_percentiles_leaves_the_revision() -> None:
-    known = made(FakeClock())
+def test_unchanged_p95_keeps_revision() -> None:
+    known = make_tracker(FakeClock())
     known.on_report("eu", report(trip("cn")))
     revision = known.revision
     known.on_report("eu", report(trip("cn", p50_us=90_000)))
@@ -100,22 +100,22 @@ def test_a_report_with_the_same_percentiles_leaves_the_revision() -> None:
         tuple(trip(f"r{n}") for n in range(1_001)),
     ],
 )
-def test_a_report_that_cannot_be_true_breaks_the_link(trips: tuple[RoundTrip, ...]) -> None:
+def test_invalid_rtt_report_is_rejected(trips: tuple[RoundTrip, ...]) -> None:
     with pytest.raises(IntertieError, match="rtt_report") as caught:
         check_message(report(*trips), HELLO)
     assert caught.value.reason is Reason.INVALID_FIELD
 
 
 @pytest.mark.parametrize("address", ["here", "host:", ":9", "host:0", "host:65536", "a b:9"])
-def test_a_beacon_that_is_no_address_is_refused(address: str) -> None:
+def test_invalid_beacon_address_is_rejected(address: str) -> None:
     assert check_hello(changed(HELLO, beacon="[::1]:7"), PEER, "intertie.example") == 1
     with pytest.raises(IntertieError, match=r"hello\.beacon"):
         check_hello(changed(HELLO, beacon=address), PEER, "intertie.example")
 
 
-async def test_a_pair_that_neither_side_measured_is_estimated_from_what_both_did() -> None:
+async def test_unmeasured_pair_is_estimated_from_other_pairs() -> None:
     clock = FakeClock()
-    known = made(clock)
+    known = make_tracker(clock)
     ids = [f"r{number}" for number in range(8)]
     for one in ids:
         others = [other for other in ids if other != one and {one, other} != {"r0", "r7"}]
@@ -123,7 +123,7 @@ async def test_a_pair_that_neither_side_measured_is_estimated_from_what_both_did
         known.on_report(one, report(*(trip(o, p50_us=rtt[o], p95_us=rtt[o]) for o in others)))
     before = known.revision
     await known.refit()
-    assert known.revision == before, "nobody has asked for a missing pair"
+    assert known.revision == before, "no missing pair was requested"
     assert known.p95("r0", "r7") is None
     await known.refit()
     estimate = known.p95("r0", "r7")
@@ -133,10 +133,10 @@ async def test_a_pair_that_neither_side_measured_is_estimated_from_what_both_did
     assert known.p95("r0", "nobody") is None
 
 
-def test_from_a_place_on_the_map_the_way_to_a_region_is_estimated() -> None:
-    known = made(FakeClock())
+def test_latency_from_coordinates_is_estimated() -> None:
+    known = make_tracker(FakeClock())
     munich, before = "48.14,11.58", known.revision
-    assert known.p95(munich, "eu") is None, "nobody said where eu is"
+    assert known.p95(munich, "eu") is None, "eu has no position"
     known.set_position("eu", "50.11,8.68")
     known.set_position("us", "")
     assert known.revision > before
@@ -146,7 +146,7 @@ def test_from_a_place_on_the_map_the_way_to_a_region_is_estimated() -> None:
     assert known.p95(munich, "us") is None
 
 
-def test_a_bandwidth_is_measured_else_declared_and_forgotten_after_a_day() -> None:
+def test_measured_bandwidth_overrides_declared_for_a_day() -> None:
     clock = FakeClock()
     known = LatencyTracker(clock, KnownLatencies({}, {"eu": 5e7}), KEEP_MS)
     assert (known.bandwidth("eu"), known.bandwidth("us")) == (5e7, None)
@@ -154,7 +154,7 @@ def test_a_bandwidth_is_measured_else_declared_and_forgotten_after_a_day() -> No
     revision = known.revision
     assert known.bandwidth("eu") == 91e6
     known.on_report("eu", BandwidthReport(bytes_per_s=90_834_567, transfers=4))
-    assert known.revision == revision, "what trembles moves nothing"
+    assert known.revision == revision, "small changes are ignored"
     clock.advance(86_401)
     assert known.bandwidth("eu") == 5e7
 
@@ -168,6 +168,6 @@ def test_a_bandwidth_is_measured_else_declared_and_forgotten_after_a_day() -> No
         BandwidthReport(bytes_per_s=1, transfers=1, age_ms=-1),
     ],
 )
-def test_an_absurd_bandwidth_breaks_the_link(report: BandwidthReport) -> None:
+def test_invalid_bandwidth_report_is_rejected(report: BandwidthReport) -> None:
     with pytest.raises(IntertieError, match="bandwidth_report"):
         check_message(report, HELLO)

@@ -1,4 +1,4 @@
-"""What a replica does next: who may try, who serves, and whom the others pass their calls on to."""
+"""The leader election state machine."""
 
 from collections.abc import Iterator
 from itertools import pairwise
@@ -29,34 +29,34 @@ def steps(election: Election, *events: Event) -> list[Step]:
     return [election.handle(event) for event in events]
 
 
-def test_a_free_key_is_sought_and_whoever_gets_it_serves() -> None:
+def test_replica_wins_free_key_and_serves() -> None:
     election = Election("r1:1")
     assert steps(election, Ready(), KeyRead(""), Won()) == [ReadKey(0), Campaign(), Serve()]
-    assert election.leader == "", "an owner passes nothing on to itself"
+    assert election.leader == "", "a leader does not forward to itself"
 
 
-def test_whoever_is_beaten_knows_at_once_who_serves() -> None:
+def test_loser_learns_leader_address() -> None:
     election = Election("r1:1")
     assert steps(election, Ready(), KeyRead(""), Lost("r2:1"))[-1] == ReadKey(POLL_INTERVAL_MS)
     assert election.leader == "r2:1"
 
 
-def test_silence_of_etcd_changes_nothing() -> None:
+def test_etcd_outage_keeps_last_leader() -> None:
     election = Election("r1:1")
     assert (
         steps(election, Ready(), KeyRead("r2:1"), EtcdUnreachable())[1:]
         == [ReadKey(POLL_INTERVAL_MS)] * 2
     )
-    assert election.leader == "r2:1", "calls are still passed on to whoever was seen last"
+    assert election.leader == "r2:1", "calls still go to the last known leader"
 
 
-def test_what_an_earlier_life_left_under_the_key_is_taken_over() -> None:
+def test_replica_takes_over_its_own_stale_key() -> None:
     election = Election("r1:1")
     assert steps(election, Ready(), KeyRead("r1:1"))[-1] == Campaign()
     assert election.handle(Lost("r1:1")) == ReadKey(POLL_INTERVAL_MS), "not at once again"
 
 
-def test_an_owner_that_lost_its_shards_leaves_them_to_others_for_a_while() -> None:
+def test_former_leader_waits_before_campaigning() -> None:
     election = Election("r1:1")
     steps(election, Ready(), KeyRead(""), Won())
     assert steps(election, StoreUnavailable(), Ready()) == [StandBy(), ReadKey(MIN_BACKOFF_MS)]
@@ -64,7 +64,7 @@ def test_an_owner_that_lost_its_shards_leaves_them_to_others_for_a_while() -> No
 
 
 def takeovers(end_ms: int) -> Iterator[int]:
-    """When the shards change hands between two replicas that each see a free key, for ever."""
+    """Yield the times of takeovers between two replicas that always see a free key."""
     elections = {address: Election(address) for address in ("r1:1", "r2:1")}
     events: dict[str, Event] = dict.fromkeys(elections, Ready())
     due_ms = {"r1:1": 0, "r2:1": 1}
@@ -85,10 +85,10 @@ def takeovers(end_ms: int) -> Iterator[int]:
                 events[who] = Ready()
 
 
-def test_replicas_that_overtake_each_other_in_turn_do_so_less_and_less() -> None:
+def test_competing_replicas_back_off() -> None:
     times_ms = list(takeovers(3_600_000))
     turns_ms = [later - earlier for earlier, later in pairwise(times_ms)]
-    assert max(turns_ms[:4]) < 5 * MIN_BACKOFF_MS, "the first times are as soon as ever"
+    assert max(turns_ms[:4]) < 5 * MIN_BACKOFF_MS, "the first takeovers are fast"
     settled_ms = turns_ms[12:]
     assert min(settled_ms) >= MAX_BACKOFF_MS / 2
     assert max(settled_ms) <= MIN_BACKOFF_MS + MAX_BACKOFF_MS + POLL_INTERVAL_MS, (
@@ -97,7 +97,7 @@ def test_replicas_that_overtake_each_other_in_turn_do_so_less_and_less() -> None
     assert len(set(settled_ms)) > len(settled_ms) / 4, "they would stay in step"
 
 
-def test_whoever_leaves_a_free_key_to_others_still_sees_who_takes_it() -> None:
+def test_replica_in_backoff_tracks_leader() -> None:
     election = Election("r1:1")
     steps(election, Ready(), KeyRead(""), Won(), Deposed(MIN_BACKOFF_MS))
     assert (
@@ -107,7 +107,7 @@ def test_whoever_leaves_a_free_key_to_others_still_sees_who_takes_it() -> None:
     assert election.leader == "r2:1"
 
 
-def test_an_owner_that_was_overtaken_after_a_calm_time_seeks_a_free_key_as_soon_as_ever() -> None:
+def test_long_leadership_resets_backoff() -> None:
     election = Election("r1:1")
     steps(election, Ready(), KeyRead(""), Won())
     assert steps(election, Deposed(BACKOFF_RESET_MS), Ready(), KeyRead(""))[1:] == [

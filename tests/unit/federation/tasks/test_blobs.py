@@ -1,10 +1,8 @@
-"""Who uploaded what, and which blobs live tasks need, where."""
-
-from typing import Any
+"""Blob ownership, and the blobs that live tasks need in each region."""
 
 from federation.domain.events import AdoptBlobs, PurgeBlob, RetainBlob
 from federation.domain.tasks.blobs import ADOPTED, BLOB, BlobOwner, blob_key
-from intertie.model.spec import FileRef, RunSpec
+from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.states import Outcome
 from intertie.runtime.effects import Erase, Reply, Reserve, Write
 from tests.support.federation import CoreHarness, all_of, make_spec, one, reply
@@ -12,7 +10,7 @@ from tests.support.federation import CoreHarness, all_of, make_spec, one, reply
 A, B = "a" * 64, "b" * 64
 
 
-def spec_with(*digests: str) -> Any:
+def spec_with(*digests: str) -> TaskSpec:
     files = tuple(FileRef(path=f"f{i}", sha256=d, size=5) for i, d in enumerate(digests))
     return make_spec(run=RunSpec(command=("true",), files=files))
 
@@ -21,7 +19,7 @@ def keep(project: str = "demo", sha256: str = A) -> RetainBlob:
     return RetainBlob(correlation_id=1, project=project, sha256=sha256, size=5)
 
 
-def test_an_upload_is_a_row_of_its_digest_and_project(harness: CoreHarness) -> None:
+def test_upload_writes_owner_row(harness: CoreHarness) -> None:
     effects = harness.handle(keep())
     written = one(effects, Write)
     assert (written.kind, written.key) == (BLOB, blob_key(A, "demo"))
@@ -31,7 +29,7 @@ def test_an_upload_is_a_row_of_its_digest_and_project(harness: CoreHarness) -> N
     assert owner.used_ms == harness.clock.now().utc_ms
 
 
-def test_rows_of_a_blob_that_no_task_needs_are_erased(harness: CoreHarness) -> None:
+def test_purge_deletes_rows_of_unused_blob(harness: CoreHarness) -> None:
     harness.handle(keep("demo"))
     harness.handle(keep("other"))
     effects = harness.handle(PurgeBlob(correlation_id=2, sha256=A, projects=("demo",)))
@@ -40,17 +38,17 @@ def test_rows_of_a_blob_that_no_task_needs_are_erased(harness: CoreHarness) -> N
     assert (BLOB, blob_key(A, "other")) in harness.rows
 
 
-def test_rows_of_a_blob_that_a_live_task_needs_stay(harness: CoreHarness) -> None:
+def test_purge_keeps_rows_of_needed_blob(harness: CoreHarness) -> None:
     harness.handle(keep())
     task = harness.submit(spec_with(A))
-    forget = PurgeBlob(correlation_id=2, sha256=A, projects=("demo",))
-    assert one(harness.handle(forget), Reply).value is False
+    purge = PurgeBlob(correlation_id=2, sha256=A, projects=("demo",))
+    assert one(harness.handle(purge), Reply).value is False
     assert (BLOB, blob_key(A, "demo")) in harness.rows
     harness.cancel(task)
-    assert one(harness.handle(forget), Reply).value is True
+    assert one(harness.handle(purge), Reply).value is True
 
 
-def test_a_region_needs_a_blob_while_a_live_task_is_at_it(harness: CoreHarness) -> None:
+def test_region_needs_blob_while_task_is_there(harness: CoreHarness) -> None:
     harness.connect()
     first = harness.submit(spec_with(A, A, B))
     needs = harness.core.blob_usage
@@ -71,7 +69,7 @@ def test_a_region_needs_a_blob_while_a_live_task_is_at_it(harness: CoreHarness) 
     assert A not in needs
 
 
-def test_what_tasks_need_is_known_after_a_restart(harness: CoreHarness) -> None:
+def test_blob_usage_survives_restart(harness: CoreHarness) -> None:
     harness.run_task(spec_with(A))
     harness.submit(spec_with(B).__class__(run=spec_with(B).run, array=3))
     harness.restart()
@@ -79,7 +77,7 @@ def test_what_tasks_need_is_known_after_a_restart(harness: CoreHarness) -> None:
     assert B in harness.core.blob_usage
 
 
-def test_all_tasks_of_an_array_must_end_before_its_blobs_may_go(harness: CoreHarness) -> None:
+def test_array_needs_blob_until_last_member_ends(harness: CoreHarness) -> None:
     one = spec_with(A)
     first = harness.submit(one.__class__(run=one.run, array=2))
     harness.cancel(first)
@@ -89,7 +87,7 @@ def test_all_tasks_of_an_array_must_end_before_its_blobs_may_go(harness: CoreHar
     assert A not in harness.core.blob_usage
 
 
-def test_an_older_store_gets_the_rows_of_its_live_tasks(harness: CoreHarness) -> None:
+def test_migration_writes_owners_of_live_tasks(harness: CoreHarness) -> None:
     harness.submit(spec_with(A, B))
     harness.submit(spec_with(A), project="other")
     effects = harness.handle(AdoptBlobs(correlation_id=9))

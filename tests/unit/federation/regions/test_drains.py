@@ -1,4 +1,4 @@
-"""Emptying a region: what moves, what is waited for, and that nothing unfinished is called done."""
+"""Drains: which runs are evicted, which may finish, and when a drain is done."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ from intertie.runtime.effects import Fail
 from tests.support.federation import CoreHarness, make_spec, messages, one, reply
 
 
-def begin(harness: CoreHarness, id_: str = "d1", **more: Any) -> list[object]:
+def start_drain(harness: CoreHarness, id_: str = "d1", **more: Any) -> list[object]:
     event = CreateDrain(
         correlation_id=1, region="eu", id=id_, reason="new floor", actor="root", **more
     )
@@ -22,9 +22,9 @@ def begin(harness: CoreHarness, id_: str = "d1", **more: Any) -> list[object]:
 
 
 def drain_of(harness: CoreHarness, id_: str = "d1") -> Drain:
-    found = harness.core.drains.by_key[f"eu/{id_}"]
-    assert isinstance(found, Drain)
-    return found
+    result = harness.core.drains.by_key[f"eu/{id_}"]
+    assert isinstance(result, Drain)
+    return result
 
 
 def state_of(harness: CoreHarness) -> RegionState:
@@ -43,15 +43,15 @@ def evictions(effects: list[object]) -> list[CancelRun]:
     return [stop for _, stop in messages(effects, CancelRun) if stop.evict]
 
 
-def test_an_empty_region_is_drained_at_once(harness: CoreHarness) -> None:
+def test_drain_of_empty_region_is_done_at_once(harness: CoreHarness) -> None:
     harness.connect()
-    assert reply(begin(harness), Drain).state is DrainState.DONE
+    assert reply(start_drain(harness), Drain).state is DrainState.DONE
     assert state_of(harness) is RegionState.DRAINING
 
 
-def test_guests_that_may_move_go_and_run_elsewhere(harness: CoreHarness) -> None:
+def test_drain_evicts_movable_runs(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=OnDisconnect.MOVE))
-    effects = begin(harness)
+    effects = start_drain(harness)
     drain = reply(effects, Drain)
     assert (drain.state, drain.guests) == (DrainState.RUNNING, 1)
     [stop] = evictions(effects)
@@ -66,9 +66,9 @@ def test_guests_that_may_move_go_and_run_elsewhere(harness: CoreHarness) -> None
     assert harness.task(task).attempts == 1, "an eviction is no attempt of the task"
 
 
-def test_what_may_not_be_interrupted_is_waited_for(harness: CoreHarness) -> None:
+def test_drain_waits_for_uninterruptible_runs(harness: CoreHarness) -> None:
     task = harness.run_task()
-    assert not evictions(begin(harness))
+    assert not evictions(start_drain(harness))
     assert not evictions(harness.advance(3_600))
     assert harness.core.drains.count_blocking_runs(drain_of(harness)) == 1
     assert drain_of(harness).state is DrainState.RUNNING
@@ -77,40 +77,40 @@ def test_what_may_not_be_interrupted_is_waited_for(harness: CoreHarness) -> None
     assert drain_of(harness).state is DrainState.DONE
 
 
-def test_what_has_not_begun_moves_whatever_it_bears(harness: CoreHarness) -> None:
+def test_drain_evicts_runs_that_have_not_started(harness: CoreHarness) -> None:
     harness.connect()
     task = harness.submit()
     harness.place()
     harness.accept(task)
     harness.update(task, RunState.QUEUED)
-    assert len(evictions(begin(harness))) == 1
+    assert len(evictions(start_drain(harness))) == 1
 
 
-def test_past_the_deadline_everything_moves(harness: CoreHarness) -> None:
+def test_drain_evicts_everything_after_its_deadline(harness: CoreHarness) -> None:
     harness.run_task()
-    assert not evictions(begin(harness, wait_ms=60_000))
+    assert not evictions(start_drain(harness, wait_ms=60_000))
     assert not evictions(harness.advance(59))
     assert len(evictions(harness.advance(2))) == 1
 
 
-def test_an_order_that_was_lost_is_given_again(harness: CoreHarness) -> None:
+def test_drain_repeats_evictions(harness: CoreHarness) -> None:
     harness.run_task(make_spec(on_disconnect=OnDisconnect.MOVE))
-    begin(harness)
+    start_drain(harness)
     assert 2 <= len(evictions(harness.advance(25))) <= 3
 
 
-def test_a_region_unreachable_is_never_drained(harness: CoreHarness) -> None:
+def test_drain_waits_for_unreachable_region(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec())
-    begin(harness, wait_ms=1_000)
+    start_drain(harness, wait_ms=1_000)
     harness.disconnect()
     harness.advance(3_600)
     assert harness.state(task) is TaskState.UNKNOWN
     assert drain_of(harness).state is DrainState.RUNNING
 
 
-def test_a_drain_outlives_the_process(harness: CoreHarness) -> None:
+def test_drain_survives_restart(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=OnDisconnect.MOVE))
-    begin(harness)
+    start_drain(harness)
     harness.restart()
     harness.connect()
     assert evictions(harness.advance(1))
@@ -119,9 +119,9 @@ def test_a_drain_outlives_the_process(harness: CoreHarness) -> None:
     assert drain_of(harness).state is DrainState.DONE
 
 
-def test_a_region_leaves_when_it_is_empty_and_may_join_again(harness: CoreHarness) -> None:
+def test_region_leaves_after_drain_and_cannot_reconnect(harness: CoreHarness) -> None:
     task = harness.run_task()
-    begin(harness, leave=True)
+    start_drain(harness, leave=True)
     assert state_of(harness) is RegionState.DRAINING
     harness.end(task, Outcome.SUCCEEDED, exit_code=0)
     harness.advance(1)
@@ -129,12 +129,12 @@ def test_a_region_leaves_when_it_is_empty_and_may_join_again(harness: CoreHarnes
     assert one(harness.open_session("eu"), Fail).error.reason is Reason.PERMISSION_DENIED
 
 
-def test_a_drain_that_is_cancelled_half_way_leaves_the_region_cordoned(
+def test_cancelled_drain_leaves_region_cordoned(
     harness: CoreHarness,
 ) -> None:
     moving = harness.run_task(make_spec(on_disconnect=OnDisconnect.MOVE))
     staying = harness.run_task()
-    begin(harness)
+    start_drain(harness)
     harness.end(moving, Outcome.EVICTED)
     ended = CancelDrain(correlation_id=2, region="eu", id="d1", reason="not today", actor="root")
     assert reply(harness.handle(ended), Drain).state is DrainState.CANCELLED
@@ -145,32 +145,32 @@ def test_a_drain_that_is_cancelled_half_way_leaves_the_region_cordoned(
 
 
 @pytest.mark.parametrize("to", [RegionState.ACTIVE, RegionState.CORDONED, RegionState.REMOVED])
-def test_another_decision_overtakes_a_drain(harness: CoreHarness, to: RegionState) -> None:
+def test_state_change_cancels_drain(harness: CoreHarness, to: RegionState) -> None:
     harness.run_task()
-    begin(harness)
+    start_drain(harness)
     decide(harness, to)
     assert drain_of(harness).state is DrainState.CANCELLED
 
 
-def test_the_same_request_meets_its_drain_and_another_is_refused(harness: CoreHarness) -> None:
+def test_drain_is_idempotent_and_rejects_a_second_one(harness: CoreHarness) -> None:
     harness.run_task()
-    first = reply(begin(harness), Drain)
-    assert reply(begin(harness), Drain) == first
-    problem = one(begin(harness, "d2"), Fail).error
+    first = reply(start_drain(harness), Drain)
+    assert reply(start_drain(harness), Drain) == first
+    problem = one(start_drain(harness, "d2"), Fail).error
     assert problem.reason is Reason.ALREADY_EXISTS
     assert problem.metadata["resource"] == "regions/eu/drains/d1"
 
 
-def test_a_task_that_is_being_cancelled_keeps_its_order(harness: CoreHarness) -> None:
+def test_drain_does_not_evict_cancelling_task(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(on_disconnect=OnDisconnect.MOVE))
     harness.cancel(task)
-    assert not evictions(begin(harness))
+    assert not evictions(start_drain(harness))
     harness.end(task, Outcome.CANCELLED)
     harness.advance(1)
     assert drain_of(harness).state is DrainState.DONE
 
 
-def test_a_run_that_may_not_be_interrupted_is_waited_for_also_beside_a_second_one(
+def test_drain_waits_for_uninterruptible_run_with_duplicate(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task(make_spec(on_disconnect=OnDisconnect.DUPLICATE))
@@ -181,4 +181,4 @@ def test_a_run_that_may_not_be_interrupted_is_waited_for_also_beside_a_second_on
     assert harness.place("us")
     harness.connect("eu")
     assert harness.state(task) is TaskState.ASSIGNED, "as its second run is"
-    assert not evictions(begin(harness))
+    assert not evictions(start_drain(harness))

@@ -1,4 +1,4 @@
-"""One task from its submission to its end, as a list of instructions."""
+"""The effects of one task from its submission to its end."""
 
 import pytest
 
@@ -18,12 +18,13 @@ from tests.support.federation import (
     make_spec,
     messages,
     one,
+    present,
     reply,
 )
 
 
-def test_a_submission_is_written_logged_reserved_and_then_answered(harness: CoreHarness) -> None:
-    harness.create()  # the first of a project writes the project down as well
+def test_submission_is_stored_before_reply(harness: CoreHarness) -> None:
+    harness.create()  # The first submission also stores the project.
     effects = harness.create()
     assert [type(effect) for effect in effects] == [Write, Record, Reserve, Reply]
     reserved = one(effects, Reserve)
@@ -31,7 +32,7 @@ def test_a_submission_is_written_logged_reserved_and_then_answered(harness: Core
     assert reserved.result == str(reply(effects, Task).name)
 
 
-def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(
+def test_assignment_has_new_epoch_and_matching_grant(
     harness: CoreHarness,
 ) -> None:
     harness.connect()
@@ -44,11 +45,11 @@ def test_a_task_is_assigned_under_a_new_epoch_with_a_grant_that_cites_it(
     assert (grant.task, grant.epoch, grant.region) == (task.id, "1-1", "eu")
     assert grant.price_version == "p1"
     assert set(grant.resources) == {"cpu.held_core_ms", "mem.held_mib_ms"}
-    assert after.run.grant_sha256 == grant_sha256(sent.grant)
-    assert harness.rows["grant", after.run.grant_sha256] == sent.grant
+    assert present(after.run).grant_sha256 == grant_sha256(sent.grant)
+    assert harness.rows["grant", present(after.run).grant_sha256] == sent.grant
 
 
-def test_the_assignment_is_written_before_it_is_sent(harness: CoreHarness) -> None:
+def test_assignment_is_stored_before_it_is_sent(harness: CoreHarness) -> None:
     harness.connect()
     harness.submit()
     harness.place()
@@ -57,7 +58,7 @@ def test_the_assignment_is_written_before_it_is_sent(harness: CoreHarness) -> No
     assert order[:sent].count(Write) >= 3  # the region, the task twice, and its grant
 
 
-def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(
+def test_final_task_leaves_memory(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task()
@@ -71,7 +72,7 @@ def test_a_task_that_succeeds_leaves_memory_in_the_commit_that_ends_it(
     harness.check_invariants()
 
 
-def test_the_end_told_again_is_closed_again_and_changes_nothing(harness: CoreHarness) -> None:
+def test_repeated_end_is_closed_again_without_write(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.end(task)
     effects = harness.end(task)
@@ -79,7 +80,7 @@ def test_the_end_told_again_is_closed_again_and_changes_nothing(harness: CoreHar
     assert len(messages(effects, RunClosed)) == 1
 
 
-def test_an_update_told_twice_is_written_once(harness: CoreHarness) -> None:
+def test_repeated_update_writes_nothing(harness: CoreHarness) -> None:
     task = harness.run_task()
     assert not all_of(harness.update(task, RunState.RUNNING), Write)
 
@@ -87,16 +88,14 @@ def test_an_update_told_twice_is_written_once(harness: CoreHarness) -> None:
 @pytest.mark.parametrize(
     "failure", [FailureClass.USER, FailureClass.OOM_HOST, FailureClass.TIME_LIMIT]
 )
-def test_a_failure_that_would_repeat_is_not_retried(
-    harness: CoreHarness, failure: FailureClass
-) -> None:
+def test_user_failure_is_not_retried(harness: CoreHarness, failure: FailureClass) -> None:
     task = harness.run_task()
     harness.end(task, Outcome.FAILED, failure, exit_code=1)
     assert harness.state(task) is TaskState.FAILED
     assert harness.task(task).failure_class is failure
 
 
-def test_a_failure_of_the_place_is_retried_until_the_attempts_are_used(
+def test_infrastructure_failure_is_retried_until_attempts_run_out(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task(make_spec(max_attempts=2))
@@ -110,7 +109,7 @@ def test_a_failure_of_the_place_is_retried_until_the_attempts_are_used(
     assert harness.state(task) is TaskState.HELD
 
 
-def test_a_time_limit_ends_the_task_as_failed_for_time(harness: CoreHarness) -> None:
+def test_timeout_fails_task_with_time_limit(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.end(task, Outcome.TIMED_OUT)
     assert harness.state(task) is TaskState.FAILED
@@ -118,25 +117,23 @@ def test_a_time_limit_ends_the_task_as_failed_for_time(harness: CoreHarness) -> 
 
 
 @pytest.mark.parametrize("outcome", [Outcome.EVICTED, Outcome.RECLAIMED, Outcome.PREEMPTED])
-def test_what_an_owner_took_back_counts_as_no_attempt(
-    harness: CoreHarness, outcome: Outcome
-) -> None:
+def test_eviction_does_not_use_attempt(harness: CoreHarness, outcome: Outcome) -> None:
     task = harness.run_task(make_spec(max_attempts=1))
     harness.end(task, outcome)
     assert harness.state(task) is TaskState.PENDING
     assert harness.task(task).attempts == 0
 
 
-def test_a_task_that_is_sent_back_waits_longer_each_time(harness: CoreHarness) -> None:
+def test_returned_task_backs_off(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(max_attempts=1))
     harness.end(task, Outcome.EVICTED)
     wait = harness.core.queue.wait_of(task.id)
-    assert wait.reason is WaitReason.BACKOFF
-    assert wait.next_ms > harness.clock.now().utc_ms
+    assert present(wait).reason is WaitReason.BACKOFF
+    assert present(wait).next_ms > harness.clock.now().utc_ms
     assert harness.task(task).backoff == 1
 
 
-def test_a_checkpoint_of_an_older_token_never_replaces_a_newer_one(harness: CoreHarness) -> None:
+def test_older_checkpoint_does_not_replace_newer(harness: CoreHarness) -> None:
     task = harness.run_task()
     newer = CheckpointRef(
         step=7, manifest="a" * 64, size=1, token=Token(task.epoch, 2), committed_ms=1
@@ -149,7 +146,7 @@ def test_a_checkpoint_of_an_older_token_never_replaces_a_newer_one(harness: Core
     assert harness.task(task).checkpoint == newer
 
 
-def test_a_new_run_is_given_the_committed_checkpoint_of_the_one_before(
+def test_new_run_receives_last_checkpoint(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task()
@@ -170,10 +167,10 @@ def test_a_new_run_is_given_the_committed_checkpoint_of_the_one_before(
         (Residency(data_class="patients"), False),
     ],
 )
-def test_a_checkpoint_goes_to_another_region_only_if_the_law_lets_it_leave(
+def test_checkpoint_moves_only_if_residency_allows(
     harness: CoreHarness, residency: Residency, given: bool
 ) -> None:
-    """No rule of the policy lets data of that class go anywhere, though the task itself may."""
+    """The policy has no transfer rule for that data class, although the task itself may move."""
     task = harness.run_task(make_spec(residency=residency))
     saved = CheckpointRef(
         step=7, manifest="a" * 64, size=1, token=Token(task.epoch, 1), committed_ms=1
@@ -186,7 +183,7 @@ def test_a_checkpoint_goes_to_another_region_only_if_the_law_lets_it_leave(
     assert sent.task.checkpoint == (saved if given else None)
 
 
-def test_an_array_shares_one_spec_and_counts_its_members(harness: CoreHarness) -> None:
+def test_array_shares_one_stored_spec(harness: CoreHarness) -> None:
     effects = harness.create(make_spec(array=5))
     tasks = [
         w.value for w in all_of(effects, Write) if w.kind == "task" and isinstance(w.value, Task)
@@ -201,24 +198,24 @@ def test_an_array_shares_one_spec_and_counts_its_members(harness: CoreHarness) -
     assert len(harness.place()) == 5
 
 
-def test_a_project_at_its_limit_of_open_tasks_is_refused_until_one_ends() -> None:
+def test_open_task_limit_rejects_submission() -> None:
     harness = CoreHarness(max_open=1)
     task = harness.run_task()
-    refused = one(harness.create(), Fail)
-    assert refused.error.reason is Reason.QUOTA_EXCEEDED
+    rejection = one(harness.create(), Fail)
+    assert rejection.error.reason is Reason.QUOTA_EXCEEDED
     assert isinstance(harness.submit(project="other").id, str)
     harness.end(task)
     assert all_of(harness.create(), Reply)
 
 
-def test_fail_if_unmatched_refuses_what_no_region_could_ever_run(harness: CoreHarness) -> None:
+def test_fail_if_unmatched_rejects_infeasible_task(harness: CoreHarness) -> None:
     harness.connect(classes=(make_node_class(max_cpu=500, free_cpu=500),))
-    refused = one(harness.create(fail_if_unmatched=True), Fail)
-    assert refused.error.reason is Reason.NO_MATCHING_REGION
-    assert "capability" in refused.error.message
+    rejection = one(harness.create(fail_if_unmatched=True), Fail)
+    assert rejection.error.reason is Reason.NO_MATCHING_REGION
+    assert "capability" in rejection.error.message
 
 
-def test_only_the_newest_runs_of_a_task_are_remembered(harness: CoreHarness) -> None:
+def test_task_keeps_only_newest_runs(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec(max_attempts=1))
     for _ in range(40):
         harness.end(task, Outcome.EVICTED)
@@ -229,7 +226,7 @@ def test_only_the_newest_runs_of_a_task_are_remembered(harness: CoreHarness) -> 
     assert runs[-1].n == harness.task(task).epoch.n
 
 
-def test_cancelling_a_superseded_run_names_a_newer_one(harness: CoreHarness) -> None:
+def test_update_of_superseded_run_is_answered_with_cancel(harness: CoreHarness) -> None:
     task = harness.run_task()
     old = Token(task.epoch, 1)
     harness.end(task, Outcome.EVICTED)
@@ -239,7 +236,7 @@ def test_cancelling_a_superseded_run_names_a_newer_one(harness: CoreHarness) -> 
     assert stop.epoch == old.epoch
 
 
-def test_a_region_that_finds_it_may_not_run_a_task_is_never_asked_again(
+def test_run_rejected_by_node_excludes_region(
     harness: CoreHarness,
 ) -> None:
     task = harness.run_task()

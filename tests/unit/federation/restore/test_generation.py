@@ -1,6 +1,4 @@
-"""A store that was restored from an older copy only reads, until a person begins a generation."""
-
-from typing import Any
+"""A restored store is read-only until an operator starts the next generation."""
 
 import pytest
 
@@ -21,15 +19,17 @@ from tests.support.federation import CoreHarness, all_of, messages, one
 
 
 def _mark(harness: CoreHarness, region: str = "eu") -> HighWater:
-    """What a region is told with its next lease."""
+    """Return the mark in the region's next lease."""
     ((_, grant),) = messages(harness.renew(region), LeaseGrant)
     assert grant.high_water is not None
-    return grant.high_water  # type: ignore[no-any-return]  # of a message
+    return grant.high_water
 
 
-def _attach(harness: CoreHarness, mark: HighWater | None, region: str = "eu") -> list[object]:
-    """A region attaches and shows a mark."""
-    harness.open_session(region)  # numbers the link
+def _connect_with_mark(
+    harness: CoreHarness, mark: HighWater | None, region: str = "eu"
+) -> list[object]:
+    """Open a session whose hello has the given mark."""
+    harness.open_session(region)  # Allocates a session number.
     link = harness.sessions[region] = harness.sessions[region] + 100
     hello = RegionHello(
         region=region,
@@ -49,8 +49,8 @@ def _attach(harness: CoreHarness, mark: HighWater | None, region: str = "eu") ->
 
 
 @pytest.fixture
-def restored(harness: CoreHarness) -> tuple[Any, HighWater]:
-    """A federation whose store was set back to before a mark that a region was given."""
+def restored(harness: CoreHarness) -> tuple[CoreHarness, HighWater]:
+    """A federation that was restored to a state before the returned mark."""
     harness.run_task()
     old = dict(harness.rows)
     harness.advance(60)
@@ -60,59 +60,59 @@ def restored(harness: CoreHarness) -> tuple[Any, HighWater]:
     return harness, mark
 
 
-def test_a_mark_is_durable_in_the_commit_of_the_lease_that_tells_it(harness: CoreHarness) -> None:
+def test_mark_is_stored_with_its_lease(harness: CoreHarness) -> None:
     harness.connect()
     effects = harness.renew()
     kinds = [e.kind for e in all_of(effects, Write)]
     assert GENERATION in kinds
     mark = _mark(harness)
-    assert harness.rows[GENERATION, GENERATION_KEY].mark_ms == mark.mark_ms
+    assert harness.row(GENERATION, GENERATION_KEY, Generation).mark_ms == mark.mark_ms
     assert GENERATION not in [e.kind for e in all_of(harness.renew(), Write)], "not each time"
 
 
-def test_a_store_that_is_what_it_was_takes_its_regions_back(harness: CoreHarness) -> None:
+def test_current_store_accepts_region_mark(harness: CoreHarness) -> None:
     harness.connect()
     mark = _mark(harness)
     harness.restart()
-    assert all_of(_attach(harness, mark), Reply)
+    assert all_of(_connect_with_mark(harness, mark), Reply)
     assert not harness.core.generations.read_only_reason
 
 
-def test_a_store_behind_a_mark_refuses_the_region_and_alarms(
-    restored: tuple[Any, HighWater],
+def test_newer_mark_rejects_region_and_raises_alarm(
+    restored: tuple[CoreHarness, HighWater],
 ) -> None:
     harness, mark = restored
-    effects = _attach(harness, mark)
+    effects = _connect_with_mark(harness, mark)
     assert one(effects, Fail).error.reason is Reason.STORE_BEHIND
     (alarm,) = all_of(effects, FederationAlarm)
     assert alarm.kind == "store_behind"
 
 
-def test_a_store_that_is_behind_only_reads(restored: tuple[Any, HighWater]) -> None:
+def test_restored_store_is_read_only(restored: tuple[CoreHarness, HighWater]) -> None:
     harness, mark = restored
-    harness.attach("us")
-    effects = _attach(harness, mark)
+    harness.connect("us")
+    effects = _connect_with_mark(harness, mark)
     assert {e.region for e in all_of(effects, CloseSession)} >= {"us"}
     assert one(harness.create(), Fail).error.reason is Reason.STORE_BEHIND
-    assert not all_of(harness.wait(86_400), Write)
-    assert one(harness.hello("us"), Fail).error.reason is Reason.STORE_BEHIND
+    assert not all_of(harness.advance(86_400), Write)
+    assert one(harness.open_session("us"), Fail).error.reason is Reason.STORE_BEHIND
     assert harness.core.deadline is None
 
 
-def test_the_next_generation_takes_regions_back_and_gives_epochs_beyond_all_before(
-    restored: tuple[Any, HighWater],
+def test_next_generation_accepts_regions_and_uses_higher_epochs(
+    restored: tuple[CoreHarness, HighWater],
 ) -> None:
     harness, mark = restored
     harness.rows[GENERATION, GENERATION_KEY] = next_generation(
-        harness.rows.get((GENERATION, GENERATION_KEY)), 1, "olga", "disk died"
+        harness.row(GENERATION, GENERATION_KEY, Generation), 1, "olga", "disk died"
     )
     harness.restart()
-    effects = _attach(harness, mark)
+    effects = _connect_with_mark(harness, mark)
     assert all_of(effects, Reply)
     ((_, welcome),) = messages(effects, FederationHello)
     assert (welcome.generation, welcome.shard_epoch) == (2, 1)
     (task,) = harness.core.tasks.live.values()
-    harness.summarise("eu")
+    harness.send_summary("eu")
     harness.end(task, Outcome.EVICTED)
     harness.place_after_backoff()
     after = harness.task(task)
@@ -120,55 +120,55 @@ def test_the_next_generation_takes_regions_back_and_gives_epochs_beyond_all_befo
     assert str(after.epoch) == "2-2"
 
 
-def test_a_mark_that_was_never_given_halts_nothing(harness: CoreHarness) -> None:
+def test_forged_region_mark_only_raises_alarm(harness: CoreHarness) -> None:
     harness.connect()
     mark = _mark(harness)
-    effects = _attach(harness, changed(mark, mark_ms=mark.mark_ms + 10**9))
+    effects = _connect_with_mark(harness, changed(mark, mark_ms=mark.mark_ms + 10**9))
     assert all_of(effects, Reply)
     assert [alarm.kind for alarm in all_of(effects, FederationAlarm)] == ["region_lies"]
     assert not harness.core.generations.read_only_reason
 
 
-def test_a_mark_that_etcd_kept_is_as_good_as_that_of_a_region(
-    restored: tuple[Any, HighWater],
+def test_mark_in_etcd_detects_restore(
+    restored: tuple[CoreHarness, HighWater],
 ) -> None:
     harness, mark = restored
-    assert one(harness.release(EtcdObserved(mark=mark)), FederationAlarm).kind == "store_behind"
+    assert one(harness.handle(EtcdObserved(mark=mark)), FederationAlarm).kind == "store_behind"
     assert one(harness.create(), Fail).error.reason is Reason.STORE_BEHIND
 
 
-def test_what_a_client_asks_for_makes_a_mark_though_no_region_is_attached(
+def test_client_request_advances_mark(
     harness: CoreHarness,
 ) -> None:
-    kept = one(harness.create(), PublishMark).mark
-    assert harness.rows[GENERATION, GENERATION_KEY].mark_ms == kept.mark_ms
+    published = one(harness.create(), PublishMark).mark
+    assert harness.row(GENERATION, GENERATION_KEY, Generation).mark_ms == published.mark_ms
     assert not all_of(harness.create(), PublishMark), "not each time"
-    assert not harness.handle(EtcdObserved(mark=kept)), "it is our own"
+    assert not harness.handle(EtcdObserved(mark=published)), "it is our own"
 
 
-def test_a_forged_mark_in_etcd_halts_nothing(harness: CoreHarness) -> None:
+def test_forged_etcd_mark_only_raises_alarm(harness: CoreHarness) -> None:
     forged = HighWater(generation=9, mark_ms=0, proof="x")
     assert one(harness.handle(EtcdObserved(mark=forged)), FederationAlarm).kind == "mark_forged"
     assert all_of(harness.create(), Reply)
 
 
-def test_generations_are_counted_from_one() -> None:
+def test_generations_count_from_one() -> None:
     first = next_generation(None, 5, "olga", "r")
     assert (first.number, first.by, first.mark_ms) == (2, "olga", 5)
     assert next_generation(first, 9, "olga", "r").number == 3
     assert Generation().number == 1
 
 
-def test_a_new_generation_is_beyond_one_that_the_copy_never_knew() -> None:
-    kept = HighWater(generation=4, mark_ms=5)
-    assert next_generation(None, 9, "olga", "an old copy again", kept).number == 5
+def test_next_generation_exceeds_published_mark() -> None:
+    published = HighWater(generation=4, mark_ms=5)
+    assert next_generation(None, 9, "olga", "an old copy again", published).number == 5
 
 
-def test_only_the_owner_of_a_shared_store_says_that_it_is_behind(
-    restored: tuple[Any, HighWater],
+def test_restore_alarm_requires_leadership(
+    restored: tuple[CoreHarness, HighWater],
 ) -> None:
     harness, mark = restored
     harness.core.effects.is_shared = True
-    assert all_of(_attach(harness, mark), CheckOwnership), (
-        "who was followed is fenced before its alarm"
+    assert all_of(_connect_with_mark(harness, mark), CheckOwnership), (
+        "a deposed leader raises no alarm"
     )

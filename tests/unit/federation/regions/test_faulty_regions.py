@@ -1,4 +1,4 @@
-"""What a region may not bring about: more than it was asked, or the end of the core."""
+"""A faulty or dishonest region can neither get extra tasks nor crash the core."""
 
 import math
 from typing import Any
@@ -23,7 +23,7 @@ from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
 from intertie.wire.tasks import task_to_pb
-from tests.support.federation import CoreHarness, all_of, make_spec, messages
+from tests.support.federation import CoreHarness, all_of, make_spec, messages, present
 
 PLACE = "DE/DE-HE/fra1"
 HELLO = RegionHello(
@@ -48,19 +48,19 @@ def offer(id_: str, region: str, variant: int = 0) -> Offer:
     )
 
 
-def test_a_region_that_was_not_asked_gets_nothing(harness: CoreHarness) -> None:
+def test_unrequested_offer_is_released(harness: CoreHarness) -> None:
     harness.connect("eu")
     harness.connect("cn", jurisdiction="CN/CN-JS/park")
     harness.submit(make_spec(residency=Residency(within=("DE",))))
     harness.advance(0.001)
-    ((asked, request),) = messages(harness.effects, OfferRequest)
+    ((requested, request),) = messages(harness.effects, OfferRequest)
     out = harness.receive(offer(request.id, "cn"), "cn")
-    assert asked == "eu"
+    assert requested == "eu"
     assert not all_of(out, SendAssignment)
     assert [to for to, _ in messages(out, OfferRelease)] == ["cn"]
 
 
-def test_an_offer_for_a_variant_that_does_not_exist_is_no_offer(harness: CoreHarness) -> None:
+def test_offer_for_unknown_variant_is_ignored(harness: CoreHarness) -> None:
     harness.connect("eu")
     task = harness.submit()
     harness.advance(0.001)
@@ -70,13 +70,13 @@ def test_an_offer_for_a_variant_that_does_not_exist_is_no_offer(harness: CoreHar
     assert harness.state(task) is TaskState.PENDING
 
 
-def test_a_refused_repetition_of_an_assignment_frees_no_live_run(harness: CoreHarness) -> None:
+def test_rejection_of_repeated_assignment_keeps_run(harness: CoreHarness) -> None:
     task = harness.run_task(make_spec())
     harness.reject(task, "GRANT_INVALID")
     assert harness.state(task) is TaskState.RUNNING
 
 
-def test_a_summary_with_less_than_nothing_breaks_the_protocol() -> None:
+def test_summary_with_negative_resources_is_rejected() -> None:
     summary = Summary(
         region="eu",
         incarnation="eu-1",
@@ -106,40 +106,40 @@ def summary(**changes: Any) -> Summary:
         {"lending": LendingTerms(closes_in_ms=-5)},
     ],
 )
-def test_a_summary_with_numbers_that_cannot_be_breaks_the_protocol(changes: Any) -> None:
+def test_summary_with_invalid_numbers_is_rejected(changes: Any) -> None:
     with pytest.raises(PeerError, match="summary"):
         check_message(summary(**changes), HELLO)
 
 
 @pytest.mark.parametrize("field", ["units", "units_now", "expected_wait_ms", "hold_ms"])
-def test_an_offer_of_less_than_nothing_breaks_the_protocol(field: str) -> None:
-    """Beyond this the core takes it that no wait is shorter than none."""
+def test_offer_with_negative_value_is_rejected(field: str) -> None:
+    """The core relies on this check and asserts that waits are not negative."""
     less: dict[str, Any] = {field: -1}
     with pytest.raises(PeerError, match="offer"):
         check_message(changed(offer("o1", "eu"), **less), HELLO)
 
 
-def test_a_summary_that_comes_late_or_from_a_dead_life_changes_nothing(
+def test_outdated_summary_is_ignored(
     harness: CoreHarness,
 ) -> None:
     harness.connect("eu")
     harness.receive(summary(revision=50, queued=5))
     harness.receive(summary(revision=49, queued=4))
     harness.receive(summary(revision=90, queued=9, incarnation="eu-0"))
-    assert harness.core.fleet.members["eu"].summary.queued == 5
+    assert present(harness.core.fleet.members["eu"].summary).queued == 5
     harness.receive(summary(revision=51, queued=6))
-    assert harness.core.fleet.members["eu"].summary.queued == 6
+    assert present(harness.core.fleet.members["eu"].summary).queued == 6
 
 
 @pytest.mark.parametrize("field", ["region", "jurisdiction"])
-def test_a_summary_of_another_place_than_the_hello_breaks_the_protocol(field: str) -> None:
-    said: dict[str, Any] = {"region": "eu", "jurisdiction": "DE/DE-HE/fra1", field: "us"}
-    summary = Summary(incarnation="eu-1", revision=1, **said)
-    with pytest.raises(PeerError, match=f"summary.{field}: us is not"):
+def test_summary_that_contradicts_hello_is_rejected(field: str) -> None:
+    reported: dict[str, Any] = {"region": "eu", "jurisdiction": "DE/DE-HE/fra1", field: "us"}
+    summary = Summary(incarnation="eu-1", revision=1, **reported)
+    with pytest.raises(PeerError, match=f"summary.{field}: us differs"):
         check_message(summary, HELLO)
 
 
-def test_a_checkpoint_of_a_later_token_breaks_the_protocol() -> None:
+def test_checkpoint_with_future_token_is_rejected() -> None:
     later = CheckpointRef(
         step=1, manifest="ab" * 32, size=1, token=Token(Epoch(10**6, 1), 1), committed_ms=1
     )
@@ -168,7 +168,7 @@ CHECKPOINT = CheckpointRef(step=1, manifest="ab" * 32, size=1, token=UPDATE.toke
 @pytest.mark.parametrize(
     "field", ["started_ms", "ended_ms", "run_ms", "useful_ms", "lost_ms", "reclaimed_ms"]
 )
-def test_a_time_that_the_api_cannot_encode_is_refused(field: str, value: int) -> None:
+def test_time_outside_api_range_is_rejected(field: str, value: int) -> None:
     with pytest.raises(PeerError, match=field):
         check_message(changed(UPDATE, **{field: value}), HELLO)
 
@@ -183,13 +183,13 @@ def test_a_time_that_the_api_cannot_encode_is_refused(field: str, value: int) ->
         {"previous": Snapshot(step=1, manifests=(), size=0)},
     ],
 )
-def test_a_malformed_checkpoint_does_not_reach_another_region(changes: dict[str, Any]) -> None:
+def test_malformed_checkpoint_is_rejected(changes: dict[str, Any]) -> None:
     check_message(changed(UPDATE, checkpoint=CHECKPOINT), HELLO)
     with pytest.raises(PeerError, match="checkpoint"):
         check_message(changed(UPDATE, checkpoint=changed(CHECKPOINT, **changes)), HELLO)
 
 
-def test_a_region_cannot_overflow_the_counters_of_a_task(harness: CoreHarness) -> None:
+def test_region_cannot_overflow_task_counters(harness: CoreHarness) -> None:
     task = harness.run_task()
     for _ in range(2):
         checkpoint = changed(CHECKPOINT, step=2**53 - 1)
@@ -199,25 +199,23 @@ def test_a_region_cannot_overflow_the_counters_of_a_task(harness: CoreHarness) -
     assert harness.task(task).checkpoint is None
 
 
-def test_a_word_that_comes_after_a_newer_one_changes_nothing(harness: CoreHarness) -> None:
+def test_out_of_order_update_is_ignored(harness: CoreHarness) -> None:
     task = harness.run_task()
 
-    def tell(state: RunState, revision: int) -> None:
+    def send_update(state: RunState, revision: int) -> None:
         token = Token(harness.task(task).epoch, 1)
         harness.receive(RunUpdate(task=str(task.name), token=token, revision=revision, state=state))
 
-    tell(RunState.RUNNING, 70)
-    tell(RunState.QUEUED, 30)
+    send_update(RunState.RUNNING, 70)
+    send_update(RunState.QUEUED, 30)
     assert harness.state(task) is TaskState.RUNNING
     harness.disconnect()
     harness.connect()
-    tell(RunState.QUEUED, 30)
-    assert harness.state(task) is TaskState.ASSIGNED, (
-        "what it says on a new link is its present word"
-    )
+    send_update(RunState.QUEUED, 30)
+    assert harness.state(task) is TaskState.ASSIGNED, "a new session resets the order"
 
 
-def test_nodes_that_a_given_up_run_shunned_are_shunned_when_its_region_says_so_late(
+def test_late_update_of_lost_run_adds_node_exclusions(
     harness: CoreHarness,
 ) -> None:
     moves = make_spec(on_disconnect=OnDisconnect.MOVE, move_after=1_000)

@@ -1,23 +1,21 @@
-"""Many regions that fall silent at once move nothing: the fault may be ours."""
-
-from typing import Any
+"""The circuit breaker pauses rescheduling when many regions become unreachable at once."""
 
 import pytest
 
 from federation.domain.events import AcknowledgeCircuitBreaker, EtcdObserved
 from intertie.errors import Reason
 from intertie.model.circuit_breaker import CircuitBreakerChanged, CircuitBreakerStatus
-from intertie.model.spec import Placement
+from intertie.model.spec import Placement, TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
 from intertie.runtime.effects import Fail, Reply
 from tests.support.federation import CoreHarness, make_spec, one
 
 REGIONS = ("r1", "r2", "r3", "r4", "r5")
-LEASE_OVER_S = 21.1
+LEASE_EXPIRY_S = 21.1
 
 
-def _acknowledge(harness: CoreHarness) -> Any:
+def _acknowledge(harness: CoreHarness) -> list[object]:
     return harness.handle(
         AcknowledgeCircuitBreaker(correlation_id=7, reason="all burnt down", actor="olga")
     )
@@ -28,21 +26,16 @@ def _changes(effects: list[object]) -> list[bool]:
 
 
 def _status(harness: CoreHarness) -> CircuitBreakerStatus:
-    return harness.core.circuit_breaker.status()  # type: ignore[no-any-return]  # of the core
+    return harness.core.circuit_breaker.status()
+
+
+def only(region: str) -> TaskSpec:
+    """Return the spec of a `move` task that may run in one region only."""
+    return make_spec(on_disconnect=OnDisconnect.MOVE, placement=Placement(only=(region,)))
 
 
 @pytest.fixture
-def only() -> Any:
-    """A `move` task that runs at one region."""
-
-    def make(region: str) -> Any:
-        return make_spec(on_disconnect=OnDisconnect.MOVE, placement=Placement(only=(region,)))
-
-    return make
-
-
-@pytest.fixture
-def placed(harness: CoreHarness, only: Any) -> list[Task]:
+def placed(harness: CoreHarness) -> list[Task]:
     """A `move` task at each of five regions."""
     return [harness.run_task(only(region), region) for region in REGIONS]
 
@@ -58,19 +51,17 @@ def _lose(harness: CoreHarness, count: int) -> None:
         harness.disconnect(region)
 
 
-def test_two_of_five_silent_regions_move_after_their_lease(
+def test_breaker_stays_closed_for_two_of_five_regions(
     harness: CoreHarness, placed: list[Task]
 ) -> None:
     _lose(harness, 2)
-    assert not _changes(harness.advance(LEASE_OVER_S))
+    assert not _changes(harness.advance(LEASE_EXPIRY_S))
     assert _states(harness, placed[:2]) == [TaskState.PENDING] * 2
 
 
-def test_three_of_five_silent_regions_move_nothing(
-    harness: CoreHarness, placed: list[Task]
-) -> None:
+def test_breaker_opens_for_three_of_five_regions(harness: CoreHarness, placed: list[Task]) -> None:
     _lose(harness, 3)
-    assert _changes(harness.advance(LEASE_OVER_S)) == [True]
+    assert _changes(harness.advance(LEASE_EXPIRY_S)) == [True]
     harness.advance(15)
     assert _states(harness, placed[:3]) == [TaskState.UNKNOWN] * 3
     status = _status(harness)
@@ -79,19 +70,21 @@ def test_three_of_five_silent_regions_move_nothing(
     harness.check_invariants()
 
 
-def test_half_back_lets_the_rest_move(harness: CoreHarness, placed: list[Task]) -> None:
+def test_breaker_closes_when_half_reconnect(harness: CoreHarness, placed: list[Task]) -> None:
     _lose(harness, 4)
-    harness.advance(LEASE_OVER_S + 5)
+    harness.advance(LEASE_EXPIRY_S + 5)
     for region in REGIONS[:2]:
         harness.open_session(region)
     assert _changes(harness.advance(3)) == [False]
     assert _states(harness, placed[2:4]) == [TaskState.PENDING] * 2
-    assert _states(harness, placed[:2]) == [TaskState.UNKNOWN] * 2, "their digests say more"
+    assert _states(harness, placed[:2]) == [TaskState.UNKNOWN] * 2, (
+        "their inventories are still due"
+    )
 
 
-def test_an_administrator_lets_all_move(harness: CoreHarness, placed: list[Task]) -> None:
+def test_acknowledgement_releases_all_runs(harness: CoreHarness, placed: list[Task]) -> None:
     _lose(harness, 5)
-    harness.advance(LEASE_OVER_S + 5)
+    harness.advance(LEASE_EXPIRY_S + 5)
     answer = _acknowledge(harness)
     assert one(answer, Reply).value == CircuitBreakerStatus()
     assert _changes(answer) == [False]
@@ -99,11 +92,11 @@ def test_an_administrator_lets_all_move(harness: CoreHarness, placed: list[Task]
     assert _states(harness, placed) == [TaskState.PENDING] * 5
 
 
-def test_nothing_to_acknowledge_is_said(harness: CoreHarness) -> None:
+def test_acknowledging_closed_breaker_fails(harness: CoreHarness) -> None:
     assert one(_acknowledge(harness), Fail).error.reason is Reason.WRONG_STATE
 
 
-def test_after_two_leases_they_move_one_hundredth_a_second(
+def test_runs_are_released_slowly_after_two_leases(
     harness: CoreHarness, placed: list[Task]
 ) -> None:
     _lose(harness, 5)
@@ -116,9 +109,7 @@ def test_after_two_leases_they_move_one_hundredth_a_second(
     assert not _status(harness).is_open
 
 
-def test_a_pause_of_our_own_moves_nothing_before_what_queued_is_heard(
-    harness: CoreHarness, placed: list[Task]
-) -> None:
+def test_process_stall_opens_breaker_briefly(harness: CoreHarness, placed: list[Task]) -> None:
     _lose(harness, 1)
     harness.advance(5)
     harness.clock.advance_ns(30 * 10**9)
@@ -129,7 +120,7 @@ def test_a_pause_of_our_own_moves_nothing_before_what_queued_is_heard(
 
 
 @pytest.mark.parametrize(
-    ("seen", "lost", "is_frozen"),
+    ("seen", "lost", "is_open"),
     [
         (EtcdObserved(is_reachable=False), 1, True),
         (EtcdObserved(has_session=False), 1, True),
@@ -138,14 +129,14 @@ def test_a_pause_of_our_own_moves_nothing_before_what_queued_is_heard(
     ],
     ids=["no-etcd", "no-session", "one-cut-off", "two-of-five-cut-off"],
 )
-def test_what_etcd_says_of_us_counts_as_a_fault_of_our_own(
-    harness: CoreHarness, placed: list[Task], seen: EtcdObserved, lost: int, is_frozen: bool
+def test_etcd_error_opens_breaker(
+    harness: CoreHarness, placed: list[Task], seen: EtcdObserved, lost: int, is_open: bool
 ) -> None:
     harness.handle(seen)
     _lose(harness, lost)
-    harness.advance(LEASE_OVER_S)
-    assert _status(harness).is_open is is_frozen
-    assert (_states(harness, placed)[0] is TaskState.UNKNOWN) is is_frozen
+    harness.advance(LEASE_EXPIRY_S)
+    assert _status(harness).is_open is is_open
+    assert (_states(harness, placed)[0] is TaskState.UNKNOWN) is is_open
     harness.handle(EtcdObserved())
     harness.advance(8)
     assert not _status(harness).is_open
