@@ -94,7 +94,7 @@ def test_drain_waits_for_guests_and_can_be_cancelled(harness: JoinHarness, tmp_p
     assert "is being drained" in result.output
     cancelled = harness.cli("region", "cancel-drain", started["name"], "--reason", "not today")
     assert "CANCELLED" in cancelled.stdout
-    assert "still there" not in cancelled.stdout, "a cancelled drain shows no count"
+    assert "1 of 1" not in cancelled.stdout, "a cancelled drain shows no count"
     assert "next: intertie region uncordon eu --reason" in cancelled.stderr
     assert started["name"] in cancelled.stdout
     [listed] = harness.json("region", "drains", "regions/eu")["drains"]
