@@ -1,4 +1,4 @@
-# Lint and breaking rules of the protocol (docs/protocol.md). `make check CHECK=protocol-lint`.
+# Protobuf lint and breaking-change rules (docs/protocol.md). Run `make check CHECK=protocol-lint`.
 version: v2
 modules:
   - path: proto
@@ -13,7 +13,7 @@ lint:
     - proto/google
   ignore_only:
     ENUM_ZERO_VALUE_SUFFIX:
-      - proto/intertie/api/etcd # the numbers are etcd's, and its zeros mean something
+      - proto/intertie/api/etcd # etcd defines these enums, and their zero values have a meaning
   disallow_comment_ignores: true
 breaking:
   use:

@@ -1,5 +1,6 @@
-# What examples/policy.yaml is to say. `place`: may a task be there, with data from `source`? Without
-# a place: may its bytes leave from `source` to `to`? Run by `intertie policy test`.
+# Test cases for examples/policy.yaml, run by `intertie policy test`. A case with `place` checks
+# whether a task may run there with data from `source`. A case with `to` checks whether its results
+# may be sent from `source` to `to`.
 day: 2026-12-01
 cases:
   - {name: bound to the EU, within: [EU], place: DE/DE-HE/fra1, expect: allowed, rule: within EU}

@@ -1,12 +1,12 @@
-# An EXAMPLE of a residency policy, to begin from and to test with. It is not legal advice: laws are
-# more than this, and they change. Have yours written by whoever answers for it.
+# An EXAMPLE residency policy, for testing and as a starting point. It is not legal advice: real laws
+# are more complex, and they change. Have your legal or compliance team write yours.
 #
 #   intertie policy test examples/policy-cases.yaml --policy examples/policy.yaml
 #   intertie policy set examples/policy.yaml --reason "first version"
 
 description: EXAMPLE, not legal advice. EU/EEA, GB, CN, US, and a campus in Suzhou.
 
-# A zone is a named set of places; it may name zones that are written before it.
+# A zone is a named set of locations. It may include zones that are defined above it.
 zones:
   EU: [AT, BE, BG, CY, CZ, DE, DK, EE, ES, FI, FR, GR, HR, HU, IE, IT, LT, LU, LV, MT, NL, PL, PT, RO,
        SE, SI, SK]
@@ -20,12 +20,12 @@ zones:
   of-concern: [CN, CU, IR, KP, RU, VE]
 
 data_classes:
-  personal: Anything about a person who can be told from it.
-  important: What the authorities of CN call important data.
+  personal: Information about an identifiable person.
+  important: Important data, as defined by Chinese law.
   bulk_sensitive: Bulk sensitive personal data of people in the US (28 CFR 202).
-  campus: What the campus keeps to itself.
+  campus: Data that must stay on the campus.
 
-# Data of a class may move only as a rule says. The first rule that holds is named in the verdict.
+# Classified data may move only if a rule allows it. The decision names the first matching rule.
 transfers:
   - name: eea-internal
     data: [personal]

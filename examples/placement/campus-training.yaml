@@ -1,5 +1,5 @@
-# A training that may not leave the campus: it begins at the edge and outlives nodes, servers and the
-# whole region there, for it may move and saves its work each second.
+# A training job that must stay on the campus. It starts at the edge, checkpoints every second, and
+# moves to the core if the edge region fails.
 name: campus-training
 kind: training
 run:

@@ -1,4 +1,4 @@
-# It may not leave the campus. At the edge while there is room, else in the core.
+# Must stay on the campus. Prefers the edge, and uses the core when the edge is full.
 name: campus
 kind: generic
 run:

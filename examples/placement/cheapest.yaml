@@ -1,4 +1,4 @@
-# Wherever it costs least. It may be interrupted: it saves its work and goes on elsewhere.
+# Runs in the cheapest region. If it is interrupted, it resumes from its checkpoint elsewhere.
 name: cheapest
 kind: training
 run:

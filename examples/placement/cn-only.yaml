@@ -1,4 +1,4 @@
-# It may run anywhere in China, and may not leave it.
+# Runs in any region in China, and must stay there.
 name: cn-only
 kind: generic
 run:

@@ -1,4 +1,4 @@
-# Only with operators that the project has a contract with, the west first: the policy names them.
+# Runs only in the policy's `contracted` zone (operators under contract). Prefers cn-guian.
 name: contracted
 kind: generic
 run:

@@ -1,5 +1,5 @@
-# It stays in the EU, with its code and environment. The replica of regions.toml is in China, so
-# `submit` refuses it there. To send it anyway: --set residency.allow_relay=true
+# The task, its code and its environment must stay in the EU. The replica in regions.toml is in
+# China, so `submit` refuses the task. To send it anyway: --set residency.allow_relay=true
 name: eu-only
 kind: generic
 run:

@@ -1,4 +1,4 @@
-# No farther from the core than 80 ms, as measured; in the west if that is near enough.
+# Runs within a measured round-trip time of 80 ms from suzhou-core. Prefers cn-guian.
 name: near
 kind: generic
 run:

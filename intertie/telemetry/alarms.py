@@ -12,18 +12,18 @@ RUNBOOKS: Mapping[str, str] = {
     "log_changed": "A mirrored log was changed",
     "log_fork": "Log fork",
     "node_quarantined": "A node is quarantined",
-    "node_session_taken": "Session taken",
+    "node_session_taken": "Duplicate session",
     "node_suspected": "A node is quarantined",
     "owner_replaced": "A region rejects a stale leader",
     "region_lies": "A region reports forged state",
-    "region_session_taken": "Session taken",
-    "replica_session_taken": "Session taken",
+    "region_session_taken": "Duplicate session",
+    "replica_session_taken": "Duplicate session",
     "store_behind": "A restored store",
     "usage_conflict": "Usage records are quarantined",
     "usage_poison": "Usage records are quarantined",
 }
 """Runbook headings, by the `kind` label of `intertie_alarms_total`."""
-DEFAULT_RUNBOOK = "Alarms and what to do"
+DEFAULT_RUNBOOK = "Runbooks"
 """The runbook for alarms that have no specific one."""
 
 

@@ -128,7 +128,7 @@ def _missing(node: str) -> Condition:
         need=Reachability.REACHABLE.value,
         have="has runs, and has not connected since the scheduler started",
         passed=False,
-        runbook="A node that never comes back",
+        runbook="A node is permanently lost",
     )
 
 
@@ -177,5 +177,5 @@ def _node(node: Node, now: Now) -> Condition:
 
 def _node_runbook(node: Node) -> str:
     if node.pending_ends:
-        return "A node with unfenced runs"
-    return "A node is quarantined" if node.quarantined else "A node that never comes back"
+        return "A node has unfenced runs"
+    return "A node is quarantined" if node.quarantined else "A node is permanently lost"

@@ -1,4 +1,4 @@
-# Builds, tests and reports on a small library. Nothing but make and Python is needed.
+# Builds and tests a small library, and writes a report. Requires only make and Python.
 PYTHON ?= python3
 INTERTIE_OUTPUT_DIR ?= out
 OUT := $(INTERTIE_OUTPUT_DIR)
