@@ -133,9 +133,12 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                f"{_TASKS}.lifecycle:is_movable",
-                "return spec_of(task).tolerance.on_disconnect is OnDisconnect.MOVE",
-                "return True",
+                f"{_REGIONS}.unreachable:UnreachableRegions._is_move_due",
+                "is_movable(task)",
+                "True",
+            ),
+            Cut(
+                f"{_REGIONS}.unreachable:UnreachableRegions._check_region", "is_movable(t)", "True"
             ),
         ),
     ),

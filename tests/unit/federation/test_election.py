@@ -68,7 +68,7 @@ def takeovers(end_ms: int) -> Iterator[int]:
     elections = {address: Election(address) for address in ("r1:1", "r2:1")}
     events: dict[str, Event] = dict.fromkeys(elections, Ready())
     due_ms = {"r1:1": 0, "r2:1": 1}
-    owner, since_ms = "", 0
+    leader, since_ms = "", 0
     while (now_ms := min(due_ms.values())) < end_ms:
         who = min(due_ms, key=due_ms.__getitem__)
         match elections[who].handle(events[who]):
@@ -77,9 +77,9 @@ def takeovers(end_ms: int) -> Iterator[int]:
             case Campaign():
                 events[who] = Won()
             case Serve():
-                if owner:
-                    events[owner], due_ms[owner] = Deposed(now_ms - since_ms), now_ms
-                owner, since_ms, due_ms[who] = who, now_ms, end_ms
+                if leader:
+                    events[leader], due_ms[leader] = Deposed(now_ms - since_ms), now_ms
+                leader, since_ms, due_ms[who] = who, now_ms, end_ms
                 yield now_ms
             case StandBy():
                 events[who] = Ready()

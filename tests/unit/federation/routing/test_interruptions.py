@@ -13,12 +13,12 @@ from tests.support.federation import CoreHarness, make_spec
 HOUR = 3_600_000
 
 
-def long(spec: TaskSpec, *, interruptible: bool = False, **saving: Any) -> TaskSpec:
+def long(spec: TaskSpec, *, interruptible: bool = False, **checkpoint: Any) -> TaskSpec:
     """Return the spec with ten hours of work."""
     return changed(
         spec,
         estimate=Estimate(duration=10 * HOUR),
-        checkpoint=CheckpointSpec(**saving) if saving else None,
+        checkpoint=CheckpointSpec(**checkpoint) if checkpoint else None,
         tolerance=Tolerance(interruptible=interruptible),
     )
 

@@ -334,14 +334,16 @@ def test_old_failures_decay_despite_unchanged_summaries() -> None:
         free_cpu=8_000,
         free_memory=GIB,
     )
-    said = Summary(region="eu", incarnation="i", revision=1, jurisdiction="DE", classes=(has,))
+    summary = Summary(region="eu", incarnation="i", revision=1, jurisdiction="DE", classes=(has,))
     member = fleet.attach(1, hello("eu", "DE"), NOW)
-    fleet.update(member, summary=said, summary_ns=NOW.boot_ns)
+    fleet.update(member, summary=summary, summary_ns=NOW.boot_ns)
     requested = Resources(cpu=1_000, memory=GIB, disk=GIB)
     scheduling_class = router.classes.of(
         TaskSpec(run=RunSpec(command=("true",)), resources=requested)
     )
     before = float(router.candidate_set(scheduling_class, NOW).weight[0])
     later = Now(NOW.boot_ns + 4 * week_ms * NS_PER_MS, NOW.boot_id, NOW.utc_ms + 4 * week_ms)
-    fleet.update(fleet.members["eu"], summary=changed(said, revision=2), summary_ns=later.boot_ns)
+    fleet.update(
+        fleet.members["eu"], summary=changed(summary, revision=2), summary_ns=later.boot_ns
+    )
     assert float(router.candidate_set(scheduling_class, later).weight[0]) > 4 * before

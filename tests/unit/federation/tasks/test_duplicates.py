@@ -173,7 +173,7 @@ def test_older_run_does_not_replace_checkpoint(harness: CoreHarness, doubled: Ta
     assert present(harness.task(doubled).checkpoint).step == 3
 
 
-@pytest.mark.parametrize("is_back", [False, True], ids=["silent", "back"])
+@pytest.mark.parametrize("is_back", [False, True], ids=["unreachable", "back"])
 def test_unreachable_node_starts_duplicate(harness: CoreHarness, is_back: bool) -> None:
     task = harness.run_task(make_spec(on_disconnect=DUPLICATE))
     harness.connect("us")
