@@ -43,7 +43,7 @@ KILLS = 20
 """Default for `--kills`."""
 TTL_S = 2
 WORKERS = 8
-LEADER_KEY = "federation/owner"
+LEADER_KEY = "federation/leader"
 RETRYABLE = {
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.DEADLINE_EXCEEDED,

@@ -234,8 +234,23 @@ class Application(BaseApplication):
             commit_loop, tasks, blobs, blob_access, keys, mirror, origins, prices, egress
         )
         add_services(self._server, deps)
+        self._add_status(self._server, deps, join_listener)
+        auditing.add_to(self._server, Tokens(keys.tokens), "federation", config.trust_domain)
+        self.port = self._server.listen(config.listen)
+        await self._add_enrollment(commit_loop, keys, join_listener)
+        await self._server.start()
+        await join_listener.start()
+        self._telemetry = TelemetryServer(self.metrics.registry, lambda: commit_loop.is_loaded)
+        self.metrics_port = await self._telemetry.start(config.metrics_port)
+        self._register_metrics(commit_loop)
+        self._start_sweepers(commit_loop, blobs, blob_access, auditing)
+        self._start_etcd_session()
+        _log.info("serving", address=self.address, metrics_port=self.metrics_port)
+
+    def _add_status(self, server: Server, deps: ServiceDeps, join_listener: JoinListener) -> None:
+        config = self.config
         add_status(
-            self._server,
+            server,
             deps,
             state=config.state_dir,
             etcd=config.etcd,
@@ -248,17 +263,6 @@ class Application(BaseApplication):
                 join_listener.conditions,
             ],
         )
-        auditing.add_to(self._server, Tokens(keys.tokens), "federation", config.trust_domain)
-        self.port = self._server.listen(config.listen)
-        await self._add_enrollment(commit_loop, keys, join_listener)
-        await self._server.start()
-        await join_listener.start()
-        self._telemetry = TelemetryServer(self.metrics.registry, lambda: commit_loop.is_loaded)
-        self.metrics_port = await self._telemetry.start(config.metrics_port)
-        self._register_metrics(commit_loop)
-        self._start_sweepers(commit_loop, blobs, blob_access, auditing)
-        self._start_etcd_session()
-        _log.info("serving", address=self.address, metrics_port=self.metrics_port)
 
     def _publish_membership(self, etcd: EtcdClient) -> None:
         ttl_s = self.config.etcd.ttl_seconds

@@ -417,7 +417,7 @@ class Application(BaseApplication):
                 case CircuitBreakerChanged():
                     report_circuit_breaker(self.metrics, effect)
                 case Alarm(kind=kind, message=message, node=node):
-                    _log.error(f"ALARM: {kind}", problem=message, node=node)
+                    _log.error(f"ALARM: {kind}", error=message, node=node)
                     self._alarm(kind)
                 case _:
                     assert_never(effect)

@@ -83,8 +83,8 @@ def _decode_key(text: str) -> bytes:
 def _witness_vkey(text: str) -> str:
     try:
         key = Key.parse(text)
-    except IntertieError as problem:
-        raise ValueError(problem.message) from None
+    except IntertieError as exc:
+        raise ValueError(exc.message) from None
     if key.kind != ED25519_COSIGNATURE:
         message = f"{key.name} is not a witness key (type 0x04)"
         raise ValueError(message)

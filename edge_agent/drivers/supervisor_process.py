@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 
 from edge_agent.supervisor import launch
-from edge_agent.supervisor.main import EXIT_LOCKED, EXIT_SCHEMA, EXIT_TAKEN
+from edge_agent.supervisor.main import EXIT_ALREADY_RUNNING, EXIT_LOCKED, EXIT_SCHEMA
 from intertie.errors import IntertieError, Reason, error
 
 LOG_NAME = "supervisor.log"
@@ -60,7 +60,7 @@ class SupervisorProcess:
                     f"The supervisor cannot read {self._directory}; see {LOG_NAME} in it.",
                     remedy="Run the version that wrote it, or start with an empty directory.",
                 )
-            if status == EXIT_TAKEN:
+            if status == EXIT_ALREADY_RUNNING:
                 raise self._taken_error()
             if status == EXIT_LOCKED:
                 return

@@ -27,8 +27,8 @@ def probe(directory: Path, timeout_s: float = TIMEOUT_S) -> NodeCapability:
         raise _failed(f"did not finish within {timeout_s:g} s; a device may be hanging") from None
     except subprocess.CalledProcessError as failure:
         raise _failed(failure.stderr.decode(errors="replace")[-500:]) from None
-    except msgspec.MsgspecError as problem:
-        raise _failed(f"printed invalid output: {problem}") from None
+    except msgspec.MsgspecError as exc:
+        raise _failed(f"printed invalid output: {exc}") from None
 
 
 def _failed(what: str) -> Exception:

@@ -205,7 +205,7 @@ class RegionBlobs:
                 )
             if not (isinstance(problem, InfrastructureError) or problem.reason in _TRANSIENT):
                 raise problem
-            _log.info("blob service unavailable", problem=problem.message, retry_in_s=backoff_s)
+            _log.info("blob service unavailable", error=problem.message, retry_in_s=backoff_s)
             await asyncio.sleep(backoff_s * (0.5 + self._rng.random()))
             backoff_s = min(backoff_s * 2, MAX_BACKOFF_S)
 

@@ -133,8 +133,8 @@ class Snapshotter:
                 )
                 if saved := await self._upload(request, selection):
                     return saved
-            except _ERRORS as problem:
-                _log.warning("snapshot failed", run=str(request.key), why=str(problem))
+            except _ERRORS as exc:
+                _log.warning("snapshot failed", run=str(request.key), why=str(exc))
                 failures += 1
                 await asyncio.sleep(min(failures * POLL_S, 60))
 
@@ -154,8 +154,8 @@ class Snapshotter:
             warnings += filter(None, [selection.warning])
             if observation.skipped:
                 warnings.append(f"not saved: {abbreviated(observation.skipped)}")
-        except _ERRORS as problem:
-            warnings.append(f"the last changes were not saved: {problem}")
+        except _ERRORS as exc:
+            warnings.append(f"the last changes were not saved: {exc}")
         return saved, [f"checkpoint: {warning}" for warning in warnings]
 
     async def _poll(self) -> None:

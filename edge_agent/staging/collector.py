@@ -78,9 +78,9 @@ class Collector:
             pieces = await asyncio.to_thread(log_pieces, directories.log(stream))
             try:
                 await self._blobs.upload(pieces)
-            except (IntertieError, OSError) as problem:
-                _log.warning("log upload failed", directory=directories.root, why=str(problem))
-                warnings.append(f"{stream} was not kept: {problem}")
+            except (IntertieError, OSError) as exc:
+                _log.warning("log upload failed", directory=directories.root, why=str(exc))
+                warnings.append(f"{stream} was not kept: {exc}")
                 continue
             stored += [
                 StoredFile(path=stream, sha256=p.sha256, size=p.size, start=p.start) for p in pieces

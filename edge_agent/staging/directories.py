@@ -164,5 +164,5 @@ def _has_entries(directory: str) -> bool:
     try:
         with os.scandir(directory) as entries:
             return any(entries)
-    except OSError as problem:
-        return not isinstance(problem, FileNotFoundError)
+    except OSError as exc:
+        return not isinstance(exc, FileNotFoundError)

@@ -44,10 +44,10 @@ class Stager:
         """Stage a run and return the event that reports the result."""
         try:
             return await self._stage(request)
-        except IntertieError as problem:
-            return StagingFailed(key=request.key, message=str(problem))
-        except OSError as problem:
-            return StagingFailed(key=request.key, message=f"the node's disk: {problem.strerror}")
+        except IntertieError as exc:
+            return StagingFailed(key=request.key, message=str(exc))
+        except OSError as exc:
+            return StagingFailed(key=request.key, message=f"the node's disk: {exc.strerror}")
 
     async def _stage(self, request: Stage) -> Staged:
         directories = self._trees.create(request.key, request.slot)
@@ -72,13 +72,11 @@ class Stager:
         for snapshot in ref.snapshots:
             try:
                 restored = await self._restore_snapshot(command, snapshot, root, uid)
-            except IntertieError as problem:
-                if problem.reason not in _DAMAGED:
+            except IntertieError as exc:
+                if exc.reason not in _DAMAGED:
                     raise
-                _log.warning("snapshot not restored", task=command.task, why=problem.message)
-                warnings.append(
-                    f"snapshot {snapshot.step} could not be restored: {problem.message}"
-                )
+                _log.warning("snapshot not restored", task=command.task, why=exc.message)
+                warnings.append(f"snapshot {snapshot.step} could not be restored: {exc.message}")
             else:
                 return changed(restored, warnings=tuple(warnings))
         if ref.is_inherited:

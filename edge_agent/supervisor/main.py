@@ -34,7 +34,7 @@ from edge_agent.supervisor.machine.recovery import fork_supervisor, recover
 EXIT_USAGE = 2
 EXIT_LOCKED = 3
 EXIT_SCHEMA = 4
-EXIT_TAKEN = 5
+EXIT_ALREADY_RUNNING = 5
 T_KILL_MS = 10_000
 TASK_OPEN_FILES = 65_536
 """The usual 1,024 are too few for PyTorch, which passes each shared tensor as a descriptor."""
@@ -63,20 +63,20 @@ def main(arguments: list[str]) -> int:
     os.makedirs(directory, mode=0o700, exist_ok=True)
     lock = _lock(os.path.join(directory, "supervisor.lock"))
     if lock is None:
-        log("locked", directory=directory)
+        log("directory_locked", directory=directory)
         return EXIT_LOCKED
     name = _claim(node)
     if name is None:
         other = launch.find_running(node)
         if other is None or other.state_dir == directory:  # The previous watchdog is exiting.
-            log("locked", directory=directory)
+            log("directory_locked", directory=directory)
             return EXIT_LOCKED
-        log("taken", pid=other.pid, directory=other.state_dir)
-        return EXIT_TAKEN
+        log("already_running", pid=other.pid, directory=other.state_dir)
+        return EXIT_ALREADY_RUNNING
     try:
         journal = Journal(directory, os.urandom(6).hex())
     except SchemaError as error:
-        log("schema", error=str(error))
+        log("journal_unreadable", error=str(error))
         return EXIT_SCHEMA
     _detach_streams()
     backend = (

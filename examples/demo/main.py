@@ -28,8 +28,8 @@ def run_demo(state: Path, examples: Path, *, keep: bool) -> None:
     except KeyboardInterrupt:
         reporter.heading("Interrupted")
         raise typer.Exit(INTERRUPTED) from None
-    except IntertieError as problem:
-        raise _with_debug_hint(problem, cluster, keep=keep) from None
+    except IntertieError as exc:
+        raise _with_debug_hint(exc, cluster, keep=keep) from None
     finally:
         if not keep and cluster.layout.description_file.exists():
             reporter.info("stopping the cluster")

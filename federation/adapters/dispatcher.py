@@ -75,7 +75,7 @@ class EffectDispatcher:
                     self._disconnect(effect)
                 case FederationAlarm(kind=kind, message=message, region=region):
                     self._metrics.counter(ALARMS, kind).inc()
-                    _log.error(f"ALARM: {kind}", problem=message, region=region)
+                    _log.error(f"ALARM: {kind}", error=message, region=region)
                 case PublishMark(mark=mark):
                     self._save_mark(mark)
                 case CircuitBreakerChanged():

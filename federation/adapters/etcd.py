@@ -50,8 +50,8 @@ def _check_separate_ca(config: Config, tls: Tls) -> None:
     for field, pem in (("etcd.ca", tls.root), ("etcd.cert", tls.certificate)):
         try:
             certificates = x509.load_pem_x509_certificates(pem)
-        except ValueError as problem:
-            raise _invalid(f"{field}: the file holds no certificate in PEM.") from problem
+        except ValueError as exc:
+            raise _invalid(f"{field}: the file holds no certificate in PEM.") from exc
         if any(is_issued_by(cert, issuer) for cert in certificates for issuer in issuers):
             raise _invalid(
                 f"{field}: comes from the federation's CA, so etcd would also accept the"
@@ -80,8 +80,8 @@ class _ReloadingClient(EtcdClient):
             await asyncio.sleep(RELOAD_S)
             try:
                 latest = read_tls(etcd.ca, etcd.cert, etcd.key)
-            except IntertieError as problem:
-                _log.warning("etcd certificate not reloaded", problem=str(problem))
+            except IntertieError as exc:
+                _log.warning("etcd certificate not reloaded", error=str(exc))
                 continue
             # Key and certificate are replaced one after the other: wait for two equal reads.
             if latest is not None and latest == previous and latest != current:

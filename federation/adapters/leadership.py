@@ -44,8 +44,8 @@ async def extend_leases(commit_loop: CommitLoop) -> None:
             extended = await commit_loop.call(
                 lambda correlation_id: PlannedStop(correlation_id=correlation_id)
             )
-    except (TimeoutError, IntertieError) as problem:
-        _log.warning("leases not extended", error=str(problem))
+    except (TimeoutError, IntertieError) as exc:
+        _log.warning("leases not extended", error=str(exc))
     else:
         _log.info("leases extended", regions=extended)
 

@@ -50,8 +50,8 @@ class RegionMembership:
                 await self._reconcile()
             except LeaseGoneError:
                 self._lease = 0
-            except InfrastructureError as problem:
-                _log.warning("region membership not updated in etcd", problem=str(problem))
+            except InfrastructureError as exc:
+                _log.warning("region membership not updated in etcd", error=str(exc))
             await asyncio.sleep(self._ttl_s / 3)
 
     async def _reconcile(self) -> None:

@@ -56,6 +56,7 @@ from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.requests import TaskRequests
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
+from intertie.failure.circuit_breaker import CircuitBreaker
 from intertie.model import federation_session as protocol
 from intertie.model.inputs import FEDERATION
 from intertie.model.pool import Summary
@@ -116,34 +117,51 @@ class FederationCore:
         self.effects = effects = EffectBuffer(now, fleet.session_of, is_shared=is_shared)
         self.tasks = tasks = TaskStore(effects, replica)
         self.registry = registry = RegionRegistry(effects)
-        self.queue = queue = TaskQueue()
-        self.ledger = ledger = Ledger(effects, timing.grant_ahead_ms)
+        self.queue = TaskQueue()
+        self.ledger = Ledger(effects, timing.grant_ahead_ms)
         self.blob_usage = BlobUsage()
         self.router = router = Router(fleet, timing, rng)
         router.prices, router.latencies, router.policy = prices or Prices(), latencies, policy
         if place:
             router.places[FEDERATION] = place
-        breaker = new_breaker(timing)
 
         # Restores.
-        self.generations = generations = Generations(effects, fleet, mark_key)
-        self._resync = resync = ResyncTracker(effects, timing, fleet, registry, tasks, generations)
-        region_resync = RegionResync(effects, timing, fleet)
+        self.generations = Generations(effects, fleet, mark_key)
+        self._resync = ResyncTracker(effects, timing, fleet, registry, tasks, self.generations)
+        self._region_resync = RegionResync(effects, timing, fleet)
 
-        # From the queue to a region.
-        self._deadlines = Deadlines(effects, tasks, resync.blocks, is_clock_confirmed)
-        self._enqueuer = enqueuer = Enqueuer(
-            effects, rng, tasks, queue, router, self._deadlines, resync, breaker.try_release
+        breaker = new_breaker(timing)
+        self._deadlines = Deadlines(effects, tasks, self._resync.blocks, is_clock_confirmed)
+        self._init_placement(timing, rng, breaker, spec_digest, price_version, shard_epochs)
+        self._init_regions(timing, breaker, replica, shard_epochs.get(GLOBAL_SHARD, 0))
+        self._init_requests(timing, max_open)
+        self._init_watches()
+        self._load(list(loaded))
+
+    def _init_placement(
+        self,
+        timing: Timing,
+        rng: random.Random,
+        breaker: CircuitBreaker,
+        spec_digest: Callable[[TaskSpec], str],
+        price_version: str,
+        shard_epochs: Mapping[int, int],
+    ) -> None:
+        """Create the components that move a task from the queue to a region."""
+        effects, fleet, tasks = self.effects, self.fleet, self.tasks
+        queue, router = self.queue, self.router
+        self._enqueuer = Enqueuer(
+            effects, rng, tasks, queue, router, self._deadlines, self._resync, breaker.try_release
         )
         self._assigner = assigner = Assigner(
             effects,
             tasks,
             queue,
-            ledger,
+            self.ledger,
             router,
             fleet,
-            generations,
-            is_resyncing=region_resync.is_active,
+            self.generations,
+            is_resyncing=self._region_resync.is_active,
             spec_digest=spec_digest,
             default_price_version=price_version,
             shard_epochs=shard_epochs,
@@ -152,16 +170,22 @@ class FederationCore:
         self._offers = OfferRounds(
             effects, timing, rng, fleet, router, tasks, queue, offer_ids, assigner.assign
         )
-        self._planner = Planner(effects, timing, fleet, router, registry, tasks, offer_ids)
+        self._planner = Planner(effects, timing, fleet, router, self.registry, tasks, offer_ids)
         self._history_writer = HistoryWriter(effects, router)
 
-        # Regions and their runs.
+    def _init_regions(
+        self, timing: Timing, breaker: CircuitBreaker, replica: str, leader_epoch: int
+    ) -> None:
+        """Create the components that track regions and their runs."""
+        effects, fleet, tasks, registry = self.effects, self.fleet, self.tasks, self.registry
+        ledger, router, enqueuer = self.ledger, self.router, self._enqueuer
+        generations, resync = self.generations, self._resync
         self._sessions = Sessions(
             effects,
             fleet,
             registry,
             generations,
-            leader_epoch=shard_epochs.get(GLOBAL_SHARD, 0),
+            leader_epoch=leader_epoch,
             is_project=tasks.is_project,
             on_open=self._on_session_open,
             on_close=self._on_session_close,
@@ -177,8 +201,8 @@ class FederationCore:
             runs,
             enqueuer,
             resync,
-            region_resync,
-            resend=assigner.resend,
+            self._region_resync,
+            resend=self._assigner.resend,
         )
         self._federation_resync = FederationResync(
             effects, registry, tasks, ledger, router, runs, resync, inventory.request
@@ -197,21 +221,27 @@ class FederationCore:
             replica=replica,
             is_project=tasks.is_project,
             end_session=self._sessions.close,
-            wake_queue=queue.wake,
+            wake_queue=self.queue.wake,
         )
         self.drains = Drains(effects, registry, tasks, self.region_states.transition)
 
-        # Client requests.
+    def _init_requests(self, timing: Timing, max_open: int) -> None:
+        """Create the components that handle client requests."""
+        effects, fleet, tasks = self.effects, self.fleet, self.tasks
+        registry, router = self.registry, self.router
         self.admission = Admission(effects, tasks, registry, router, max_open)
-        self.explainer = Explainer(effects, fleet, registry, tasks, queue, router)
-        fence_check = FenceCheck(timing, fleet, inventory.is_missing)
+        self.explainer = Explainer(effects, fleet, registry, tasks, self.queue, router)
+        fence_check = FenceCheck(timing, fleet, self._inventory.is_missing)
         self._requests = TaskRequests(
-            effects, tasks, self.admission, fence_check, generations, router
+            effects, tasks, self.admission, fence_check, self.generations, router
         )
         self._blob_owners = BlobOwners(effects, tasks, self.blob_usage)
         self._price_announcer = PriceAnnouncer(effects, tasks, router.prices)
 
-        tasks.watch(ledger.on_task_change)
+    def _init_watches(self) -> None:
+        """Subscribe the components to changes of tasks and regions. They run in this order."""
+        tasks, registry, enqueuer = self.tasks, self.registry, self._enqueuer
+        tasks.watch(self.ledger.on_task_change)
         tasks.watch(self._unreachable.on_task_change)
         tasks.watch(self.blob_usage.on_task_change)
         # The history affects a task's scheduling class, so update it before the task is queued.
@@ -219,8 +249,6 @@ class FederationCore:
         tasks.watch(enqueuer.on_task_change)
         registry.watch(enqueuer.on_region_change)
         registry.watch(self.drains.on_region_change)
-
-        self._load(list(loaded))
 
     def _load(self, rows: Sequence[LoadedRow]) -> None:
         specs = {row.key: row.value for row in rows if row.kind == SPEC}

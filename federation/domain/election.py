@@ -20,7 +20,7 @@ from collections.abc import Mapping
 
 from intertie.values import Value
 
-KEY = "federation/owner"
+KEY = "federation/leader"
 POLL_INTERVAL_MS = 250
 """How often standby replicas read the key. This bounds the delay of a failover."""
 MIN_BACKOFF_MS = 1_000

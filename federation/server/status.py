@@ -11,7 +11,7 @@ from intertie.model.names import SHARDS
 from intertie.ports import Now
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.registry import Metrics
-from intertie.transport.conditions import common
+from intertie.transport.conditions import sources
 from intertie.transport.conditions.etcd import EtcdConfig, members
 from intertie.transport.conditions.service import Source, StatusServicer
 from intertie.transport.server import Server
@@ -37,19 +37,19 @@ def add_status(
         extra_sources: Conditions of the etcd session, other replicas and the enrollment listener.
     """
     id_ = deps.replica
-    sources: Sequence[Source] = (
-        common.store(id_, deps.commit_loop),
+    all_sources: Sequence[Source] = (
+        sources.store(id_, deps.commit_loop),
         _shards(id_, deps.commit_loop),
         *extra_sources,
         members(id_, etcd),
-        common.certificate(id_, server.identity),
-        common.clock(id_, server.clock_trust),
-        common.backup(id_, state, deps.commit_loop.store),
-        common.circuit_breaker(id_, lambda: deps.tasks.core.circuit_breaker.status()),
-        common.alarms(id_, metrics),
+        sources.certificate(id_, server.identity),
+        sources.clock(id_, server.clock_trust),
+        sources.backup(id_, state, deps.commit_loop.store),
+        sources.circuit_breaker(id_, lambda: deps.tasks.core.circuit_breaker.status()),
+        sources.alarms(id_, metrics),
         RegionConditions(deps.commit_loop, deps.tasks, deps.sessions, deps.logs, deps.trust_domain),
     )
-    servicer = StatusServicer("federation", id_, deps.clock, sources)
+    servicer = StatusServicer("federation", id_, deps.clock, all_sources)
     add_StatusServiceServicer_to_server(servicer, server)
 
 

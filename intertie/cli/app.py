@@ -112,10 +112,10 @@ class Root(LazyGroup):
         """Run the command."""
         try:
             return super().invoke(ctx)
-        except IntertieError as problem:
+        except IntertieError as exc:
             if isinstance(ctx.obj, GlobalOptions) and ctx.obj.traceback:
                 raise
-            raise typer.Exit(print_error(problem, _context_in_use(ctx))) from None
+            raise typer.Exit(print_error(exc, _context_in_use(ctx))) from None
         except BrokenPipeError:
             # The reader closed the pipe. Redirect stdout so that the flush at exit succeeds.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -152,10 +152,12 @@ def root(
         str,
         typer.Option(envvar="INTERTIE_CONTEXT", help="Context (federation and identity) to use."),
     ] = "",
-    patience: Annotated[
+    retry_timeout: Annotated[
         str,
         typer.Option(
-            envvar="INTERTIE_PATIENCE",
+            "--retry-timeout",
+            "--patience",
+            envvar=["INTERTIE_RETRY_TIMEOUT", "INTERTIE_PATIENCE"],
             help="How long to retry when the server is unavailable, such as 30s. Default: 3s.",
         ),
     ] = "",
@@ -164,7 +166,7 @@ def root(
     ] = False,
 ) -> None:
     """Submit AI tasks to a federation of compute pools and verify their cost."""
-    ctx.obj = GlobalOptions(context=context, traceback=traceback, patience=patience)
+    ctx.obj = GlobalOptions(context=context, traceback=traceback, retry_timeout=retry_timeout)
 
 
 def run() -> int:

@@ -121,10 +121,10 @@ def _context(ctx: typer.Context) -> str:
 
 
 def _timeouts(ctx: typer.Context) -> Timeouts:
-    """Return the timeouts. The default suits interactive use; scripts set --patience."""
+    """Return the timeouts. The default suits interactive use; scripts set --retry-timeout."""
     selected = ctx.find_object(GlobalOptions)
-    text = selected.patience if selected is not None else ""
-    retry_s = parse_millis(text, "--patience") / 1000 if text else RETRY_S
+    text = selected.retry_timeout if selected is not None else ""
+    retry_s = parse_millis(text, "--retry-timeout") / 1000 if text else RETRY_S
     return Timeouts(retry_s=retry_s)
 
 

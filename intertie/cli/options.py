@@ -40,7 +40,7 @@ class GlobalOptions:
 
     context: str = ""
     traceback: bool = False
-    patience: str = ""
+    retry_timeout: str = ""
 
 
 def is_given(ctx: typer.Context, parameter: str) -> bool:

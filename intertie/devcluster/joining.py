@@ -42,8 +42,8 @@ async def request_join(layout: Layout, description: Description, region: Region)
     try:
         async with await _connect_to_leader(description, token) as joiner:
             await join_region(joiner, _plan(directory, region), _discard, _discard)
-    except IntertieError as problem:
-        if problem.reason is Reason.JOIN_TOKEN_INVALID:
+    except IntertieError as exc:
+        if exc.reason is Reason.JOIN_TOKEN_INVALID:
             (directory / TOKEN).unlink()
         raise
     return is_certified(layout, region)
@@ -77,8 +77,8 @@ async def _connect_to_leader(description: Description, token: str) -> JoinClient
     for port in others:
         try:
             return await JoinClient.open(f"127.0.0.1:{port}", token)
-        except IntertieError as problem:
-            if problem.reason is not Reason.UNREACHABLE:
+        except IntertieError as exc:
+            if exc.reason is not Reason.UNREACHABLE:
                 raise
     return await JoinClient.open(f"127.0.0.1:{last}", token)
 

@@ -69,8 +69,8 @@ def _path(text: str) -> str:
 def _price(text: str) -> str:
     try:
         amount = Money.parse(CURRENCY, text)
-    except IntertieError as problem:
-        raise ValueError(problem.message) from None
+    except IntertieError as exc:
+        raise ValueError(exc.message) from None
     if amount.total_nanos < 0:
         raise ValueError(f"{text} is negative")
     return text

@@ -14,7 +14,7 @@ class Window:
     """Keeps the most recent probes, limited by count and age.
 
     Args:
-        most: Maximum number of probes.
+        max_probes: Maximum number of probes.
         keep_ms: Maximum age of a probe.
     """
 

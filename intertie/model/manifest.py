@@ -86,8 +86,8 @@ def _file(field: str, entry: Any) -> FileRef:  # noqa: ANN401 - anything that JS
         raise invalid(field, f"must be an object with keys from {', '.join(sorted(_KEYS))}")
     try:
         return msgspec.convert(entry, FileRef)
-    except msgspec.ValidationError as problem:
-        raise invalid(field, str(problem)) from None
+    except msgspec.ValidationError as exc:
+        raise invalid(field, str(exc)) from None
 
 
 def tree_size(entries: Iterable[FileRef]) -> int:

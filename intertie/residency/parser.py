@@ -49,8 +49,8 @@ def decode_policy(data: bytes) -> Policy:
         return EMPTY_POLICY
     try:
         policy = read_policy(json.loads(data))
-    except (ValueError, RecursionError, IntertieError) as problem:
-        raise invalid("policy", f"is not a valid policy: {problem}") from None
+    except (ValueError, RecursionError, IntertieError) as exc:
+        raise invalid("policy", f"is not a valid policy: {exc}") from None
     if policy.canonical != data:
         raise invalid("policy", "is not in its canonical form")
     return policy

@@ -291,10 +291,10 @@ class Client(ServiceClient):
                 continue
             try:
                 await self._check_residency(spec)
-            except IntertieError as problem:
-                if problem.entry.code not in ("INVALID_ARGUMENT", "FAILED_PRECONDITION"):
+            except IntertieError as exc:
+                if exc.entry.code not in ("INVALID_ARGUMENT", "FAILED_PRECONDITION"):
                     raise
-                errors[i] = problem
+                errors[i] = exc
             else:
                 passed.add(want)
         return errors

@@ -210,19 +210,19 @@ class Connection:
                         yield message
                 if not endless:
                     return
-            except IntertieError as problem:
+            except IntertieError as exc:
                 now_ns = self.clock.now().boot_ns
-                if problem.reason is Reason.STREAM_EXPIRED:  # routine, not an outage
+                if exc.reason is Reason.STREAM_EXPIRED:  # routine, not an outage
                     give_up_ns = None
                     await asyncio.sleep(_INITIAL_BACKOFF_S)
                     continue
                 if now_ns - opened_ns > _HEALTHY_NS:
                     give_up_ns = None
                 give_up_ns = give_up_ns or now_ns + reconnect_timeout_ns
-                if not is_unavailable(problem) or now_ns >= give_up_ns:
+                if not is_unavailable(exc) or now_ns >= give_up_ns:
                     raise
                 if self._on_retry is not None:
-                    self._on_retry(problem)
+                    self._on_retry(exc)
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _MAX_BACKOFF_S)
 

@@ -160,10 +160,10 @@ def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Cont
         raise _config_error(
             path, "does not exist", "intertie dev up, or intertie context add"
         ) from None
-    except OSError as problem:
-        raise _config_error(path, f"cannot be read: {problem.strerror}", "chmod 600 it") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as problem:
-        raise _config_error(path, f"is not valid TOML: {problem}", "fix that line") from None
+    except OSError as exc:
+        raise _config_error(path, f"cannot be read: {exc.strerror}", "chmod 600 it") from None
+    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as exc:
+        raise _config_error(path, f"is not valid TOML: {exc}", "fix that line") from None
     contexts = data.pop("contexts", {})
     current = data.pop("current", "")
     if data or not isinstance(contexts, dict) or not isinstance(current, str):

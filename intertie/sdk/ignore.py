@@ -97,8 +97,8 @@ def _rules_of(directory: Path) -> list[_Rule]:
 def _read(file: Path, base: Path) -> list[_Rule]:
     try:
         text = file.read_text("utf-8-sig", "surrogateescape") if file.is_file() else ""
-    except OSError as problem:
-        raise invalid("run.workdir", f"{file} cannot be read: {problem.strerror}") from None
+    except OSError as exc:
+        raise invalid("run.workdir", f"{file} cannot be read: {exc.strerror}") from None
     if "\0" in text:
         raise invalid("run.workdir", f"{file} cannot be read as text", remedy="Save it as UTF-8.")
     return list(_parse(text.split("\n"), base, from_git=file.name != IGNORE_FILE))

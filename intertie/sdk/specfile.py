@@ -80,8 +80,8 @@ def _read(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             return file.read(MAX_BYTES + 1)
-    except OSError as problem:
-        raise error(Reason.NOT_FOUND, f"{path}: {problem.strerror}.") from None
+    except OSError as exc:
+        raise error(Reason.NOT_FOUND, f"{path}: {exc.strerror}.") from None
 
 
 def parse_spec(

@@ -58,19 +58,19 @@ def parse(data: bytes, source: str) -> Node:
         raise error(Reason.TOO_LARGE, f"{source} has {len(data)} bytes; the limit is {MAX_BYTES}.")
     try:
         text = data.decode("utf-8-sig")
-    except UnicodeDecodeError as problem:
-        line = data.count(b"\n", 0, problem.start) + 1
-        raise _syntax_error(source, line, f"byte {problem.start} is not valid UTF-8") from None
+    except UnicodeDecodeError as exc:
+        line = data.count(b"\n", 0, exc.start) + 1
+        raise _syntax_error(source, line, f"byte {exc.start} is not valid UTF-8") from None
     loader = _LOADER(text)
     try:
         return _Reader(loader, source).document()
-    except yaml.MarkedYAMLError as problem:
-        mark = problem.problem_mark or problem.context_mark
+    except yaml.MarkedYAMLError as exc:
+        mark = exc.problem_mark or exc.context_mark
         last = text.count("\n") + 1
         line = min(mark.line + 1, last) if mark else 1
-        raise _syntax_error(source, line, problem.problem or "invalid YAML") from None
-    except yaml.YAMLError as problem:
-        raise _syntax_error(source, 1, str(problem).replace("\n", " ")) from None
+        raise _syntax_error(source, line, exc.problem or "invalid YAML") from None
+    except yaml.YAMLError as exc:
+        raise _syntax_error(source, 1, str(exc).replace("\n", " ")) from None
     finally:
         loader.dispose()
 

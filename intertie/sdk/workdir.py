@@ -33,8 +33,8 @@ def pack_workdir(directory: Path) -> list[tuple[FileRef, Path]]:
     tree = TreeReader(directory.resolve())
     try:
         entries = tree.with_digests(_scan(tree))
-    except (OSError, RefusedError) as problem:
-        raise invalid(_FIELD, str(problem), remedy=f"Exclude it in {IGNORE_FILE}.") from None
+    except (OSError, RefusedError) as exc:
+        raise invalid(_FIELD, str(exc), remedy=f"Exclude it in {IGNORE_FILE}.") from None
     return [(entry, tree.root / local_name(entry.path)) for entry in entries]
 
 

@@ -91,7 +91,7 @@ def _spec(assignment: Assignment) -> TaskSpec:
         raise _invalid(f"assign.deadline_ms: {assignment.deadline_ms} is out of range")
     last_seen = assignment.last_seen
     if last_seen is not None and last_seen.token.epoch != assignment.epoch:
-        raise _invalid(f"assign.last_heard: {last_seen.token} belongs to another run")
+        raise _invalid(f"assign.last_seen: {last_seen.token} belongs to another run")
     return spec
 
 

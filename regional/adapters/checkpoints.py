@@ -37,8 +37,8 @@ class CheckpointIndex:
                 data = await self._blobs.get(digest, MAX_BYTES)
                 sizes |= {f.sha256: f.size for f in decode_manifest(data).files if f.is_file}
                 sizes[digest] = len(data)
-            except IntertieError as problem:
-                if problem.reason not in (Reason.NOT_FOUND, Reason.INVALID_FIELD):
+            except IntertieError as exc:
+                if exc.reason not in (Reason.NOT_FOUND, Reason.INVALID_FIELD):
                     raise
         if not sizes:
             raise error(Reason.NOT_FOUND, f"The region no longer has the checkpoint of {task}.")

@@ -160,8 +160,8 @@ class FederationClient:
             attached_ns = self._deps.clock.now().boot_ns
             try:
                 await self._attach()
-            except IntertieError as problem:
-                self._log_end(problem)
+            except IntertieError as exc:
+                self._log_end(exc)
             except asyncio.CancelledError:
                 # grpc.aio also raises this when the channel is closed during a call.
                 task = asyncio.current_task()
@@ -177,7 +177,7 @@ class FederationClient:
         ending = (self._number, str(problem))
         if ending != self._last_logged:
             log = _log.error if problem.reason is Reason.SESSION_TAKEN else _log.warning
-            log("federation session ended", target=self._target, problem=str(problem))
+            log("federation session ended", target=self._target, error=str(problem))
         self._last_logged = ending
 
     async def _attach(self) -> None:

@@ -9,7 +9,7 @@ from regional.adapters.keys import Keys
 from regional.adapters.rows import high_water
 from regional.config import Config
 
-FEATURES = ("read_bytes", "digest", "policy", BEACONS, BANS, RESTORES)
+FEATURES = ("read_bytes", "run_inventory", "policy", BEACONS, BANS, RESTORES)
 
 
 def region_hello(

@@ -111,10 +111,10 @@ class RegionCore:
         effects = self._effects = EffectBuffer(site, now)
         pool = self.pool = NodePool(effects, on_capacity_change=self._on_capacity_change)
         runs = self.runs = RunStore(effects, pool, self._on_run_change, self._on_run_release)
-        queue = self.queue = RunQueue()
+        self.queue = RunQueue()
         restore = self.restore = RestoreStatus()
-        residency = self.residency = ResidencyPolicy(site, effects)
-        session = self.session = FederationSession(
+        self.residency = ResidencyPolicy(site, effects)
+        self.session = FederationSession(
             site,
             timing,
             effects,
@@ -124,7 +124,19 @@ class RegionCore:
             on_lease_change=self._on_lease_change,
             on_resync_done=lambda: self._restorer.on_resync_done(),
         )
+        self._init_runs(site, timing)
+        self._init_nodes(site, timing)
+        self._init_restore()
+        self._init_scheduling(site, timing)
 
+        for row in loaded:
+            self._load(row)
+        self.monitor.start()
+
+    def _init_runs(self, site: Site, timing: Timing) -> None:
+        """Create the components that admit, start, stop and finish runs."""
+        effects, pool, runs, queue = self._effects, self.pool, self.runs, self.queue
+        session, restore, residency = self.session, self.restore, self.residency
         fencing = self._fencing = Fencing(effects, runs, pool)
         controller = self._controller = RunController(
             timing, effects, runs, pool, session, fencing, site.region, residency.zone_paths
@@ -134,7 +146,7 @@ class RegionCore:
         quarantine = self.quarantine = Quarantine(
             site.region, effects, pool, on_quarantine=session.send_summary_soon
         )
-        completion = RunCompletion(
+        self._completion = RunCompletion(
             timing,
             effects,
             runs,
@@ -150,6 +162,10 @@ class RegionCore:
         self._deadlines = DeadlineTimers(effects, runs, restore, controller.stop)
         self._budgets = BudgetTimers(timing.notice_ms)
 
+    def _init_nodes(self, site: Site, timing: Timing) -> None:
+        """Create the components that track node sessions, leases and failures."""
+        effects, pool, runs, restore = self._effects, self.pool, self.runs, self.restore
+        controller, completion, fencing = self._controller, self._completion, self._fencing
         leases = self._leases = NodeLeases(timing, effects, pool)
         self.breaker = NodeCircuitBreaker(
             timing, effects, pool, leases, recheck_nodes=lambda: self.monitor.recheck()
@@ -164,12 +180,16 @@ class RegionCore:
             effects, runs, pool, restore, controller, completion, fencing
         )
         self._node_controller = NodeController(
-            site, timing, effects, pool, leases, fencing, quarantine, removal, controller
+            site, timing, effects, pool, leases, fencing, self.quarantine, removal, controller
         )
         self._force_fence = ForceFence(timing, effects, runs, pool, completion)
 
+    def _init_restore(self) -> None:
+        """Create the components that reconcile runs after a restore from a backup."""
+        effects, pool, runs = self._effects, self.pool, self.runs
+        session, restore, removal = self.session, self.restore, self._removal
         self._in_doubt = InDoubtRuns(
-            effects, runs, pool, session, restore, leases.expiry_ns, removal.is_removed
+            effects, runs, pool, session, restore, self._leases.expiry_ns, removal.is_removed
         )
         self._restorer = RestoreReconciler(
             effects,
@@ -181,6 +201,12 @@ class RegionCore:
             on_node_in_use=removal.clear_after_restore,
             recheck_nodes=self.monitor.recheck,
         )
+
+    def _init_scheduling(self, site: Site, timing: Timing) -> None:
+        """Create the components that accept assignments and place them on nodes."""
+        effects, pool, runs, queue = self._effects, self.pool, self.runs, self.queue
+        session, restore, residency = self.session, self.restore, self.residency
+        controller, lender = self._controller, self.lender
         self._assignments = Assignments(
             site, effects, runs, queue, session, controller, residency, lender, self._restorer
         )
@@ -198,10 +224,6 @@ class RegionCore:
             apply=PlanApplier(site, effects, runs, pool, residency, controller).apply,
         )
         self._unschedulable = UnschedulableRuns(timing, effects, runs, pool, queue, controller.stop)
-
-        for row in loaded:
-            self._load(row)
-        self.monitor.start()
 
     @property
     def now(self) -> Now:

@@ -113,7 +113,7 @@ class FederationSession:
         )
         if newest is not None and newest.is_after(leader):
             reason = f"{leader} is a stale leader: this region has already seen {newest}"
-            self.effects.emit(Alarm(kind="owner_replaced", message=reason))
+            self.effects.emit(Alarm(kind="stale_leader", message=reason))
             self.effects.emit(CloseFederationSession(session_id=event.session_id, reason=reason))
             return False
         if newest is None or leader.is_after(newest):

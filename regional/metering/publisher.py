@@ -112,14 +112,14 @@ class Publisher:
                 if isinstance(exc, IntertieError) and exc.reason is Reason.LOG_FORK:
                     self._alarm(exc)
                     return
-                _log.warning("could not publish the metering log; retrying", problem=str(exc))
+                _log.warning("could not publish the metering log; retrying", error=str(exc))
             self._grown.set()  # Retry the unpublished state.
             await asyncio.sleep(backoff_s * (0.5 + self._rng.random() / 2))
             backoff_s = min(backoff_s * 2, MAX_BACKOFF_S)
 
     def _alarm(self, exc: IntertieError) -> None:
         self.is_forked = True
-        _log.error("ALARM: metering log fork; signing has stopped", problem=str(exc))
+        _log.error("ALARM: metering log fork; signing has stopped", error=str(exc))
         self._on_fork()
 
     # --- handshake -------------------------------------------------------------------------------

@@ -181,7 +181,7 @@ class Sequencer:
                     "ALARM: usage could not be added to the metering log",
                     kind=kind,
                     rid=refusal.rid,
-                    problem=refusal.message,
+                    error=refusal.message,
                 )
 
     async def _wait_for_batch(self) -> None:

@@ -10,7 +10,7 @@ from intertie.ports import NS_PER_MS, Clock, Now
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import commit_unconfirmed_error
 from intertie.telemetry.registry import Metrics
-from intertie.transport.conditions import common
+from intertie.transport.conditions import sources
 from intertie.transport.conditions.service import StatusServicer
 from intertie.transport.server import Server
 from regional.config import Config
@@ -92,18 +92,18 @@ def add_status(
             *map(_missing, core().pool.missing_nodes()),
         ]
 
-    sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
-        common.store(id_, commit_loop),
-        common.certificate(id_, server.identity),
-        common.clock(id_, server.clock_trust),
-        common.backup(id_, config.state_dir, commit_loop.store),
-        common.circuit_breaker(id_, lambda: core().breaker.status()),
-        common.alarms(id_, metrics),
+    all_sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
+        sources.store(id_, commit_loop),
+        sources.certificate(id_, server.identity),
+        sources.clock(id_, server.clock_trust),
+        sources.backup(id_, config.state_dir, commit_loop.store),
+        sources.circuit_breaker(id_, lambda: core().breaker.status()),
+        sources.alarms(id_, metrics),
         restored,
         federation,
         nodes,
     )
-    servicer = StatusServicer("regional", id_, clock, sources)
+    servicer = StatusServicer("regional", id_, clock, all_sources)
     add_StatusServiceServicer_to_server(servicer, server)
 
 
@@ -169,7 +169,7 @@ def _node(node: Node, now: Now) -> Condition:
         subject=f"nodes/{node.id}",
         name="node",
         need="REACHABLE and schedulable",
-        have=f"{reach.value}{quarantined}{unfenced}, last seen {common.format_age(idle_ms)} ago",
+        have=f"{reach.value}{quarantined}{unfenced}, last seen {sources.format_age(idle_ms)} ago",
         passed=reach is Reachability.REACHABLE and node.is_schedulable,
         runbook=_node_runbook(node),
     )

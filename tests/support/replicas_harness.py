@@ -31,7 +31,7 @@ from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 PARENT = "projects/demo"
 TTL_S = 2
-LEADER_KEY = "federation/owner"
+LEADER_KEY = "federation/leader"
 JURISDICTIONS = {"r1": "DE/DE-HE", "r2": "FR"}
 RETRYABLE = {
     grpc.StatusCode.UNAVAILABLE,

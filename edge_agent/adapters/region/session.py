@@ -138,8 +138,8 @@ class RegionSession:
                 await self._attach()
             except grpc.aio.AioRpcError as failure:
                 self.last_error = self._to_error(failure)
-            except IntertieError as problem:
-                self.last_error = problem
+            except IntertieError as exc:
+                self.last_error = exc
             except TimeoutError:
                 self.last_error = error(
                     Reason.DEADLINE_EXCEEDED, "The region did not answer in time."
@@ -151,19 +151,19 @@ class RegionSession:
     def _next_delay(self, delay_s: float) -> float:
         taken = self.last_error is not None and self.last_error.reason is Reason.SESSION_TAKEN
         if taken:
-            _log.error("ALARM: another agent has this node's id", problem=str(self.last_error))
+            _log.error("ALARM: another agent has this node's id", error=str(self.last_error))
         elif self.last_error is not None and self.last_error.reason is Reason.CONFIG_INVALID:
             _log.error(
                 "ALARM: the configuration is incompatible with the region",
-                problem=str(self.last_error),
+                error=str(self.last_error),
             )
         elif self.last_error is not None and self.last_error.reason is Reason.CERTIFICATE_EXPIRED:
-            _log.error("ALARM: the certificate has expired", problem=str(self.last_error))
+            _log.error("ALARM: the certificate has expired", error=str(self.last_error))
         elif self.last_error is not None:
             _log.info(
                 "region unreachable",
                 reason=self.last_error.reason.value,
-                problem=self.last_error.message,
+                error=self.last_error.message,
             )
         base_s = self._backoff.taken_s if taken else delay_s
         return base_s * (0.5 + self._rng.random())

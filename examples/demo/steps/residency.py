@@ -77,9 +77,9 @@ async def _submit_without_relay(demo: Demo) -> None:
     """Check that the replica in Suzhou refuses the payload of a task restricted to the EU."""
     try:
         await demo.submit("eu-only")
-    except IntertieError as problem:
-        refused = problem.reason is Reason.RESIDENCY_VIOLATION
-        demo.reporter.check(refused, f"refused before the upload: {problem.message}")
+    except IntertieError as exc:
+        refused = exc.reason is Reason.RESIDENCY_VIOLATION
+        demo.reporter.check(refused, f"refused before the upload: {exc.message}")
     else:
         demo.reporter.check(condition=False, text="the payload is not sent to Suzhou")
 
@@ -88,9 +88,9 @@ async def _read_from_suzhou(demo: Demo, name: str) -> None:
     """Check that the demo's user, who is in Suzhou, cannot read a log restricted to the EU."""
     try:
         printed = b"".join([chunk async for chunk in demo.client.logs(name)])
-    except IntertieError as problem:
-        refused = problem.reason is Reason.RESIDENCY_VIOLATION
-        demo.reporter.check(refused, f"the log cannot be read from Suzhou: {problem.message}")
+    except IntertieError as exc:
+        refused = exc.reason is Reason.RESIDENCY_VIOLATION
+        demo.reporter.check(refused, f"the log cannot be read from Suzhou: {exc.message}")
     else:
         demo.reporter.check(
             condition=False, text=f"the log stays in the EU (but {len(printed)} bytes were read)"

@@ -195,7 +195,7 @@ class Mirror:
         try:
             yield
         except MeteringError as exc:
-            _log.error("ALARM: a mirrored log was changed", origin=origin, problem=exc.message)
+            _log.error("ALARM: a mirrored log was changed", origin=origin, error=exc.message)
             self._on_corruption()
             raise error(
                 Reason.LOG_CHANGED,
@@ -293,7 +293,7 @@ class Mirror:
         )
 
     def _alarm(self, origin: str, what: str) -> None:
-        _log.error("ALARM: metering log fork", origin=origin, problem=what)
+        _log.error("ALARM: metering log fork", origin=origin, error=what)
         self._on_fork()
 
     async def _store_checkpoint(self, log: _Log, head: LogHead, decision: Decision) -> None:

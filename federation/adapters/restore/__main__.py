@@ -98,9 +98,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         config = load(Config, file=options.config, flags=[])
         generation = asyncio.run(restore(config, options.reason))
-    except IntertieError as problem:
-        sys.stderr.write(f"{problem}\n")
-        return problem.entry.exit
+    except IntertieError as exc:
+        sys.stderr.write(f"{exc}\n")
+        return exc.entry.exit
     sys.stdout.write(f"The store is at generation {generation.number} now. Start the federation.\n")
     return 0
 

@@ -128,7 +128,7 @@ class Generations:
             return
         if not is_authentic(mark, self._key):
             message = f"{source} presented a mark that this federation did not sign"
-            kind = "region_lies" if region else "mark_forged"
+            kind = "region_mark_forged" if region else "mark_forged"
             self._effects.emit(FederationAlarm(kind=kind, message=message, region=region))
             return
         self._become_read_only(

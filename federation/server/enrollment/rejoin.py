@@ -49,9 +49,9 @@ class RejoinHandler:
                 signed_ms=proof.signed_ms,
                 now_ms=enrollment.clock.now().utc_ms,
             )
-        except IntertieError as problem:
+        except IntertieError as exc:
             enrollment.throttle.record_failure(address, enrollment.clock.now())
-            _log.warning("rejoin refused", region=record.id, address=address, error=str(problem))
+            _log.warning("rejoin refused", region=record.id, address=address, error=str(exc))
             raise
         await self._check_hosts(record.id, request.hosts)
         join_request = self._new_join_request(

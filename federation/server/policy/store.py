@@ -97,9 +97,9 @@ class PolicyStore:
         try:
             async with asyncio.timeout(POINTER_TIMEOUT_S):
                 await self._read_pointer()
-        except (IntertieError, TimeoutError) as problem:
+        except (IntertieError, TimeoutError) as exc:
             _log.warning(
-                "could not read the policy pointer; using the last known policy", error=str(problem)
+                "could not read the policy pointer; using the last known policy", error=str(exc)
             )
 
     def watch(self, etcd: Membership) -> None:
@@ -213,9 +213,9 @@ class PolicyStore:
         try:
             head = await self._store.acquire(SHARD)
             await self._store.commit([ShardCommit(SHARD, head.epoch, 0, puts)])
-        except (FencedError, StoreUnavailableError) as problem:
+        except (FencedError, StoreUnavailableError) as exc:
             raise error(
-                Reason.STORE_UNAVAILABLE, f"The store did not confirm the write: {problem}."
+                Reason.STORE_UNAVAILABLE, f"The store did not confirm the write: {exc}."
             ) from None
 
     async def _watch(self, etcd: Membership) -> None:
@@ -229,8 +229,8 @@ class PolicyStore:
             try:
                 async with self._lock:
                     return await self._apply(version)
-            except (IntertieError, StoreUnavailableError) as problem:
-                _log.warning("could not apply the policy; retrying", error=str(problem))
+            except (IntertieError, StoreUnavailableError) as exc:
+                _log.warning("could not apply the policy; retrying", error=str(exc))
                 await asyncio.sleep(RETRY_S)
 
 

@@ -13,7 +13,7 @@ from intertie.model.condition import Condition
 from intertie.model.states import Reachability, RegionState
 from intertie.ports import NS_PER_MS, Now
 from intertie.runtime.commit_loop import CommitLoop
-from intertie.transport.conditions.common import expiry, format_age
+from intertie.transport.conditions.sources import expiry, format_age
 
 MAX_SKEW_MS = 5_000
 """Clock skew above this fails the status check. At 10 minutes, calls are rejected."""

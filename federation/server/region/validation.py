@@ -40,7 +40,7 @@ from intertie.transport.versions import negotiate
 POLICY = "policy"
 BEACONS = "beacons"
 BANS = "bans"
-FEATURES = ("read_bytes", "digest", POLICY, BEACONS, BANS, RESTORES)
+FEATURES = ("read_bytes", "run_inventory", POLICY, BEACONS, BANS, RESTORES)
 """Optional protocol features that this version supports."""
 
 MAX_INCARNATION = 64

@@ -129,8 +129,8 @@ class ManualRecovery:
         claim = (REQUESTS, f"{name.project}/{request_id}", digest)
         try:
             reply = await self._commit_loop.call(make_event, claim)
-        except IntertieError as problem:
-            if problem.reason is not Reason.NOT_FOUND:
+        except IntertieError as exc:
+            if exc.reason is not Reason.NOT_FOUND:
                 raise
             raise _not_live_error(await self._tasks.get(name)) from None
         if isinstance(reply, Replayed):

@@ -131,10 +131,10 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         )
         try:
             await self._ingress.check(project, spec, what_if.policy)
-        except IntertieError as problem:
-            if problem.reason is not Reason.RESIDENCY_VIOLATION:
+        except IntertieError as exc:
+            if exc.reason is not Reason.RESIDENCY_VIOLATION:
                 raise
-            plan = changed(plan, refusal=f"{problem.message} {problem.remedy}")
+            plan = changed(plan, refusal=f"{exc.message} {exc.remedy}")
         return plan_to_pb(plan)
 
     async def ExplainTask(self, request: pb.ExplainTaskRequest, context: Context) -> task_pb2.Plan:

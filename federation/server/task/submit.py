@@ -183,8 +183,8 @@ class Submissions:
         claim = (REQUESTS, f"{name.project}/{request.request_id}", digest)
         try:
             reply = await self._commit_loop.call(make_event, claim)
-        except IntertieError as problem:
-            if problem.reason is not Reason.NOT_FOUND:
+        except IntertieError as exc:
+            if exc.reason is not Reason.NOT_FOUND:
                 raise
             return _cancel_finished(await self._tasks.get(name))
         return await self._task_of_reply(reply)
@@ -268,8 +268,8 @@ class Submissions:
             return self._core_request(
                 project, item.request_id, digest, spec, actor, principal, relays, source
             )
-        except IntertieError as problem:
-            return problem
+        except IntertieError as exc:
+            return exc
 
     def _core_request(
         self,
@@ -364,8 +364,8 @@ def _map_step(
     for value in values:
         try:
             results.append(value if isinstance(value, IntertieError) else step(value))
-        except IntertieError as problem:
-            results.append(problem)
+        except IntertieError as exc:
+            results.append(exc)
     return results
 
 

@@ -129,8 +129,8 @@ class TaskWatcher:
     async def _find_task(self, name: TaskName) -> Task | None:
         try:
             return await self._tasks.get(name)
-        except IntertieError as problem:
-            if problem.reason is not Reason.NOT_FOUND:
+        except IntertieError as exc:
+            if exc.reason is not Reason.NOT_FOUND:
                 raise
             return None
 

@@ -225,9 +225,9 @@ def _open_export(file: Path) -> Iterator[Iterator[str]]:
     try:
         with file.open(encoding="utf-8") as text:
             yield iter(text)
-    except OSError as problem:
+    except OSError as exc:
         raise error(
-            Reason.NOT_FOUND, f"{file}: {problem.strerror}.", remedy="Check the path."
+            Reason.NOT_FOUND, f"{file}: {exc.strerror}.", remedy="Check the path."
         ) from None
     except UnicodeDecodeError:
         raise invalid("FILE", f"{file} is not a UTF-8 text file") from None

@@ -88,8 +88,8 @@ def _parse_and_check(signed: SignedStatement) -> dict[str, Any]:
         totals = {total["amount"]["currency"]: total for total in body["totals"]}
         for currency in totals.keys() | {line["amount"]["currency"] for line in body["lines"]}:
             _check_total(currency, totals[currency], body["lines"])
-    except (ValueError, KeyError, TypeError, ArithmeticError, IntertieError) as problem:
-        raise _statement_error(f"is inconsistent: {problem}") from None
+    except (ValueError, KeyError, TypeError, ArithmeticError, IntertieError) as exc:
+        raise _statement_error(f"is inconsistent: {exc}") from None
     if len(totals) != len(body["totals"]):
         raise _statement_error("has two totals in the same currency")
     return body

@@ -76,8 +76,8 @@ def rejoin(
 def _config(path: Path) -> dict[str, Any]:
     try:
         config = tomllib.loads(read_public(path).decode())
-    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as problem:
-        raise file_error(path, f"is not valid TOML: {problem}", "Fix that line.") from None
+    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as exc:
+        raise file_error(path, f"is not valid TOML: {exc}", "Fix that line.") from None
     for name in ("region", "state_dir"):
         if not isinstance(config.get(name), str):
             raise file_error(

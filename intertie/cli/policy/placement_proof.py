@@ -140,8 +140,8 @@ def _verification_error(log: LogDirectory, trust: Trust) -> str:
         report = verify_log(
             log.leaves(), log.checkpoint(), trust, cursor=start, grants=None, leaf_at=log.leaf
         )
-    except MeteringError as problem:
-        return f"{problem.code.value}: {problem.message}"
+    except MeteringError as exc:
+        return f"{exc.code.value}: {exc.message}"
     return "" if report.ok else f"{report.findings[0].code.value}: {report.findings[0].detail}"
 
 
@@ -153,8 +153,8 @@ def _placements_from_receipt(file: Path, trust: Trust, id_: str) -> list[ProvenP
     try:
         checked = check_receipt(read_file(file), trust)
         record = parse_record(checked.record)
-    except MeteringError as problem:
-        message = f"{file}: {problem.code.value}: {problem.message}."
+    except MeteringError as exc:
+        message = f"{file}: {exc.code.value}: {exc.message}."
         raise error(Reason.INVALID_FIELD, message) from None
     if record.get("task") != id_ or not _is_placement(record):
         print_notice(f"{file} is not a placement record of {id_}; skipping it.")

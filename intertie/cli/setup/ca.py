@@ -93,8 +93,8 @@ def issue(
         str, typer.Option("--region", help="The CA's region. Omit for a federation CA.")
     ] = "",
     hosts: Hosts = None,
-    life: Annotated[
-        str, typer.Option("--life", help="A shorter certificate lifetime, such as 1h.")
+    ttl: Annotated[
+        str, typer.Option("--ttl", "--life", help="A shorter certificate lifetime, such as 1h.")
     ] = "",
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
 ) -> None:
@@ -108,7 +108,7 @@ def issue(
         key.public_key(),
         SystemClock().now(),
         hosts=tuple(hosts or ()),
-        ttl_ms=parse_millis(life, "--life") if life else None,
+        ttl_ms=parse_millis(ttl, "--ttl") if ttl else None,
     )
     write_identity(out, key, issued)
     print_lines([f"wrote {identity} to {out}; it expires at {format_time(issued.not_after_ms)}"])

@@ -54,8 +54,8 @@ async def show_stderr_tail(client: Client, task: Task) -> None:
         async with asyncio.timeout(_EXCERPT_TIMEOUT_S):
             # `last_lines` has no size limit, and a progress bar can be one line of megabytes.
             data = b"".join([chunk.data async for chunk in read(tail_bytes=_EXCERPT_BYTES)])
-    except (IntertieError, TimeoutError) as problem:
-        print_notice(f"cannot show stderr ({command}): {str(problem) or 'timed out'}")
+    except (IntertieError, TimeoutError) as exc:
+        print_notice(f"cannot show stderr ({command}): {str(exc) or 'timed out'}")
         return
     if not data.strip():
         print_notice(f"stderr is empty; for stdout run: {command}")

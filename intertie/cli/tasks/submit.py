@@ -96,12 +96,7 @@ def submit(
 
     Example: intertie submit task.yaml --set resources.cpu=4 --follow
     """
-    if validate_only:
-        reject_options(
-            ctx, "--wait", "--follow", "--count", "--request-id", why="with --validate-only"
-        )
-    if not (wait or follow):
-        reject_options(ctx, "--timeout", "--propagate-exit-code", why="without --wait")
+    _check_options(ctx, validate_only=validate_only, wait=wait or follow)
     if quiet and output is not Format.NAME:
         reject_options(ctx, "--output", why="with --quiet")
     loaded = read_task(file, [*(changes or ()), *([f"name={name}"] if name else ())])
@@ -128,6 +123,16 @@ def submit(
 
     ended = run(call(), lambda: interrupted_message(submission.names))
     raise typer.Exit(combined_exit_code(ended, propagate=propagate))
+
+
+def _check_options(ctx: typer.Context, *, validate_only: bool, wait: bool) -> None:
+    """Reject options that would have no effect."""
+    if validate_only:
+        reject_options(
+            ctx, "--wait", "--follow", "--count", "--request-id", why="with --validate-only"
+        )
+    if not wait:
+        reject_options(ctx, "--timeout", "--propagate-exit-code", why="without --wait")
 
 
 async def _full_name(ctx: typer.Context, project: str, task: str) -> str:

@@ -82,9 +82,9 @@ async def _follow_stream(
                     offset = chunk.offset + len(chunk.data)
                     yield chunk
                 return
-        except IntertieError as problem:
-            absent = problem.reason is Reason.NOT_FOUND
-            if not absent and not is_unavailable(problem):
+        except IntertieError as exc:
+            absent = exc.reason is Reason.NOT_FOUND
+            if not absent and not is_unavailable(exc):
                 raise
             task = await _get_task(connection, name)
             if task.run is not None and task.run.n > run:

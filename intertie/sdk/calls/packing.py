@@ -95,5 +95,5 @@ def _read(field: str, path: str, base: Path) -> FileRef:
         raise invalid(field, f"{file} is not a file", remedy="Correct the path, or add the file.")
     try:
         return file_ref(path, file)
-    except OSError as problem:
-        raise invalid(field, f"{file} cannot be read: {problem.strerror}") from None
+    except OSError as exc:
+        raise invalid(field, f"{file} cannot be read: {exc.strerror}") from None

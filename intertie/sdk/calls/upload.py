@@ -112,9 +112,9 @@ class Uploader:
         )
         try:
             await retrying(attempt)
-        except IntertieError as problem:
-            if problem.reason is Reason.DIGEST_MISMATCH:
-                raise _file_changed_error(path) from problem
+        except IntertieError as exc:
+            if exc.reason is Reason.DIGEST_MISMATCH:
+                raise _file_changed_error(path) from exc
             raise
 
     def _report_progress(self, n_bytes: int) -> None:

@@ -62,8 +62,8 @@ async def watch(
                     if batch.events or batch.tasks or (token and not started):
                         yield batch
                     started = started or bool(token)  # The initial states may span responses.
-        except IntertieError as problem:
-            restored = problem.reason is Reason.TOKEN_INVALID and tasks and token != resume_token
+        except IntertieError as exc:
+            restored = exc.reason is Reason.TOKEN_INVALID and tasks and token != resume_token
             if not restored:
                 raise
             token = ""

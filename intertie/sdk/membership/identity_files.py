@@ -100,8 +100,8 @@ def _chain_of(credentials: Credentials, key: ec.EllipticCurvePrivateKey) -> list
     """Return the certificate for `key`, followed by its intermediates."""
     try:
         chain = x509.load_pem_x509_certificates(credentials.cert_pem + credentials.chain_pem)
-    except ValueError as problem:
-        raise _certificate_error("cannot be parsed") from problem
+    except ValueError as exc:
+        raise _certificate_error("cannot be parsed") from exc
     if chain[0].public_key() != key.public_key():
         raise _certificate_error("does not match the local private key")
     return chain

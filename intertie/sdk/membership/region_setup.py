@@ -114,8 +114,8 @@ async def _check_directory(joiner: JoinClient, plan: RegionSettings, csr_pem: by
     existing_region = tomllib.loads(config.read_text(encoding="utf-8")).get("region", "")
     try:
         token_join = await joiner.get_join()
-    except IntertieError as problem:
-        if problem.reason is not Reason.JOIN_TOKEN_INVALID:
+    except IntertieError as exc:
+        if exc.reason is not Reason.JOIN_TOKEN_INVALID:
             raise
         token_join = await joiner.request_join(
             csr_pem, jurisdiction=plan.jurisdiction, hosts=plan.hosts, check=True
@@ -138,8 +138,8 @@ async def _get_or_create_request(
     if key_existed:
         try:
             join = await joiner.get_join()
-        except IntertieError as problem:
-            if problem.reason is not Reason.JOIN_TOKEN_INVALID:
+        except IntertieError as exc:
+            if exc.reason is not Reason.JOIN_TOKEN_INVALID:
                 raise
         else:
             _check_jurisdiction(join, plan)

@@ -200,7 +200,7 @@ def read_file(path: Path) -> bytes:
     """Read a file. Raise NOT_FOUND with its path if that fails."""
     try:
         return path.read_bytes()
-    except OSError as problem:
+    except OSError as exc:
         raise error(
-            Reason.NOT_FOUND, f"{path}: {problem.strerror}.", remedy="Check the path."
+            Reason.NOT_FOUND, f"{path}: {exc.strerror}.", remedy="Check the path."
         ) from None

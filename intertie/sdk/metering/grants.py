@@ -110,8 +110,8 @@ def load_grants(directory: Path, keys: Iterable[StatementKey]) -> dict[str, Obse
         try:
             signed, envelope = _parse(read_file(path))
             observed = verify_observation(envelope, verify_grant(signed, known), known)
-        except IntertieError as problem:
-            raise error(problem.reason, f"{path}: {problem.message}") from None
+        except IntertieError as exc:
+            raise error(exc.reason, f"{path}: {exc.message}") from None
         grants[grant_sha256(signed.grant)] = observed
     return grants
 
@@ -160,8 +160,8 @@ def _parse(data: bytes) -> tuple[SignedGrant, bytes]:
         grant, envelope = (b64decode(state[k], validate=True) for k in ("grant", "envelope"))
         observation = b64decode(state["observation"], validate=True)
         index = state["index"]
-    except (ValueError, KeyError, TypeError, binascii.Error) as problem:
-        raise error(Reason.CONFIG_INVALID, f"is not a signed grant: {problem}.") from None
+    except (ValueError, KeyError, TypeError, binascii.Error) as exc:
+        raise error(Reason.CONFIG_INVALID, f"is not a signed grant: {exc}.") from None
     if type(index) is not int:
         raise error(Reason.CONFIG_INVALID, "is not a signed grant: index must be a number.")
     return SignedGrant(grant, index, proof, envelope), observation

@@ -38,8 +38,8 @@ def load_policy(path: Path) -> Policy:
     try:
         with path.open("rb") as file:
             data = file.read(MAX_BYTES + 1)
-    except OSError as problem:
-        raise error(Reason.NOT_FOUND, f"{path}: {problem.strerror}.") from None
+    except OSError as exc:
+        raise error(Reason.NOT_FOUND, f"{path}: {exc.strerror}.") from None
     return parse_policy(data, str(path))
 
 

@@ -78,7 +78,7 @@ def members(id_: str, config: EtcdConfig) -> Source:
 async def _is_reachable(endpoint: str, tls: Tls | None) -> bool:
     client = EtcdClient([endpoint], tls=tls, limits=Limits(call_s=TIMEOUT_S, attempt_s=TIMEOUT_S))
     try:
-        await client.get("federation/owner")
+        await client.get("federation/leader")
     except InfrastructureError:
         return False
     finally:

@@ -53,7 +53,7 @@ async def test_full_federation_disk_stops_only_acknowledgements(disks: SmallDisk
         task = await user.submit("sleep 1000")
         run = await user.wait_running(task)
         disks.federation.fill()
-        patience, user.client.connection.timeouts = (
+        timeouts, user.client.connection.timeouts = (
             user.client.connection.timeouts,
             Timeouts(call_s=5.0, retry_s=2.0),
         )
@@ -64,7 +64,7 @@ async def test_full_federation_disk_stops_only_acknowledgements(disks: SmallDisk
         assert last_run(await user.client.get_task(str(task.name))).token == run.token
         assert user.processes(task)
         disks.federation.free()
-        user.client.connection.timeouts = patience
+        user.client.connection.timeouts = timeouts
         done = await user.wait(await user.submit("true"))
         assert done.state is TaskState.SUCCEEDED
         listed = {str(t.name) async for t in user.client.list_tasks()}

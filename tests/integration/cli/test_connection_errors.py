@@ -29,10 +29,10 @@ def test_unreachable_federation_is_reported_within_seconds(harness: CliHarness) 
     assert seconds() - started < 2
 
 
-def test_invalid_patience_option_is_rejected(harness: CliHarness) -> None:
-    result = harness.cli("--patience", "soon", "task", "list")
+def test_invalid_retry_timeout_option_is_rejected(harness: CliHarness) -> None:
+    result = harness.cli("--retry-timeout", "soon", "task", "list")
     assert result.exit_code == 2
-    assert "--patience" in result.stderr
+    assert "--retry-timeout" in result.stderr
 
 
 def test_permission_denied_names_current_context(harness: CliHarness) -> None:

@@ -13,7 +13,7 @@ async def test_leader_with_a_stale_epoch_is_rejected(harness: RegionHarness) -> 
     federation.shard_epoch = 6
     federation.received.clear()
     federation.cut("eu")
-    refused = application.metrics.counter(ALARMS, "owner_replaced")
+    refused = application.metrics.counter(ALARMS, "stale_leader")
     await eventually(refused._value.get, what="the alarm")
     await consistently(lambda: federation.summary is None, 0.5)
     federation.shard_epoch = 8

@@ -67,7 +67,7 @@ async def test_repeated_connection_error_is_logged_once(harness: RegionHarness) 
         await harness.start()
         await eventually(lambda: harness.federation.refused_sessions >= 4, what="more dials")
     endings = [line for line in logs if line["event"] == "federation session ended"]
-    assert ["left the federation" in line["problem"] for line in endings] == [True]
+    assert ["left the federation" in line["error"] for line in endings] == [True]
 
 
 async def test_reconnecting_agent_replaces_its_old_session(harness: RegionHarness) -> None:

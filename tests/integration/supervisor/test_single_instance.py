@@ -23,7 +23,7 @@ def test_second_supervisor_of_node_exits(
         other_harness.up()
     assert other_harness.watchdog.wait(20) == 5
     reported = json.loads(other_harness.log().splitlines()[-1])
-    assert reported["event"] == "taken"
+    assert reported["event"] == "already_running"
     assert reported["directory"] == str(auto_harness.state)
     os.kill(reported["pid"], signal.SIGTERM)
     assert auto_harness.watchdog.wait(20) == 0

@@ -125,7 +125,7 @@ def test_forged_region_mark_only_raises_alarm(harness: CoreHarness) -> None:
     mark = _mark(harness)
     effects = _connect_with_mark(harness, changed(mark, mark_ms=mark.mark_ms + 10**9))
     assert all_of(effects, Reply)
-    assert [alarm.kind for alarm in all_of(effects, FederationAlarm)] == ["region_lies"]
+    assert [alarm.kind for alarm in all_of(effects, FederationAlarm)] == ["region_mark_forged"]
     assert not harness.core.generations.read_only_reason
 
 

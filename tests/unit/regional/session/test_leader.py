@@ -29,7 +29,7 @@ def test_stale_leader_is_disconnected_with_an_alarm(region: Region) -> None:
     _connect(region, 901, shard_epoch=7)
     alarm, close = _connect(region, 902, shard_epoch=6)
     assert isinstance(alarm, Alarm)
-    assert alarm.kind == "owner_replaced"
+    assert alarm.kind == "stale_leader"
     assert isinstance(close, CloseFederationSession)
     assert close.session_id == 902
 
