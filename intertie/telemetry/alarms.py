@@ -11,6 +11,7 @@ RUNBOOKS: Mapping[str, str] = {
     "rescheduling_paused": "Rescheduling is paused",
     "log_changed": "A mirrored log was changed",
     "log_fork": "Log fork",
+    "mark_forged": "A region reports forged state",
     "node_quarantined": "A node is quarantined",
     "node_session_taken": "Duplicate session",
     "node_suspected": "A node is quarantined",
