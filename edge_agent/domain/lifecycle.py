@@ -70,8 +70,9 @@ class RunLifecycle:
 
     def stop_process(self, run: NodeRun, stop: Stop) -> None:
         """Ask the task driver to stop a run. A shorter notice speeds up a stop in progress."""
-        reason = stop.reason[:200] or "1"
-        self._step.emit(StopProcess(key=run.key, n=run.n, reason=reason, notice_ms=stop.notice_ms))
+        self._step.emit(
+            StopProcess(key=run.key, n=run.n, reason=stop.reason, notice_ms=stop.notice_ms)
+        )
 
     def record_usage(
         self, run: NodeRun, run_ms: int, cpu_ms: int, memory_peak: int, *, final: bool

@@ -62,7 +62,7 @@ class OrphanRuns:
             self.purge(key)
             return False
         self._stopping.add(key)
-        self._step.emit(StopProcess(key=key, n=process.n, reason=reason[:200] or "1", notice_ms=0))
+        self._step.emit(StopProcess(key=key, n=process.n, reason=reason, notice_ms=0))
         return True
 
     def on_process(self, process: Process) -> None:

@@ -17,7 +17,7 @@ from edge_agent.domain.events import (
 from edge_agent.supervisor import protocol, report
 from edge_agent.supervisor.protocol import Body, ProtocolError
 from edge_agent.supervisor.report import Ended, RunView, StartFailure
-from edge_agent.supervisor.spec import MAX_MS, task_of
+from edge_agent.supervisor.spec import MAX_MS, MAX_REASON, task_of
 from edge_agent.supervisor.spec import Token as SupervisorToken
 from intertie.model.token import Epoch, Token
 from intertie.ports import NS_PER_MS
@@ -58,10 +58,13 @@ def run_fields(key: RunKey, n: int) -> Body:
 
 
 def stop_fields(request: StopProcess) -> Body:
-    """Return the fields of a stop request: SIGTERM now, and SIGKILL after the notice period."""
+    """Return the fields of a stop request: SIGTERM now, and SIGKILL after the notice period.
+
+    The reason is adjusted to the supervisor's limits, because a rejected stop leaves the run alive.
+    """
     return {
         **run_fields(request.key, request.n),
-        "reason": request.reason,
+        "reason": request.reason[:MAX_REASON].replace("\0", "\ufffd") or "1",
         "notice_ms": 0,
         "grace_ms": min(max(request.notice_ms, 0), MAX_MS),
     }

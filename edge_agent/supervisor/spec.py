@@ -13,6 +13,7 @@ MAX_ARGV: Final = 16384
 MAX_DIRS: Final = 16
 MAX_HIDDEN: Final = 1024
 MAX_MS: Final = 400 * 24 * 3600 * 1000
+MAX_REASON: Final = 200
 MAX_COUNT: Final = 1 << 62
 NOTICE_SIGNALS: Final = ("SIGUSR1", "SIGUSR2", "SIGHUP", "SIGINT", "SIGCONT")
 
@@ -252,7 +253,7 @@ def read_stop(body: Body) -> StopRequest:
     return StopRequest(
         run=read_run(body),
         token=read_token(body),
-        reason=read_text(body, "reason", maximum=200),
+        reason=read_text(body, "reason", maximum=MAX_REASON),
         notice_ms=read_int({"notice_ms": 0, **body}, "notice_ms", maximum=MAX_MS),
         grace_ms=read_optional_int(body, "grace_ms", maximum=MAX_MS),
     )

@@ -39,6 +39,21 @@ def full_name(collection: str, text: str) -> str:
     return prefix + text.removeprefix(prefix)
 
 
+def parse_region(name: str, field: str = "name") -> str:
+    """Return the ID in `regions/{id}`. Raises INVALID_FIELD for `field` if it is malformed."""
+    collection, _, id_ = name.partition("/")
+    if collection != "regions":
+        raise invalid(field, f"{name[:120]!r} is not regions/ID")
+    if not REGION.fullmatch(id_):
+        raise invalid(
+            field,
+            f"{id_[:120]!r} is not a valid region ID",
+            remedy="Use 2 to 31 lowercase letters, digits and hyphens, starting with a letter, "
+            "such as eu-west. To list the regions, run: intertie region list",
+        )
+    return id_
+
+
 def shard_of(project: str, request_id: str, shards: int = SHARDS) -> int:
     """Return the shard for a new task."""
     digest = hashlib.sha256(f"{project}\0{request_id}".encode()).digest()

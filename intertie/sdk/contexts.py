@@ -112,14 +112,16 @@ class Contexts:
         """
         selected = name or self.current
         if not selected:
-            raise _config_error(self.path, "has no current context", "intertie context use NAME")
+            raise _config_error(
+                self.path, "has no current context", "Run intertie context use NAME."
+            )
         context = self.by_name.get(selected)
         if context is None:
             known = ", ".join(sorted(self.by_name)) or "none"
             raise _config_error(
                 self.path,
                 f"has no context {selected!r} (available: {known})",
-                "intertie context add",
+                "Run intertie context add.",
             )
         return context
 
@@ -158,17 +160,19 @@ def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Cont
         if missing_ok:
             return Contexts(path)
         raise _config_error(
-            path, "does not exist", "intertie dev up, or intertie context add"
+            path, "does not exist", "Run intertie dev up, or intertie context add."
         ) from None
     except OSError as exc:
-        raise _config_error(path, f"cannot be read: {exc.strerror}", "chmod 600 it") from None
+        raise _config_error(
+            path, f"cannot be read: {exc.strerror}", "Run chmod 600 on it."
+        ) from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as exc:
-        raise _config_error(path, f"is not valid TOML: {exc}", "fix that line") from None
+        raise _config_error(path, f"is not valid TOML: {exc}", "Fix that line.") from None
     contexts = data.pop("contexts", {})
     current = data.pop("current", "")
     if data or not isinstance(contexts, dict) or not isinstance(current, str):
         raise _config_error(
-            path, "may contain only `current` and `[contexts.NAME]`", "remove the other keys"
+            path, "may contain only `current` and `[contexts.NAME]`", "Remove the other keys."
         )
     by_name = {name: _context(path, name, body) for name, body in contexts.items()}
     return Contexts(path, current, by_name)
@@ -184,7 +188,7 @@ def _context(path: Path, name: str, body: object) -> Context:
     beacons = _table(path, f"{where}.beacons", values.pop("beacons", {}))
     if not all(isinstance(address, str) for address in beacons.values()):
         raise _config_error(
-            path, f"has a value in {where}.beacons that is not a string", "write eu = HOST:PORT"
+            path, f"has a value in {where}.beacons that is not a string", "Write eu = HOST:PORT."
         )
     context = replace(_from_table(path, where, Context, {**values, "name": name}), beacons=beacons)
     check_trust_domain(context.trust_domain)
@@ -199,7 +203,7 @@ def _context(path: Path, name: str, body: object) -> Context:
 def _table(path: Path, where: str, body: object) -> dict[str, Any]:
     if not isinstance(body, dict):
         raise _config_error(
-            path, f"has a value at {where} that is not a table", "write it as [contexts.NAME]"
+            path, f"has a value at {where} that is not a table", "Write it as [contexts.NAME]."
         )
     return dict(body)
 
@@ -208,17 +212,17 @@ def _from_table(path: Path, where: str, model: type[T], values: Mapping[str, Any
     known = {f.name for f in fields(model)}
     for key, value in values.items():
         if key not in known:
-            raise _config_error(path, f"has an unknown key {where}.{key}", "remove it")
+            raise _config_error(path, f"has an unknown key {where}.{key}", "Remove it.")
         if not isinstance(value, str):
             raise _config_error(
-                path, f"has a value at {where}.{key} that is not a string", "put it in quotes"
+                path, f"has a value at {where}.{key} that is not a string", "Put it in quotes."
             )
     try:
         return model(**values)
     except TypeError:
         needed = [name for name in ("id", "endpoint", "identity") if name in known]
         missing = ", ".join(name for name in needed if name not in values)
-        raise _config_error(path, f"is missing {missing} in {where}", "add it") from None
+        raise _config_error(path, f"is missing {missing} in {where}", "Add it.") from None
 
 
 def _to_toml(contexts: Contexts) -> dict[str, Any]:
@@ -230,5 +234,4 @@ def _to_toml(contexts: Contexts) -> dict[str, Any]:
 
 
 def _config_error(path: Path, problem: str, remedy: str) -> IntertieError:
-    remedy = f"Run {remedy}." if remedy.startswith("intertie ") else f"{remedy.capitalize()}."
     return error(Reason.CONFIG_INVALID, f"{path} {problem}.", remedy=remedy)

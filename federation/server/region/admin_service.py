@@ -19,7 +19,7 @@ from intertie.api.federation.v1 import join_pb2
 from intertie.api.federation.v1 import region_service_pb2 as pb
 from intertie.enrollment.requests import JoinState
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model import names
+from intertie.model.names import parse_region
 from intertie.model.states import RegionState
 from intertie.model.validate.limits import MAX_DURATION_MS
 from intertie.ports import Clock
@@ -203,14 +203,6 @@ class RegionAdminServicer(RegionServicer):
         message = super()._region_to_pb(record)
         message.state_reason, message.state_actor = record.state_reason, record.state_actor
         return message
-
-
-def parse_region(name: str, where: str = "name") -> str:
-    """Return the ID in `regions/{id}`. Raises INVALID_FIELD."""
-    collection, _, id_ = name.partition("/")
-    if collection != "regions" or not names.REGION.fullmatch(id_):
-        raise invalid(where, f"{name[:120]!r} is not regions/ID.")
-    return id_
 
 
 def parse_drain(name: str) -> tuple[str, str]:

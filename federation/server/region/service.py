@@ -13,8 +13,8 @@ from intertie.api.federation.v1 import region_service_pb2 as pb
 from intertie.api.federation.v1 import region_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error, invalid
 from intertie.latency import Measurement
-from intertie.model import names
 from intertie.model.circuit_breaker import CircuitBreakerStatus
+from intertie.model.names import parse_region
 from intertie.model.states import Reachability, RegionState
 from intertie.ports import NS_PER_MS, Clock
 from intertie.runtime.commit_loop import CommitLoop
@@ -44,9 +44,7 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
         self._latencies = latencies
 
     async def GetRegion(self, request: pb.GetRegionRequest, context: Context) -> pb.Region:
-        collection, _, id_ = request.name.partition("/")
-        if collection != "regions" or not names.REGION.fullmatch(id_):
-            raise invalid("name", f"{request.name[:120]!r} is not regions/ID")
+        id_ = parse_region(request.name)
         record = self._commit_loop.runtime.view.get(REGION, id_)
         if not isinstance(record, RegionRecord):
             raise region_not_found(id_, self._region_ids())

@@ -20,6 +20,7 @@ from intertie.transport.layers import Layer
 from intertie.transport.layers.errors import ErrorMapper
 from intertie.transport.layers.streams import OpenStreams
 from intertie.transport.layers.timeouts import default_deadline
+from intertie.transport.layers.validation import check_no_nul
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
 Behaviour = Callable[[object, Context], Any]
@@ -141,6 +142,7 @@ class Chain:
         return await self._trail.record(call, rule, lambda: self._unary(call, behaviour, request))
 
     async def _unary(self, call: Call, behaviour: Behaviour, request: object) -> object:
+        check_no_nul(request)
         if call.context.time_remaining() is not None:
             return await behaviour(request, call.context)
         async with default_deadline(self._default_deadline_s):
@@ -157,6 +159,7 @@ class Chain:
         await self._responses(call, behaviour, _CheckedRequests(requests, call, self._layers))
 
     async def _responses(self, call: Call, behaviour: Behaviour, request: object) -> None:
+        check_no_nul(request)
         produced = behaviour(request, call.context)
         if not hasattr(produced, "__aiter__"):
             await produced

@@ -438,3 +438,11 @@ async def test_regions_are_listed_with_their_reachability(
         return bool(listed.regions[0].reachability == states_pb2.REACHABILITY_UNREACHABLE)
 
     await eventually(lost)
+
+
+async def test_request_with_nul_is_rejected(tasks: TaskServiceStub) -> None:
+    created = await tasks.CreateTask(make_create())
+    cancel = pb.CancelTaskRequest(name=created.name, reason="a\0b", request_id=make_request_id(9))
+    refusal = await refusal_of(tasks.CancelTask(cancel))
+    assert refusal.reason is Reason.INVALID_FIELD
+    assert refusal.message == "reason: must not contain NUL characters"

@@ -14,6 +14,7 @@ from intertie.model.names import (
     TaskName,
     full_name,
     order_of_id,
+    parse_region,
     shard_of,
     shard_of_id,
     task_id,
@@ -84,3 +85,10 @@ def test_malformed_task_name_is_rejected(text: str) -> None:
 def test_invalid_run_number_is_rejected(n: str) -> None:
     with pytest.raises(CallerError):
         RunName.parse(f"projects/vision/tasks/09-{UUID}/runs/{n}")
+
+
+def test_invalid_region_id_error_describes_a_valid_id() -> None:
+    assert parse_region("regions/suzhou") == "suzhou"
+    with pytest.raises(CallerError, match="'Suzhou' is not a valid region ID") as caught:
+        parse_region("regions/Suzhou")
+    assert "lowercase letters, digits and hyphens" in caught.value.remedy

@@ -86,3 +86,9 @@ def test_config_path_follows_environment(tmp_path: Path, monkeypatch: pytest.Mon
     assert config_path() == tmp_path / "mine.toml"
     monkeypatch.delenv("INTERTIE_CONFIG")
     assert config_path().name == "config.toml"
+
+
+def test_remedy_keeps_its_placeholders_in_upper_case(tmp_path: Path) -> None:
+    path = tmp_path / "config.toml"
+    path.write_text("[contexts]\na = 1")
+    assert load_error(path).remedy == "Write it as [contexts.NAME]."
