@@ -37,6 +37,7 @@ from intertie.model.agent_session import AgentHello, AgentRun, StartRun, UsageSa
 from intertie.model.pool import NodeCapability
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock, IdSource, Now
+from intertie.runtime.background import wait_first
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime
 from intertie.store.codec import decoder, encode
@@ -111,19 +112,11 @@ class Application:
         assert self._commit_loop is not None, "not started"
         assert self.supervisor is not None, "not started"
         assert self._dispatcher is not None, "not started"
-        parts = (
+        await wait_first(
             self._commit_loop.wait_stopped(),
             self.supervisor.wait_stopped(),
             self._dispatcher.wait_stopped(),
         )
-        waits = [asyncio.ensure_future(part) for part in parts]
-        try:
-            done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            for ended in done:
-                ended.result()
-        finally:
-            for wait in waits:
-                wait.cancel()
 
     async def stop(self) -> None:
         """Disconnect and close the journal. Tasks keep running. Idempotent."""

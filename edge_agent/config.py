@@ -12,10 +12,10 @@ from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from edge_agent.domain.settings import Settings as AgentSettings
-from intertie.config import NESTED, Bytes, Millis, Section, Settings, millis
+from intertie.config import NESTED, Bytes, Millis, RegionId, Section, Settings, millis
 from intertie.errors import IntertieError
 from intertie.model.jurisdiction import path_error
-from intertie.model.names import NODE, REGION
+from intertie.model.names import NODE
 from intertie.model.units import parse_milli
 
 LAST_UID = 2**31
@@ -24,13 +24,6 @@ LAST_UID = 2**31
 def _node_id(text: str) -> str:
     if NODE.fullmatch(text) is None:
         message = f"{text[:40]!r} is not a node id: [a-z0-9][a-z0-9.-]{{0,62}}"
-        raise ValueError(message)
-    return text
-
-
-def _region_id(text: str) -> str:
-    if REGION.fullmatch(text) is None:
-        message = f"{text[:40]!r} is not a region id: [a-z][a-z0-9-]{{1,30}}"
         raise ValueError(message)
     return text
 
@@ -137,9 +130,7 @@ class Config(Settings):
     node: Annotated[str, AfterValidator(_node_id)] = Field(
         description="ID of this node. Must match its certificate."
     )
-    region: Annotated[str, AfterValidator(_region_id)] = Field(
-        description="ID of the region that the node belongs to."
-    )
+    region: RegionId = Field(description="ID of the region that the node belongs to.")
     scheduler: str = Field(pattern=r"^\S+:\d+$", description="host:port of the region's scheduler.")
     trust_domain: str = Field(description="The federation's trust domain.")
     site: Annotated[str, AfterValidator(_site)] = Field(

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Annotated, Any, Self, TypeVar
 
 from pydantic import (
+    AfterValidator,
     BaseModel,
     BeforeValidator,
     ConfigDict,
@@ -26,6 +27,7 @@ from pydantic_settings import (
 )
 
 from intertie.errors import FieldViolation, IntertieError, Reason, error
+from intertie.model.names import REGION
 from intertie.model.units import parse_bytes, parse_millis
 
 NESTED = "__"
@@ -44,6 +46,13 @@ def _reader(parse: Any) -> BeforeValidator:  # noqa: ANN401 - any of the parsers
     return BeforeValidator(read)
 
 
+def _region_id(text: str) -> str:
+    if REGION.fullmatch(text) is None:
+        raise ValueError(f"{text[:40]!r} is not a region id: [a-z][a-z0-9-]{{1,30}}")
+    return text
+
+
+RegionId = Annotated[str, AfterValidator(_region_id)]
 Millis = Annotated[int, _reader(parse_millis)]
 """A duration such as `90s`, stored in milliseconds."""
 

@@ -13,6 +13,7 @@ from pydantic_settings import SettingsConfigDict
 
 from intertie.config import (
     Millis,
+    RegionId,
     Section,
     ServiceSettings,
     millis,
@@ -21,20 +22,12 @@ from intertie.errors import IntertieError
 from intertie.metering.dsse import StatementKey
 from intertie.metering.log.note import ED25519_COSIGNATURE, Key
 from intertie.model.jurisdiction import path_error
-from intertie.model.names import REGION
 from intertie.model.position import parse_position
 from intertie.model.requires import requirement_error
 from intertie.model.tags import TAGS
 from regional.domain.settings import Site, Timing
 
 _KEY_BYTES = 32
-
-
-def _region_id(text: str) -> str:
-    if REGION.fullmatch(text) is None:
-        message = f"{text[:40]!r} is not a region id: [a-z][a-z0-9-]{{1,30}}"
-        raise ValueError(message)
-    return text
 
 
 def _coordinates(text: str) -> str:
@@ -302,7 +295,7 @@ class Config(ServiceSettings):
 
     model_config = SettingsConfigDict(env_prefix="INTERTIE_REGIONAL_")
 
-    region: Annotated[str, AfterValidator(_region_id)] = Field(description="ID of the region.")
+    region: RegionId = Field(description="ID of the region.")
     jurisdiction: Annotated[str, AfterValidator(_jurisdiction)] = Field(
         description="Location of the site, for example CN/CN-JS/suzhou-park."
     )

@@ -26,6 +26,7 @@ from edge_agent.staging.checkpoints import Checkpoints
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.stager import Stager
 from edge_agent.staging.tree_pool import TreePool
+from intertie.runtime.background import cancel_and_wait
 
 
 class EffectDispatcher:
@@ -105,10 +106,7 @@ class EffectDispatcher:
         """Cancel all transfers. Tasks keep running under the supervisor."""
         self._failed.cancel()
         self._checkpoints.close()
-        transfers = list(self._transfers.values())
-        for task in transfers:
-            task.cancel()
-        await asyncio.gather(*transfers, return_exceptions=True)
+        await cancel_and_wait(*self._transfers.values())
 
     async def _stage(self, effect: Stage) -> None:
         self._post(await self._stager.stage(effect))

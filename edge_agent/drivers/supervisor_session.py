@@ -18,6 +18,7 @@ from edge_agent.staging.directories import Directories
 from edge_agent.supervisor import protocol
 from edge_agent.supervisor.protocol import Hello, ProtocolError
 from edge_agent.supervisor.report import RunView
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.values import changed
 
@@ -89,10 +90,7 @@ class SupervisorSession:
 
     async def stop(self) -> None:
         """Disconnect. The supervisor and its tasks keep running."""
-        tasks = [*self._requests, *([self._task] if self._task is not None else [])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._requests, self._task)
         if self._client is not None:
             self._client.close()
 

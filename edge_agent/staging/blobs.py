@@ -19,6 +19,7 @@ import grpc.aio
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.errors import InfrastructureError, IntertieError, Reason, error
+from intertie.store.durable import write_all
 from intertie.telemetry.logs import logger
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 
@@ -98,7 +99,7 @@ class RegionBlobs:
                     if offset > size:
                         break
                     digest.update(data)
-                    await asyncio.to_thread(_write_all, fd, data)
+                    await asyncio.to_thread(write_all, fd, data)
             finally:
                 os.close(fd)
         if offset == size and digest.hexdigest() == sha256:
@@ -245,9 +246,3 @@ def _hash_partial(fd: int, size: int) -> tuple[_Digest, int]:
     while data := os.read(fd, CHUNK_BYTES):
         digest.update(data)
     return digest, os.lseek(fd, 0, os.SEEK_CUR)
-
-
-def _write_all(fd: int, data: bytes) -> None:
-    rest = memoryview(data)
-    while rest:
-        rest = rest[os.write(fd, rest) :]

@@ -10,10 +10,8 @@ from hashlib import sha256
 from federation.domain.effects import SendAssignment
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import SignedGrant, sign_grants
-from intertie.model.federation_session import Assign, Assignment
-from intertie.model.names import shard_of_id
+from intertie.model.federation_session import Assign
 from intertie.model.spec import TaskSpec
-from intertie.model.task import Run, Task
 from intertie.wire.canonical import encode_spec
 
 MAX_CACHED_SPECS = 1_024
@@ -61,39 +59,11 @@ def build_assignments(
 
 
 def _build_assignment(effect: SendAssignment, signed: SignedGrant, specs: SpecCache) -> Assign:
-    task, run = effect.task, effect.task.run
-    assert run is not None, "an assigned task has a run"
-    assert task.spec is not None, "a live task holds its spec"
-    assignment = Assignment(
-        task=str(task.name),
-        epoch=run.token.epoch,
-        shard=shard_of_id(task.id),
-        shard_epoch=effect.shard_epoch,
-        offer=effect.offer,
-        variant=run.variant,
-        local_retries=effect.local_retries,
-        attempts_left=max(0, task.spec.tolerance.max_attempts - task.attempts),
-        index=task.index,
-        spec=specs.bytes_of(task.spec),
-        principal=task.principal,
-        payer=task.project,
-        excluded=_excluded_nodes(task, run),
-        checkpoint=task.checkpoint,
-        places=effect.places,
-        relays=task.relays,
-        deadline_ms=effect.deadline_ms,
-        last_seen=effect.last_seen,
-    )
+    assert effect.task.spec is not None, "a live task holds its spec"
     return Assign(
-        assignment=assignment,
+        assignment=effect.to_assignment(specs.bytes_of(effect.task.spec)),
         grant=signed.grant,
         grant_index=signed.index,
         proof=signed.proof,
         envelope=signed.envelope,
     )
-
-
-def _excluded_nodes(task: Task, run: Run) -> tuple[str, ...]:
-    """Return the nodes of the run's region that earlier runs excluded (docs/safety.md, I10)."""
-    earlier = (r for r in task.runs if r.region == run.region)
-    return tuple(sorted({node for r in earlier for node in r.excluded}))

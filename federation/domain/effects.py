@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 from intertie.errors import IntertieError
 from intertie.model.circuit_breaker import CircuitBreakerChanged
-from intertie.model.federation_session import FromFederation, HighWater, LastSeenRun
+from intertie.model.federation_session import Assignment, FromFederation, HighWater, LastSeenRun
 from intertie.model.names import shard_of_id
 from intertie.model.task import Task
 from intertie.model.token import Epoch
@@ -47,6 +47,34 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     deadline_ms: int = 0
     last_seen: LastSeenRun | None = None
     session: int = 0
+
+    def to_assignment(self, spec: bytes) -> Assignment:
+        """Build the assignment for the region, given the canonical bytes of the task's spec."""
+        task, run = self.task, self.task.run
+        assert run is not None, "an assigned task has a run"
+        assert task.spec is not None, "a live task holds its spec"
+        # Nodes that earlier runs in this region excluded (docs/safety.md, I10).
+        excluded = {node for r in task.runs if r.region == run.region for node in r.excluded}
+        return Assignment(
+            task=str(task.name),
+            epoch=run.token.epoch,
+            shard=shard_of_id(task.id),
+            shard_epoch=self.shard_epoch,
+            offer=self.offer,
+            variant=run.variant,
+            local_retries=self.local_retries,
+            attempts_left=max(0, task.spec.tolerance.max_attempts - task.attempts),
+            index=task.index,
+            spec=spec,
+            principal=task.principal,
+            payer=task.project,
+            excluded=tuple(sorted(excluded)),
+            checkpoint=task.checkpoint,
+            places=self.places,
+            relays=task.relays,
+            deadline_ms=self.deadline_ms,
+            last_seen=self.last_seen,
+        )
 
 
 class ReadGrant(Value, frozen=True, kw_only=True):

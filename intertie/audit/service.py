@@ -64,7 +64,6 @@ class AuditServicer(pb_grpc.AuditServiceServicer):
         self, request: pb.ListAuditEntriesRequest, context: Context
     ) -> pb.ListAuditEntriesResponse:
         """List matching entries, oldest first."""
-        del context
         if not 0 <= request.page_size <= MAX_PAGE:
             raise invalid("page_size", f"{request.page_size} is not between 0 and {MAX_PAGE}")
         entry_filter, query = _filter_from_pb(request), _token_query(request)
@@ -87,7 +86,6 @@ class AuditServicer(pb_grpc.AuditServiceServicer):
         self, request: pb.ExportLogsRequest, context: Context
     ) -> AsyncIterator[pb.ExportLogsResponse]:
         """Stream all logs. The audit head is read first, because it refers to the other heads."""
-        del context
         shards = (AUDIT,) if request.audit_only else (AUDIT, *sorted(self._shards()))
         heads = await heads_of(self._log.store, shards)
         header = ExportHeader(
@@ -113,7 +111,6 @@ class AuditServicer(pb_grpc.AuditServiceServicer):
         self, request: pb.ExchangeHeadsRequest, context: Context
     ) -> pb.ExchangeHeadsResponse:
         """Record a region's audit head, and return this service's head."""
-        del context
         identity, now_ms = caller(), self._clock.now().utc_ms
         head = HEAD.from_pb(request.head, "head")
         if head.shard != AUDIT or head.seq < 1 or len(head.link) != 64:

@@ -23,6 +23,7 @@ from intertie.audit.refusals import Refusal, RefusalCounter
 from intertie.errors import IntertieError, Reason
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock, StoreUnavailableError
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Call
 from intertie.values import changed
@@ -68,8 +69,7 @@ class AuditTrail:
         """Flush the remaining entries and stop. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+            await cancel_and_wait(task)
             await self._flush()
         await self._log.close()
 

@@ -79,7 +79,6 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         self, request_iterator: AsyncIterator[pb.UploadBlobRequest], context: Context
     ) -> pb.UploadBlobResponse:
         """Receive one blob. If the stream breaks, the data is kept so the upload can resume."""
-        del context
         upload: Upload | None = None
         async for chunk in request_iterator:
             if upload is None:
@@ -108,7 +107,6 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         self, request: pb.StatBlobsRequest, context: Context
     ) -> pb.StatBlobsResponse:
         """Report which blobs exist, and the progress of the caller's unfinished uploads."""
-        del context
         if len(request.sha256) > MAX_STATS:
             raise error(
                 Reason.TOO_LARGE,
@@ -127,7 +125,6 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         self, request: pb.ReadBlobRequest, context: Context
     ) -> AsyncIterator[pb.ReadBlobResponse]:
         """Stream a blob, starting at an offset."""
-        del context
         if not await self._is_visible(request.sha256):
             raise blob_not_found(request.sha256)
         if self._fetch_missing is not None:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from intertie.errors import IntertieError, Reason, error
+from intertie.store.durable import write_all
 
 
 class UploadDirectory:
@@ -64,7 +65,7 @@ class UploadDirectory:
             if end != offset:
                 raise offset_mismatch(offset, end, f"Continue at offset {end}.")
             try:
-                _write_all(fd, data)
+                write_all(fd, data)
             except OSError:
                 os.ftruncate(fd, end)
                 raise
@@ -123,9 +124,3 @@ def offset_mismatch(offset: int, expected: int, remedy: str) -> IntertieError:
 
 def _open(path: Path, flags: int) -> int:
     return os.open(path, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW | flags, 0o600)
-
-
-def _write_all(fd: int, data: bytes) -> None:
-    rest = memoryview(data)
-    while rest:
-        rest = rest[os.write(fd, rest) :]

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
@@ -16,6 +16,7 @@ from intertie.sdk.contexts import load_contexts
 
 if TYPE_CHECKING:  # a command imports only the client that it opens
     from intertie.sdk.audit.client import AuditClient
+    from intertie.sdk.calls.client import ServiceClient
     from intertie.sdk.client import Client
     from intertie.sdk.membership.admin import AdminClient
     from intertie.sdk.membership.operator import OperatorClient
@@ -23,6 +24,7 @@ if TYPE_CHECKING:  # a command imports only the client that it opens
     from intertie.sdk.pool import PoolClient
 
 T = TypeVar("T")
+ClientT = TypeVar("ClientT", bound="ServiceClient")
 
 INTERRUPTED = 130
 RETRY_S = 3.0
@@ -113,6 +115,26 @@ def run(coroutine: Coroutine[Any, Any, T], interrupted: Callable[[], str] | None
         if text:
             print_notice(text)
         raise typer.Exit(INTERRUPTED) from None
+
+
+def call_api(client: ClientT, request: Callable[[ClientT], Awaitable[T]]) -> T:
+    """Make one request, close the client and return the response."""
+
+    async def call() -> T:
+        async with client:
+            return await request(client)
+
+    return run(call())
+
+
+def fetch_all(client: ClientT, request: Callable[[ClientT], AsyncIterator[T]]) -> list[T]:
+    """Make a list request, close the client and return the items of all pages."""
+
+    async def call() -> list[T]:
+        async with client:
+            return [item async for item in request(client)]
+
+    return run(call())
 
 
 def _context(ctx: typer.Context) -> str:

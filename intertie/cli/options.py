@@ -33,6 +33,29 @@ TaskId = Annotated[
     ),
 ]
 
+Wait = Annotated[bool, typer.Option("--wait", help="Wait until the task ends.")]
+
+WaitTimeout = Annotated[
+    float | None, typer.Option("--timeout", min=0, help="Stop waiting after this many seconds.")
+]
+
+PropagateExitCode = Annotated[
+    bool,
+    typer.Option("--propagate-exit-code", help="Exit with the exit code of the task's program."),
+]
+
+Quiet = Annotated[bool, typer.Option("-q", "--quiet", help="Print names only.")]
+
+AuditReason = Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")]
+
+TaskReason = Annotated[str, typer.Option("--reason", help="Reason, recorded in the task's events.")]
+
+Attestation = Annotated[
+    str, typer.Option("--attest", help="How you verified that the run has stopped.")
+]
+
+RegionId = Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the region.")]
+
 
 @dataclass(frozen=True, slots=True)
 class GlobalOptions:

@@ -35,10 +35,10 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, model_validator
 
 from intertie.billing.prices import PriceList
+from intertie.config import RegionId
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.jurisdiction import covers, path_error
 from intertie.model.money import Money
-from intertie.model.names import REGION
 from intertie.sdk.policy.file import load_policy
 
 RESERVED = frozenset(
@@ -51,13 +51,6 @@ MAX_RTT_MS = 2_000.0
 MINOR_DIGITS = 6
 CURRENCY = "EUR"
 """The currency of all prices in a development cluster."""
-
-
-def _region_id(text: str) -> str:
-    if REGION.fullmatch(text) is None:
-        message = f"{text[:40]!r} is not a region id: [a-z][a-z0-9-]{{1,30}}"
-        raise ValueError(message)
-    return text
 
 
 def _path(text: str) -> str:
@@ -103,7 +96,7 @@ class PricesPlan(_Strict):
 class RegionPlan(_Strict):
     """A region in the plan file."""
 
-    id: Annotated[str, AfterValidator(_region_id)]
+    id: RegionId
     jurisdiction: Annotated[str, AfterValidator(_path)]
     place: str = ""
     coordinates: tuple[

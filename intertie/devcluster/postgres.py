@@ -121,11 +121,6 @@ class PostgresServer:
         """Drop everything in the default database. This is faster than creating a new one."""
         self.sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
 
-    def create_database(self, name: str) -> str:
-        """Create an empty database and return its URL."""
-        self.sql(f'CREATE DATABASE "{name}"')
-        return self.url(name)
-
     def sql(self, statement: str, database: str = "postgres") -> str:
         """Run one statement as the superuser and return the unaligned output of psql."""
         command = [

@@ -19,6 +19,7 @@ from intertie.etcd.port import (
     Write,
 )
 from intertie.pki.bans import ETCD, Bans
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 
 _log = logger(__name__)
@@ -39,10 +40,8 @@ class BanWatcher:
 
     async def stop(self) -> None:
         """Stop watching. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
 
     async def _watch(self) -> None:
         async with aclosing(self._etcd.watch(PREFIX)) as changes:

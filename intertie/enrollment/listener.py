@@ -11,6 +11,7 @@ from urllib.parse import unquote
 from intertie.errors import IntertieError
 from intertie.model.condition import Condition
 from intertie.ports import Now
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context
 from intertie.transport.server import Server
@@ -52,10 +53,8 @@ class JoinListener:
 
     async def stop(self) -> None:
         """Stop immediately; joining clients retry. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
         await self.server.stop(0)
 
     async def conditions(self, _: Now) -> Iterable[Condition]:

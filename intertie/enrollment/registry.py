@@ -10,7 +10,6 @@ The registry does not sign certificates; it calls the caller's `issue` function 
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from intertie.enrollment.issuance import Issuance, check_free, check_renewal, next_issuance
 from intertie.enrollment.join_string import JoinString
@@ -31,8 +30,6 @@ MAX_ATTEMPTS = 8
 """Maximum compare-and-swap attempts for one change."""
 
 _token, _issuance, _request = decoder(Token), decoder(Issuance), decoder(JoinRequest)
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,6 +22,7 @@ from intertie.pki.issue import Issued, create_csr, issue, public_key_of_csr
 from intertie.pki.load import IdentityDirectory, write_identity
 from intertie.pki.profile import renew_at_ms
 from intertie.ports import Clock
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 
 POLL_S = 5.0
@@ -71,10 +72,8 @@ class Renewal:
 
     async def stop(self) -> None:
         """Stop the background task. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
 
     @property
     def due_ms(self) -> int:

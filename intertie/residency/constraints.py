@@ -43,9 +43,6 @@ class Constraints(Value, frozen=True):
         return bool(self.within or self.not_within or self.data_class or classified)
 
 
-UNCONSTRAINED = Constraints()
-
-
 def constraints_of(spec: TaskSpec, regions: Mapping[str, str] | None = None) -> Constraints:
     """Return the constraints of a spec. `regions` maps region IDs to jurisdiction paths."""
     if not (spec.data or spec.model_weights):  # fast path: most tasks have no inputs

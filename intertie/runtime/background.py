@@ -2,9 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable
+from typing import Any
 
 
-async def cancel_and_wait(*tasks: asyncio.Future[None] | None) -> None:
+async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
     """Cancel tasks and wait until they have ended. Ignore their errors, and skip None."""
     started = [task for task in tasks if task is not None]
     for task in started:
@@ -12,7 +13,7 @@ async def cancel_and_wait(*tasks: asyncio.Future[None] | None) -> None:
     await asyncio.gather(*started, return_exceptions=True)
 
 
-async def wait_first(*awaitables: Awaitable[None]) -> None:
+async def wait_first(*awaitables: Awaitable[object]) -> None:
     """Wait for the first awaitable to finish, raise its error, and cancel the others."""
     tasks = [asyncio.ensure_future(awaitable) for awaitable in awaitables]
     try:

@@ -34,7 +34,7 @@ from intertie.ports import (
     StoreUnavailableError,
 )
 from intertie.store.commit import claims_of, last_changes
-from intertie.store.durable import sync_directory
+from intertie.store.durable import sync_directory, write_all
 from intertie.store.lock import StateDirLock
 from intertie.store.memory import MemoryStore, _Shard
 
@@ -144,7 +144,7 @@ class JournalStore(MemoryStore):
         line = _line(_encode(entries))
         with _translate_os_errors():
             try:
-                _write_all(self._fd, line)
+                write_all(self._fd, line)
                 os.fdatasync(self._fd)
             except OSError:
                 # After a failed write or sync, the file's content is unknown. See `_repair`.
@@ -164,7 +164,7 @@ class JournalStore(MemoryStore):
             fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
             try:
                 data = _line(_header()) + _line(_encode(list(self._snapshot())))
-                _write_all(fd, data)
+                write_all(fd, data)
                 os.fsync(fd)
                 temporary.replace(self._path)
                 sync_directory(self._path.parent)
@@ -262,12 +262,6 @@ def _body(line: bytes) -> bytes | None:
     """Return the body of a line, or None if its checksum is wrong."""
     crc, _, body = line.partition(b" ")
     return body if crc == b"%08x" % zlib.crc32(body) else None
-
-
-def _write_all(fd: int, data: bytes) -> None:
-    rest = memoryview(data)
-    while rest:
-        rest = rest[os.write(fd, rest) :]
 
 
 @contextmanager

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 
 from intertie.errors import IntertieError
 from intertie.ports import FencedError, StoreUnavailableError
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 
 EVERY_S = 3_600.0
@@ -43,10 +44,8 @@ class Sweeper:
 
     async def stop(self) -> None:
         """Stop the task. Idempotent."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        await cancel_and_wait(self._task)
+        self._task = None
 
     async def _run(self, is_allowed: Callable[[], bool]) -> None:
         while True:

@@ -19,6 +19,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.profile import MAX_SKEW_MS
 from intertie.ports import Clock
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import CERTIFICATE_EXPIRY, CHANNELS_REBUILT
 from intertie.transport.channel import ChannelOptions, open_channel
@@ -122,9 +123,7 @@ class Channels:
 
     async def close(self) -> None:
         """Close all channels."""
-        if self._poller is not None:
-            self._poller.cancel()
-            await asyncio.gather(self._poller, return_exceptions=True)
+        await cancel_and_wait(self._poller)
         channels = [*self._replaced, *(entry.channel for entry in self._open.values())]
         self._replaced.clear()
         self._open.clear()

@@ -14,8 +14,6 @@ EPOCH = mapper(Epoch, token_pb2.Epoch)
 CHECKPOINT = mapper(CheckpointRef, files_pb2.CheckpointRef)
 
 capability_from_pb, capability_to_pb = CAPABILITY.from_pb, CAPABILITY.to_pb
-summary_from_pb, summary_to_pb = SUMMARY.from_pb, SUMMARY.to_pb
-resource_request_from_pb, resource_request_to_pb = RESOURCE_REQUEST.from_pb, RESOURCE_REQUEST.to_pb
-token_from_pb, token_to_pb = TOKEN.from_pb, TOKEN.to_pb
-epoch_from_pb, epoch_to_pb = EPOCH.from_pb, EPOCH.to_pb
-checkpoint_from_pb, checkpoint_to_pb = CHECKPOINT.from_pb, CHECKPOINT.to_pb
+summary_to_pb = SUMMARY.to_pb
+token_to_pb = TOKEN.to_pb
+checkpoint_to_pb = CHECKPOINT.to_pb

@@ -50,5 +50,4 @@ task_from_pb, task_to_pb = TASK.from_pb, TASK.to_pb
 run_from_pb, run_to_pb = RUN.from_pb, RUN.to_pb
 event_from_pb, event_to_pb = EVENT.from_pb, EVENT.to_pb
 plan_from_pb, plan_to_pb = PLAN.from_pb, PLAN.to_pb
-verdict_from_pb, verdict_to_pb = VERDICT.from_pb, VERDICT.to_pb
-stored_file_from_pb, stored_file_to_pb = STORED_FILE.from_pb, STORED_FILE.to_pb
+stored_file_to_pb = STORED_FILE.to_pb

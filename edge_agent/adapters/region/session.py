@@ -26,6 +26,7 @@ from intertie.model.agent_session import (
     Heartbeat,
 )
 from intertie.ports import Clock
+from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.transport.client import clock_metadata
 from intertie.transport.outbox import Outbox
@@ -113,9 +114,7 @@ class RegionSession:
 
     async def stop(self) -> None:
         """Close the session and stop reconnecting."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     def reconnect(self) -> None:
         """Close the current session and open a new one, for a core that was just reloaded."""
@@ -233,9 +232,7 @@ class RegionSession:
         finally:
             self.is_up.clear()
             self._outbox = None
-            for part in parts:
-                part.cancel()
-            await asyncio.gather(*parts, return_exceptions=True)
+            await cancel_and_wait(*parts)
             self._post(RegionDown(session=self._number))
             if self._reads is not None:
                 self._reads.stop()

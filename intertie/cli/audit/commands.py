@@ -21,7 +21,7 @@ from intertie.audit.export import (
     read_header,
 )
 from intertie.audit.verify import Report, Verifier
-from intertie.cli.clients import open_audit, run
+from intertie.cli.clients import fetch_all, open_audit, run
 from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output, is_given, reject_options
 from intertie.cli.printing import (
@@ -105,12 +105,10 @@ def list_(
     if until and entry_filter.before_ms <= entry_filter.since_ms:
         problem = f"{until} ago is not after --since, {since} ago"
         raise invalid("--until", problem, remedy="Use a longer --since.")
-
-    async def call() -> list[AuditEntry]:
-        async with open_audit(ctx, region=region) as client:
-            return [entry async for entry in client.list_entries(entry_filter)]
-
-    entries = [e for e in merge_outcomes(run(call())) if e.kind in kinds]
+    items = fetch_all(
+        open_audit(ctx, region=region), lambda client: client.list_entries(entry_filter)
+    )
+    entries = [e for e in merge_outcomes(items) if e.kind in kinds]
     _ENTRIES.print_list(entries, output)
     if not entries:
         print_notice(f"No matching entries in the last {since}.")

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import typer
 
 from intertie.cli.billing.prices import prices
-from intertie.cli.clients import open_client, run
+from intertie.cli.clients import call_api, open_client
 from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_fields, print_lines, print_structured, print_table
@@ -54,12 +54,10 @@ def statement(
     if span[0] >= (span[1] if end else SystemClock().now().utc_ms):
         problem = f"is not before --to {end}" if end else "is in the future"
         raise invalid("--from", problem, remedy="The period includes --from and excludes --to.")
-
-    async def call() -> SignedStatement:
-        async with open_client(ctx) as client:
-            return await client.metering.statement(payer, start_ms=span[0], end_ms=span[1])
-
-    signed = run(call())
+    signed = call_api(
+        open_client(ctx),
+        lambda client: client.metering.statement(payer, start_ms=span[0], end_ms=span[1]),
+    )
     body = _parse_and_check(signed)
     if output in (Format.JSON, Format.YAML):
         envelope = b64encode(signed.envelope).decode()

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.billing.verify import check_receipt, verify
-from intertie.cli.clients import open_client, open_pool, run
+from intertie.cli.clients import call_api, open_client, open_pool, run
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import (
     print_document,
@@ -203,12 +203,7 @@ def adjust(
     output: Output = Format.TABLE,
 ) -> None:
     """Correct a usage record in your region by appending an adjustment record."""
-
-    async def call() -> str:
-        async with open_pool(ctx) as client:
-            return await client.create_adjustment(seq, quantity, reason)
-
-    rid = run(call())
+    rid = call_api(open_pool(ctx), lambda client: client.create_adjustment(seq, quantity, reason))
     if output in (Format.JSON, Format.YAML):
         print_structured({"rid": rid}, output)
     else:

@@ -4,9 +4,9 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_admin, run
+from intertie.cli.clients import fetch_all, open_admin, run
 from intertie.cli.formatting import format_time
-from intertie.cli.options import Format, Output
+from intertie.cli.options import AuditReason, Format, Output
 from intertie.cli.printing import Column, View, print_notice
 from intertie.sdk.membership.values import Ban, IssuedIdentity
 from intertie.sdk.protojson import json_of
@@ -48,12 +48,8 @@ def root() -> None:
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """List the identities that have joined, with their newest certificates."""
-
-    async def call() -> list[IssuedIdentity]:
-        async with open_admin(ctx) as client:
-            return [identity async for identity in client.list_identities()]
-
-    IDENTITIES.print_list(run(call()), output)
+    items = fetch_all(open_admin(ctx), lambda client: client.list_identities())
+    IDENTITIES.print_list(items, output)
 
 
 @app.command()
@@ -66,7 +62,7 @@ def revoke(
             help="A SPIFFE ID to ban permanently, or a certificate serial in hex.",
         ),
     ],
-    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
+    reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
     """Ban an identity. New calls are refused at once, and open streams close within seconds."""

@@ -5,9 +5,9 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_admin, open_operator, region_of, run
+from intertie.cli.clients import call_api, fetch_all, open_admin, open_operator, region_of, run
 from intertie.cli.formatting import format_age, format_time
-from intertie.cli.options import Format, Output, reject_options
+from intertie.cli.options import AuditReason, Format, Output, reject_options
 from intertie.cli.printing import (
     Column,
     View,
@@ -139,28 +139,20 @@ async def _create_node_token(
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """List the node tokens of the context's region."""
-
-    async def call() -> list[JoinToken]:
-        async with open_operator(ctx) as client:
-            return [token async for token in client.list_node_tokens()]
-
-    TOKENS.print_list(run(call()), output)
+    items = fetch_all(open_operator(ctx), lambda client: client.list_node_tokens())
+    TOKENS.print_list(items, output)
 
 
 @app.command()
 def revoke(
     ctx: typer.Context,
     token: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node token.")],
-    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
+    reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
     """Revoke a node token. Nodes that already joined with it are not affected."""
-
-    async def call() -> JoinToken:
-        async with open_operator(ctx) as client:
-            return await client.revoke_node_token(token, reason)
-
-    TOKENS.print_one(run(call()), output)
+    result = call_api(open_operator(ctx), lambda client: client.revoke_node_token(token, reason))
+    TOKENS.print_one(result, output)
 
 
 def print_new_token(token: JoinToken, output: Format) -> None:

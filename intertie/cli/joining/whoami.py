@@ -2,7 +2,7 @@
 
 import typer
 
-from intertie.cli.clients import open_admin, run
+from intertie.cli.clients import call_api, open_admin
 from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View
@@ -26,9 +26,5 @@ _VIEW: View[WhoAmI] = View(
 
 def whoami(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """Show your identity, role and certificate as the federation sees them."""
-
-    async def call() -> WhoAmI:
-        async with open_admin(ctx) as client:
-            return await client.who_am_i()
-
-    _VIEW.print_one(run(call()), output)
+    result = call_api(open_admin(ctx), lambda client: client.who_am_i())
+    _VIEW.print_one(result, output)

@@ -7,7 +7,7 @@ import typer
 
 from intertie.cli.clients import open_policy, run
 from intertie.cli.formatting import format_time
-from intertie.cli.options import Format, Output
+from intertie.cli.options import AuditReason, Format, Output
 from intertie.cli.printing import (
     Column,
     View,
@@ -138,7 +138,7 @@ def get(
 def replace(
     ctx: typer.Context,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A policy file.")],
-    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
+    reason: AuditReason,
     etag: Annotated[
         str, typer.Option("--etag", help="Fail unless the current version has this etag.")
     ] = "",

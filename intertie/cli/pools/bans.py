@@ -4,9 +4,9 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_operator, open_pool, run
+from intertie.cli.clients import fetch_all, open_operator, open_pool, run
 from intertie.cli.joining.identity import BANS
-from intertie.cli.options import Format, Output
+from intertie.cli.options import AuditReason, Format, Output
 from intertie.cli.printing import print_notice
 from intertie.errors import invalid
 from intertie.model.names import full_name
@@ -21,7 +21,7 @@ def register_commands(nodes: typer.Typer) -> None:
 
 def revoke(
     ctx: typer.Context,
-    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
+    reason: AuditReason,
     node: Annotated[
         str,
         typer.Argument(metavar="[ID]", help="Node ID, or the SPIFFE ID of an operator."),
@@ -58,9 +58,5 @@ def revoke(
 
 def bans(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """List the bans that this region issued. The federation's bans apply too."""
-
-    async def call() -> list[Ban]:
-        async with open_operator(ctx) as client:
-            return [ban async for ban in client.list_bans()]
-
-    BANS.print_list(run(call()), output)
+    items = fetch_all(open_operator(ctx), lambda client: client.list_bans())
+    BANS.print_list(items, output)

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_admin, open_pool, run
+from intertie.cli.clients import call_api, open_admin, open_pool
 from intertie.cli.formatting import format_age, format_time_left
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View
@@ -56,42 +56,26 @@ def _resume_condition(breaker: CircuitBreakerStatus) -> str:
 @regions.command("show")
 def show_regions(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """Show whether rescheduling between regions is paused, and why."""
-
-    async def call() -> CircuitBreakerStatus:
-        async with open_admin(ctx) as client:
-            return await client.get_circuit_breaker()
-
-    CIRCUIT_BREAKER.print_one(run(call()), output)
+    result = call_api(open_admin(ctx), lambda client: client.get_circuit_breaker())
+    CIRCUIT_BREAKER.print_one(result, output)
 
 
 @regions.command("ack")
 def ack_regions(ctx: typer.Context, reason: ReasonOption, output: Output = Format.TABLE) -> None:
     """Confirm that the unreachable regions are down, and resume rescheduling."""
-
-    async def call() -> CircuitBreakerStatus:
-        async with open_admin(ctx) as client:
-            return await client.acknowledge_circuit_breaker(reason)
-
-    CIRCUIT_BREAKER.print_one(run(call()), output)
+    result = call_api(open_admin(ctx), lambda client: client.acknowledge_circuit_breaker(reason))
+    CIRCUIT_BREAKER.print_one(result, output)
 
 
 @nodes.command("show")
 def show_nodes(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """Show whether rescheduling between nodes is paused, and why."""
-
-    async def call() -> CircuitBreakerStatus:
-        async with open_pool(ctx) as client:
-            return await client.get_circuit_breaker()
-
-    CIRCUIT_BREAKER.print_one(run(call()), output)
+    result = call_api(open_pool(ctx), lambda client: client.get_circuit_breaker())
+    CIRCUIT_BREAKER.print_one(result, output)
 
 
 @nodes.command("ack")
 def ack_nodes(ctx: typer.Context, reason: ReasonOption, output: Output = Format.TABLE) -> None:
     """Confirm that the unreachable nodes are down, and resume rescheduling."""
-
-    async def call() -> CircuitBreakerStatus:
-        async with open_pool(ctx) as client:
-            return await client.acknowledge_circuit_breaker(reason)
-
-    CIRCUIT_BREAKER.print_one(run(call()), output)
+    result = call_api(open_pool(ctx), lambda client: client.acknowledge_circuit_breaker(reason))
+    CIRCUIT_BREAKER.print_one(result, output)

@@ -9,7 +9,7 @@ from rich.progress import BarColumn, Progress, TextColumn
 
 from intertie.cli.clients import open_admin, run
 from intertie.cli.formatting import format_age, format_time
-from intertie.cli.options import Format, Output
+from intertie.cli.options import AuditReason, Format, Output, RegionId
 from intertie.cli.printing import Column, View, print_lines, print_notice
 from intertie.model.units import parse_millis
 from intertie.sdk.membership.admin import AdminClient
@@ -45,7 +45,6 @@ DRAINS: View[Drain] = View(
     json_of,
 )
 
-_Region = Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the region.")]
 _Drains = Annotated[
     str,
     typer.Argument(
@@ -56,8 +55,8 @@ _Drains = Annotated[
 
 def drain(
     ctx: typer.Context,
-    region: _Region,
-    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
+    region: RegionId,
+    reason: AuditReason,
     deadline: Annotated[
         str,
         typer.Option(
@@ -118,7 +117,7 @@ def drains(
 def cancel_drain(
     ctx: typer.Context,
     target: _Drains,
-    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
+    reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
     """Cancel the running drain. The region stays cordoned."""

@@ -9,7 +9,7 @@ import typer
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn
 
-from intertie.cli.clients import open_pool, region_of, run
+from intertie.cli.clients import call_api, fetch_all, open_pool, region_of, run
 from intertie.cli.formatting import (
     format_age,
     format_cores,
@@ -17,7 +17,7 @@ from intertie.cli.formatting import (
     format_size,
     format_time,
 )
-from intertie.cli.options import Format, Output
+from intertie.cli.options import AuditReason, Format, Output
 from intertie.cli.printing import Column, View, print_notice, should_show_progress
 from intertie.errors import invalid
 from intertie.model.lending import FULL_SHARE, Hours, Lending, Quantity, Reclaim, ReclaimState
@@ -32,7 +32,6 @@ MAX_INT32, MAX_INT64 = 2**31 - 1, 2**63 - 1
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 T = TypeVar("T")
-_ReasonOption = Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")]
 
 
 def format_quantity(quantity: Quantity) -> str:
@@ -117,18 +116,14 @@ def _with_region_column(ctx: typer.Context, view: View[T]) -> View[T]:
 def lending(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """Show the region's lending policy."""
     view = _with_region_column(ctx, LENDING)
-
-    async def call() -> Lending:
-        async with open_pool(ctx) as client:
-            return await client.get_lending_policy()
-
-    view.print_one(run(call()), output)
+    result = call_api(open_pool(ctx), lambda client: client.get_lending_policy())
+    view.print_one(result, output)
 
 
 def lend(
     ctx: typer.Context,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="Lending policy file (YAML).")],
-    reason: _ReasonOption,
+    reason: AuditReason,
     etag: Annotated[
         str, typer.Option("--etag", help="Fail unless the policy is at this revision.")
     ] = "",
@@ -242,12 +237,8 @@ async def _wait_with_progress(client: PoolClient, created: Reclaim) -> Reclaim:
 def reclaims(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """List reclaims, newest first."""
     view = _with_region_column(ctx, RECLAIMS)
-
-    async def call() -> list[Reclaim]:
-        async with open_pool(ctx) as client:
-            return [item async for item in client.list_reclaims()]
-
-    view.print_list(run(call()), output)
+    items = fetch_all(open_pool(ctx), lambda client: client.list_reclaims())
+    view.print_list(items, output)
 
 
 def give_back(
@@ -257,9 +248,5 @@ def give_back(
 ) -> None:
     """End a reclaim and lend its capacity again."""
     view = _with_region_column(ctx, RECLAIMS)
-
-    async def call() -> Reclaim:
-        async with open_pool(ctx) as client:
-            return await client.cancel_reclaim(name)
-
-    view.print_one(run(call()), output)
+    result = call_api(open_pool(ctx), lambda client: client.cancel_reclaim(name))
+    view.print_one(result, output)

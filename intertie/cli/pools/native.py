@@ -6,12 +6,19 @@ There is no `--follow`, because the regional API does not serve logs.
 from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import Annotated
 
 import typer
 
 from intertie.cli.clients import open_pool, run
-from intertie.cli.options import Format, Output, reject_options
+from intertie.cli.options import (
+    Format,
+    Output,
+    PropagateExitCode,
+    Quiet,
+    Wait,
+    WaitTimeout,
+    reject_options,
+)
 from intertie.cli.pools.views import RUNS
 from intertie.cli.printing import print_lines, print_notice
 from intertie.cli.tasks.request_ids import RequestId, new_request_id, retry_hint
@@ -61,17 +68,10 @@ def submit_native(
     ctx: typer.Context,
     file: TaskFile,
     changes: Changes = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait until the task ends.")] = False,
-    timeout: Annotated[
-        float | None, typer.Option("--timeout", min=0, help="Stop waiting after this many seconds.")
-    ] = None,
-    propagate: Annotated[
-        bool,
-        typer.Option(
-            "--propagate-exit-code", help="Exit with the exit code of the task's program."
-        ),
-    ] = False,
-    quiet: Annotated[bool, typer.Option("-q", "--quiet", help="Print names only.")] = False,
+    wait: Wait = False,
+    timeout: WaitTimeout = None,
+    propagate: PropagateExitCode = False,
+    quiet: Quiet = False,
     request_id: RequestId = None,
     output: Output = Format.TABLE,
 ) -> None:

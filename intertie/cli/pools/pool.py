@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_pool, run
-from intertie.cli.options import Format, Output
+from intertie.cli.clients import call_api, fetch_all, open_pool, run
+from intertie.cli.options import Attestation, AuditReason, Format, Output
 from intertie.cli.pools import bans, circuit_breaker, lending, native
 from intertie.cli.pools.views import NODES, RUNS
 from intertie.cli.printing import print_notice
@@ -21,16 +21,17 @@ bans.register_commands(nodes)
 native.register_commands(pool)
 lending.register_commands(pool)
 
+NodeId = Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node.")]
+RunTask = Annotated[
+    str, typer.Argument(metavar="TASK", help="Task ID, a unique prefix of it, or full name.")
+]
+
 
 @nodes.command("list")
 def list_nodes(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """List the nodes of the region."""
-
-    async def call() -> list[Node]:
-        async with open_pool(ctx) as client:
-            return [node async for node in client.list_nodes()]
-
-    NODES.print_list(sorted(run(call()), key=_natural_order), output)
+    items = fetch_all(open_pool(ctx), lambda client: client.list_nodes())
+    NODES.print_list(sorted(items, key=_natural_order), output)
 
 
 def _natural_order(node: Node) -> str:
@@ -41,22 +42,18 @@ def _natural_order(node: Node) -> str:
 @nodes.command("show")
 def show_node(
     ctx: typer.Context,
-    node: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node.")],
+    node: NodeId,
     output: Output = Format.TABLE,
 ) -> None:
     """Show one node."""
-
-    async def call() -> Node:
-        async with open_pool(ctx) as client:
-            return await client.get_node(node)
-
-    NODES.print_one(run(call()), output)
+    result = call_api(open_pool(ctx), lambda client: client.get_node(node))
+    NODES.print_one(result, output)
 
 
 @nodes.command("remove")
 def remove_node(
     ctx: typer.Context,
-    node: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node.")],
+    node: NodeId,
     reason: Annotated[str, typer.Option("--reason", help="How you verified that it is down.")],
     dead: Annotated[
         bool,
@@ -75,44 +72,32 @@ def remove_node(
             "is required",
             remedy="Power off or reboot the machine, then confirm with --it-is-dead.",
         )
-
-    async def call() -> int:
-        async with open_pool(ctx) as client:
-            return await client.remove_node(node, reason)
-
-    print_notice(f"removed {node}, which had {run(call())} runs")
+    run_count = call_api(open_pool(ctx), lambda client: client.remove_node(node, reason))
+    print_notice(f"removed {node}, which had {run_count} runs")
 
 
 @nodes.command()
 def quarantine(
     ctx: typer.Context,
-    node: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node.")],
-    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
+    node: NodeId,
+    reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
     """Stop placing new runs on a node. Its current runs continue."""
-
-    async def call() -> Node:
-        async with open_pool(ctx) as client:
-            return await client.quarantine_node(node, reason)
-
-    NODES.print_one(run(call()), output)
+    result = call_api(open_pool(ctx), lambda client: client.quarantine_node(node, reason))
+    NODES.print_one(result, output)
 
 
 @nodes.command()
 def release(
     ctx: typer.Context,
-    node: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node.")],
+    node: NodeId,
     reason: Annotated[str, typer.Option("--reason", help="How the problem was fixed.")],
     output: Output = Format.TABLE,
 ) -> None:
     """Release a node from quarantine."""
-
-    async def call() -> Node:
-        async with open_pool(ctx) as client:
-            return await client.release_node(node, reason)
-
-    NODES.print_one(run(call()), output)
+    result = call_api(open_pool(ctx), lambda client: client.release_node(node, reason))
+    NODES.print_one(result, output)
 
 
 @runs.command("list")
@@ -122,21 +107,15 @@ def list_runs(
     output: Output = Format.TABLE,
 ) -> None:
     """List the runs in the pool, native and guest, newest first."""
-
-    async def call() -> list[PoolRun]:
-        async with open_pool(ctx) as client:
-            return [pool_run async for pool_run in client.list_runs(live_only=live)]
-
-    RUNS.print_list(run(call()), output)
+    items = fetch_all(open_pool(ctx), lambda client: client.list_runs(live_only=live))
+    RUNS.print_list(items, output)
 
 
 @runs.command()
 def evict(
     ctx: typer.Context,
-    task: Annotated[
-        str, typer.Argument(metavar="TASK", help="Task ID, a unique prefix of it, or full name.")
-    ],
-    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")],
+    task: RunTask,
+    reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
     """Stop a run. A guest task returns to the federation for rescheduling."""
@@ -152,12 +131,8 @@ def evict(
 @runs.command()
 def fence(
     ctx: typer.Context,
-    task: Annotated[
-        str, typer.Argument(metavar="TASK", help="Task ID, a unique prefix of it, or full name.")
-    ],
-    attest: Annotated[
-        str, typer.Option("--attest", help="How you verified that the run has stopped.")
-    ],
+    task: RunTask,
+    attest: Attestation,
     output: Output = Format.TABLE,
 ) -> None:
     """Force-fence a run on an unreachable node, so that it can be rescheduled.

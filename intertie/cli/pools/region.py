@@ -4,8 +4,8 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_admin, open_client, run
-from intertie.cli.options import Format, Output
+from intertie.cli.clients import call_api, open_admin, open_client, run
+from intertie.cli.options import Format, Output, RegionId
 from intertie.cli.pools import circuit_breaker, region_admin
 from intertie.cli.pools.rtt import from_here, show_rtts
 from intertie.cli.pools.views import REGIONS
@@ -54,16 +54,12 @@ def _requested(join: Join) -> Region:
 @app.command()
 def show(
     ctx: typer.Context,
-    region: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the region.")],
+    region: RegionId,
     output: Output = Format.TABLE,
 ) -> None:
     """Show one region."""
-
-    async def call() -> Region:
-        async with open_client(ctx) as client:
-            return await client.get_region(region)
-
-    REGIONS.print_one(run(call()), output)
+    result = call_api(open_client(ctx), lambda client: client.get_region(region))
+    REGIONS.print_one(result, output)
 
 
 @app.command()

@@ -6,9 +6,9 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_admin, run
+from intertie.cli.clients import call_api, fetch_all, open_admin, run
 from intertie.cli.formatting import format_age, format_time
-from intertie.cli.options import Format, Output
+from intertie.cli.options import AuditReason, Format, Output, RegionId
 from intertie.cli.pools.drains import cancel_drain, drain, drains
 from intertie.cli.pools.views import REGIONS
 from intertie.cli.printing import Column, View
@@ -20,12 +20,10 @@ from intertie.sdk.membership.values import Join
 from intertie.sdk.protojson import json_of
 from intertie.sdk.resources import Region
 
-RegionId = Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the region.")]
 RequestId = Annotated[
     str,
     typer.Argument(metavar="ID", help="ID or full name of the join request or of its region."),
 ]
-ReasonOption = Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")]
 
 JOINS: View[Join] = View(
     "joins",
@@ -69,18 +67,14 @@ def requests(
     output: Output = Format.TABLE,
 ) -> None:
     """List pending join requests."""
-
-    async def call() -> list[Join]:
-        async with open_admin(ctx) as client:
-            return [join async for join in client.list_joins(decided=decided)]
-
-    JOINS.print_list(run(call()), output)
+    items = fetch_all(open_admin(ctx), lambda client: client.list_joins(decided=decided))
+    JOINS.print_list(items, output)
 
 
 def approve(
     ctx: typer.Context,
     request: RequestId,
-    reason: Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")] = "",
+    reason: AuditReason = "",
     output: Output = Format.TABLE,
 ) -> None:
     """Approve a join request. The region gets its CA certificate and can connect."""
@@ -93,7 +87,7 @@ def approve(
 
 
 def reject(
-    ctx: typer.Context, request: RequestId, reason: ReasonOption, output: Output = Format.TABLE
+    ctx: typer.Context, request: RequestId, reason: AuditReason, output: Output = Format.TABLE
 ) -> None:
     """Reject a join request. The region's name becomes available again."""
 
@@ -107,7 +101,7 @@ def reject(
 def cordon(
     ctx: typer.Context,
     region: RegionId,
-    reason: ReasonOption,
+    reason: AuditReason,
     until: Annotated[
         str, typer.Option("--until", help="Uncordon automatically after this time, such as 2h.")
     ] = "",
@@ -119,7 +113,7 @@ def cordon(
 
 
 def uncordon(
-    ctx: typer.Context, region: RegionId, reason: ReasonOption, output: Output = Format.TABLE
+    ctx: typer.Context, region: RegionId, reason: AuditReason, output: Output = Format.TABLE
 ) -> None:
     """Resume routing tasks to a region."""
     _update_region(ctx, output, lambda client: client.uncordon(region, reason))
@@ -128,7 +122,7 @@ def uncordon(
 def remove(
     ctx: typer.Context,
     region: RegionId,
-    reason: ReasonOption,
+    reason: AuditReason,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     output: Output = Format.TABLE,
 ) -> None:
@@ -151,11 +145,8 @@ def remove(
 def _update_region(
     ctx: typer.Context, output: Format, update: Callable[[AdminClient], Awaitable[Region]]
 ) -> None:
-    async def call() -> Region:
-        async with open_admin(ctx) as client:
-            return await update(client)
-
-    REGIONS.print_one(run(call()), output)
+    result = call_api(open_admin(ctx), update)
+    REGIONS.print_one(result, output)
 
 
 async def _resolve(client: AdminClient, text: str) -> str:

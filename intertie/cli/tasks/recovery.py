@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.clients import open_client, run
-from intertie.cli.options import Format, Output, Project, TaskId
+from intertie.cli.options import Attestation, Format, Output, Project, TaskId, TaskReason, Wait
 from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.views import TASKS
 from intertie.cli.tasks.waiting import combined_exit_code, wait_for
@@ -28,10 +28,8 @@ def retry(
         bool,
         typer.Option("--previous-checkpoint", help="Resume from the snapshot before the newest."),
     ] = False,
-    reason: Annotated[
-        str, typer.Option("--reason", help="Reason, recorded in the task's events.")
-    ] = "",
-    wait_: Annotated[bool, typer.Option("--wait", help="Wait until the task ends.")] = False,
+    reason: TaskReason = "",
+    wait_: Wait = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
@@ -67,9 +65,7 @@ def retry(
 def fence(
     ctx: typer.Context,
     task_id: TaskId,
-    attest: Annotated[
-        str, typer.Option("--attest", help="How you verified that the run has stopped.")
-    ],
+    attest: Attestation,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:

@@ -11,7 +11,16 @@ from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from intertie.cli.clients import open_client, run
-from intertie.cli.options import Format, Output, Project, reject_options
+from intertie.cli.options import (
+    Format,
+    Output,
+    Project,
+    PropagateExitCode,
+    Quiet,
+    Wait,
+    WaitTimeout,
+    reject_options,
+)
 from intertie.cli.printing import print_lines, print_notice, print_structured, should_show_progress
 from intertie.cli.tasks.files import write_chunk
 from intertie.cli.tasks.log_tail import failed_rank, show_stderr_tail
@@ -66,20 +75,13 @@ def submit(
     count: Annotated[
         int, typer.Option("--count", min=1, max=100_000, help="Number of copies to submit.")
     ] = 1,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait until the task ends.")] = False,
+    wait: Wait = False,
     follow: Annotated[
         bool, typer.Option("--follow", help="Stream the task's logs. Implies --wait.")
     ] = False,
-    timeout: Annotated[
-        float | None, typer.Option("--timeout", min=0, help="Stop waiting after this many seconds.")
-    ] = None,
-    propagate: Annotated[
-        bool,
-        typer.Option(
-            "--propagate-exit-code", help="Exit with the exit code of the task's program."
-        ),
-    ] = False,
-    quiet: Annotated[bool, typer.Option("-q", "--quiet", help="Print names only.")] = False,
+    timeout: WaitTimeout = None,
+    propagate: PropagateExitCode = False,
+    quiet: Quiet = False,
     validate_only: Annotated[
         bool, typer.Option("--validate-only", help="Validate the task without submitting it.")
     ] = False,

@@ -6,9 +6,18 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_client, run
+from intertie.cli.clients import call_api, open_client, run
 from intertie.cli.lazy import Entry, LazyGroup
-from intertie.cli.options import Format, Output, Project, TaskId, reject_options
+from intertie.cli.options import (
+    Format,
+    Output,
+    Project,
+    PropagateExitCode,
+    TaskId,
+    TaskReason,
+    WaitTimeout,
+    reject_options,
+)
 from intertie.cli.printing import print_json_line, print_lines, print_notice, print_structured
 from intertie.cli.tasks import checkpoint, recovery
 from intertie.cli.tasks.plan_view import show_plan
@@ -106,12 +115,8 @@ def show(
     ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
 ) -> None:
     """Show one task."""
-
-    async def call() -> Task:
-        async with open_client(ctx, project) as client:
-            return await resolve(client, task_id)
-
-    TASK.print_one(run(call()), output)
+    result = call_api(open_client(ctx, project), lambda client: resolve(client, task_id))
+    TASK.print_one(result, output)
 
 
 @app.command()
@@ -162,15 +167,8 @@ def _print_event(event: TaskEvent, output: Format) -> None:
 def wait(
     ctx: typer.Context,
     task_ids: Annotated[list[str], typer.Argument(metavar="ID...")],
-    timeout: Annotated[
-        float | None, typer.Option("--timeout", min=0, help="Stop waiting after this many seconds.")
-    ] = None,
-    propagate: Annotated[
-        bool,
-        typer.Option(
-            "--propagate-exit-code", help="Exit with the exit code of the task's program."
-        ),
-    ] = False,
+    timeout: WaitTimeout = None,
+    propagate: PropagateExitCode = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
@@ -251,9 +249,7 @@ def explain(
 def cancel(
     ctx: typer.Context,
     task_id: TaskId,
-    reason: Annotated[
-        str, typer.Option("--reason", help="Reason, recorded in the task's events.")
-    ] = "",
+    reason: TaskReason = "",
     wait_: Annotated[bool, typer.Option("--wait", help="Wait until the task has stopped.")] = False,
     project: Project = "",
     output: Output = Format.TABLE,

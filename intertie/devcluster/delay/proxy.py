@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from intertie.devcluster.delay.datagrams import UdpListener
 from intertie.devcluster.delay.paths import Path, Route, Table
+from intertie.runtime.background import cancel_and_wait
 
 CHUNK = 65_536
 MAX_IN_FLIGHT = 256
@@ -59,10 +60,7 @@ class DelayProxy:
             listener.close()
         for server in self._servers:
             server.close()
-        connections = list(self._connections)
-        for connection in connections:
-            connection.cancel()
-        await asyncio.gather(*connections, return_exceptions=True)
+        await cancel_and_wait(*self._connections)
         for server in self._servers:
             await server.wait_closed()
 

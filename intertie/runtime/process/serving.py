@@ -14,6 +14,7 @@ import uvloop
 
 from intertie.clock import SystemClock
 from intertie.errors import IntertieError
+from intertie.runtime.background import wait_first
 from intertie.runtime.process import collector
 from intertie.telemetry import logs
 
@@ -63,13 +64,8 @@ async def _serve(service: Service) -> int:
         loop.add_signal_handler(number, stop_requested.set)
     sys.stdout.write(json.dumps(service.ports) + "\n")
     sys.stdout.flush()
-    waits = [asyncio.ensure_future(stop_requested.wait()), asyncio.ensure_future(service.ended())]
     try:
-        done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        for ended in done:
-            ended.result()
+        await wait_first(stop_requested.wait(), service.ended())
     finally:
-        for wait in waits:
-            wait.cancel()
         await service.stop()
     return 0

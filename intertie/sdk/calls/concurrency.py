@@ -8,6 +8,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable, 
 from contextlib import aclosing
 from typing import Any, TypeVar
 
+from intertie.runtime.background import cancel_and_wait
+
 T = TypeVar("T")
 
 
@@ -17,7 +19,7 @@ async def run_concurrently(coroutines: Iterable[Coroutine[Any, Any, T]]) -> list
     try:
         return list(await asyncio.gather(*running))
     finally:
-        await _cancel_all(running)
+        await cancel_and_wait(*running)
 
 
 async def merge_streams(sources: Sequence[AsyncGenerator[T, None]]) -> AsyncIterator[T]:
@@ -45,12 +47,5 @@ async def merge_streams(sources: Sequence[AsyncGenerator[T, None]]) -> AsyncIter
                 yield queue.get_nowait()
             return
     finally:
-        done.cancel()
-        await asyncio.gather(done, return_exceptions=True)
-        await _cancel_all(forwarders)
-
-
-async def _cancel_all(tasks: "Sequence[asyncio.Task[Any]]") -> None:
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(done)
+        await cancel_and_wait(*forwarders)

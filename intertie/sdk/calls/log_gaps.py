@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
+from intertie.runtime.background import cancel_and_wait
 from intertie.sdk.resources import LogChunk
 from intertie.values import changed
 
@@ -37,8 +38,7 @@ async def mark_gaps(
                             yield ready
                 chunk = await reading
             finally:
-                reading.cancel()
-                await asyncio.gather(reading, return_exceptions=True)
+                await cancel_and_wait(reading)
             for ready in lines.flush() if chunk is None else lines.feed(chunk):
                 deadline = None
                 yield ready

@@ -21,6 +21,7 @@ from intertie.pki.issue import Issued
 from intertie.pki.load import IdentityDirectory
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock
+from intertie.runtime.background import cancel_and_wait
 from intertie.transport.channels import Channels
 from intertie.transport.rpc_errors import error_from_rpc
 
@@ -72,8 +73,7 @@ class CertificateRenewer:
             return
         if self._busy:
             await asyncio.wait([self._task], timeout=CLOSE_TIMEOUT_S)
-        self._task.cancel()
-        await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
         self._task = None
 
     async def _run(self) -> None:

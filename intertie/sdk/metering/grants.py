@@ -25,7 +25,6 @@ from intertie.sdk.metering.client import MAX_GRANTS, MeteringClient
 from intertie.sdk.metering.directory import GRANTS, LogDirectory, read_file
 
 KEYS = "grant.keys"
-_KEY_BYTES = 32
 _KEY_LINE = re.compile(r"grant-key ([0-9a-f]{64})")
 _CITED = re.compile(rb'"grant_sha256":"([0-9a-f]{64})"')
 

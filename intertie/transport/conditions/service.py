@@ -33,7 +33,6 @@ class StatusServicer(pb_grpc.StatusServiceServicer):
 
     async def GetStatus(self, request: pb.GetStatusRequest, context: Context) -> pb.ServiceStatus:
         """Return the status of this process."""
-        del request, context
         now = self._clock.now()
         conditions = [condition for source in self._sources for condition in await source(now)]
         status = ServiceStatus(

@@ -48,7 +48,6 @@ class Network:
         self.rng = rng
         self.delay_ms = delay_ms
         self.conditions: dict[tuple[str, str], Conditions] = {}
-        self.dropped = 0
         self.partitions: dict[tuple[str, str], int] = {}
         """Number of active partitions for each (source, target) pair."""
         self._streams: list[Stream] = []
@@ -143,7 +142,6 @@ class Stream:
             return
         rng = network.rng
         if conditions.drop and rng.random() < conditions.drop:
-            network.dropped += 1
             return
         self._deliver(index, message, conditions)
         if conditions.duplicate and rng.random() < conditions.duplicate:

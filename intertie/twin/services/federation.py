@@ -31,14 +31,12 @@ from intertie.errors import IntertieError
 from intertie.metering.grant import parse_grant
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import (
-    Assignment,
     FederationHello,
     FromFederation,
     RegionHello,
 )
-from intertie.model.names import SHARDS, shard_of_id
+from intertie.model.names import SHARDS
 from intertie.model.spec import TaskSpec
-from intertie.model.task import Run, Task
 from intertie.ports import Now
 from intertie.runtime.runtime import Core, LoadedRow
 from intertie.twin.engine.history import BreakerEvent, MessageSent
@@ -212,25 +210,7 @@ class FederationService:
         task, run = effect.task, effect.task.run
         assert run is not None, "an assigned task has a run"
         assert task.spec is not None, "an active task has a spec"
-        assignment = Assignment(
-            task=str(task.name),
-            epoch=run.token.epoch,
-            shard=shard_of_id(task.id),
-            shard_epoch=effect.shard_epoch,
-            offer=effect.offer,
-            variant=run.variant,
-            local_retries=effect.local_retries,
-            attempts_left=max(0, task.spec.tolerance.max_attempts - task.attempts),
-            index=task.index,
-            spec=b"",
-            principal=task.principal,
-            payer=task.project,
-            excluded=_excluded(task, run),
-            checkpoint=task.checkpoint,
-            places=effect.places,
-            deadline_ms=effect.deadline_ms,
-            last_seen=effect.last_seen,
-        )
+        assignment = effect.to_assignment(b"")
         grant = parse_grant(effect.grant)
         verified = VerifiedAssignment(
             assignment, task.spec, grant.budget_ms, grant.sha256, effect.grant
@@ -241,9 +221,3 @@ class FederationService:
         grant = self.host.disk.get(GRANT, effect.sha256)
         if isinstance(grant, bytes):
             self.host.push(GrantRead(task=effect.task, epoch=effect.epoch, grant=grant))
-
-
-def _excluded(task: Task, run: Run) -> tuple[str, ...]:
-    """Return the nodes in the run's region that earlier runs have excluded (I10)."""
-    earlier = (r for r in task.runs if r.region == run.region)
-    return tuple(sorted({node for r in earlier for node in r.excluded}))

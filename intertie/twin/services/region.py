@@ -111,7 +111,6 @@ class _AgentSession:
     session_id: int
     hello: AgentHello
     stream: Stream
-    connected_ns: int
 
 
 class RegionService:
@@ -376,7 +375,7 @@ class RegionService:
                 return
             before.stream.close(1)
         self._last_agent_session_id += 1
-        self._nodes[hello.node] = _AgentSession(self._last_agent_session_id, hello, stream, now_ns)
+        self._nodes[hello.node] = _AgentSession(self._last_agent_session_id, hello, stream)
         self.host.push(NodeConnected(session_id=self._last_agent_session_id, hello=hello))
 
     def on_agent_close(self, stream: Stream) -> None:

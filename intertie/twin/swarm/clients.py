@@ -46,7 +46,6 @@ class Clients:
         self.pending = 0
         """Number of requests to the federation that are still being retried."""
         self._cluster = cluster
-        self._natives = 0
         for number, request in enumerate(cluster.plan.requests):
             cluster.loop.after(request.at_ms, self.send, number, request)
 

@@ -1,8 +1,6 @@
 """The PoolService methods for the lending policy and reclaims (docs/operators.md)."""
 
-from collections.abc import Awaitable, Callable
-
-from google.protobuf.message import Message
+from functools import partial
 
 from intertie.api.regional.v1 import lending_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
@@ -25,13 +23,14 @@ from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.effects import Replayed
 from intertie.store.codec import decoder
 from intertie.transport.call import Context
-from intertie.wire.canonical import check_request_id, request_digest
+from intertie.wire.canonical import check_request_id
 from intertie.wire.mapping import mapper
 from intertie.wire.tokens import Tokens
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
-from regional.domain.rows import LENDING, ONLY, POLICY, RECLAIM, RECLAIMS, REQUESTS, SHARD
+from regional.domain.rows import LENDING, ONLY, POLICY, RECLAIM, RECLAIMS, SHARD
 from regional.domain.rows import ONLY as POLICY_KEY
+from regional.server.pool.requests import submit_request
 from regional.server.validation import check_reason, page_size
 
 LENDING_PB = mapper(Lending, lending_pb2.Lending)
@@ -68,7 +67,6 @@ class LendingMethods:
         self, request: pb.GetLendingPolicyRequest, context: Context
     ) -> lending_pb2.Lending:
         """Return the lending policy."""
-        del request, context
         return await self._policy()
 
     async def _policy(self) -> lending_pb2.Lending:
@@ -79,7 +77,6 @@ class LendingMethods:
         self, request: pb.SetLendingPolicyRequest, context: Context
     ) -> lending_pb2.Lending:
         """Replace the lending policy."""
-        del context
         check_request_id(request.request_id)
         check_reason(request.reason)
         if request.etag and not request.etag.isdecimal():
@@ -96,17 +93,10 @@ class LendingMethods:
             if classes and name not in classes:
                 problem = f"unknown data class {name!r}{suggestion(name, classes)}"
                 raise invalid("policy.data_classes", problem, remedy="See `intertie policy get`.")
-
-        def make_event(correlation_id: int, digest: str) -> SetLending:
-            return SetLending(
-                correlation_id=correlation_id,
-                policy=policy,
-                revision=int(request.etag) if request.etag else -1,
-                request_id=request.request_id,
-                request_digest=digest,
-            )
-
-        reply = await self._submit(request, request.request_id, make_event)
+        make_event = partial(
+            SetLending, policy=policy, revision=int(request.etag) if request.etag else -1
+        )
+        reply = await submit_request(self._commit_loop, request, make_event)
         if isinstance(reply, Replayed):
             return await self._policy()
         assert isinstance(reply, Lending), f"expected a Lending, got {type(reply).__name__}"
@@ -116,7 +106,6 @@ class LendingMethods:
         self, request: pb.CreateReclaimRequest, context: Context
     ) -> lending_pb2.Reclaim:
         """Reclaim resources from guest tasks."""
-        del context
         check_request_id(request.request_id)
         check_reason(request.reason)
         quantity = _QUANTITY.from_pb(request.quantity, "quantity")
@@ -133,26 +122,20 @@ class LendingMethods:
         if not 0 <= duration_ms <= _MAX_DURATION_MS:
             raise invalid("duration", "is not between 0 and 366 days")
         name = f"reclaims/{self._ids.uuid7()}"
-
-        def make_event(correlation_id: int, digest: str) -> CreateReclaim:
-            return CreateReclaim(
-                correlation_id=correlation_id,
-                name=name,
-                quantity=quantity,
-                deadline_ms=deadline_ms,
-                for_ms=duration_ms,
-                reason=request.reason,
-                request_id=request.request_id,
-                request_digest=digest,
-            )
-
-        return await self._reclaim(await self._submit(request, request.request_id, make_event))
+        make_event = partial(
+            CreateReclaim,
+            name=name,
+            quantity=quantity,
+            deadline_ms=deadline_ms,
+            for_ms=duration_ms,
+            reason=request.reason,
+        )
+        return await self._reclaim(await submit_request(self._commit_loop, request, make_event))
 
     async def GetReclaim(
         self, request: pb.GetReclaimRequest, context: Context
     ) -> lending_pb2.Reclaim:
         """Return one reclaim."""
-        del context
         return await self._stored(request.name)
 
     async def _stored(self, name: str) -> lending_pb2.Reclaim:
@@ -169,7 +152,6 @@ class LendingMethods:
         self, request: pb.ListReclaimsRequest, context: Context
     ) -> pb.ListReclaimsResponse:
         """List reclaims, newest first."""
-        del context
         size = page_size(request.page_size)
         before = self._tokens.open_page("reclaims", (), request.page_token)
         rows = await self._store.list_rows(
@@ -185,36 +167,18 @@ class LendingMethods:
         self, request: pb.CancelReclaimRequest, context: Context
     ) -> lending_pb2.Reclaim:
         """Make the reclaimed resources available to guests again."""
-        del context
         check_request_id(request.request_id)
         current = await self._stored(request.name)
         if current.state == lending_pb2.RECLAIM_STATE_RETURNED:
             return current
-
-        def make_event(correlation_id: int, digest: str) -> ReturnReclaim:
-            return ReturnReclaim(
-                correlation_id=correlation_id,
-                name=request.name,
-                request_id=request.request_id,
-                request_digest=digest,
-            )
-
-        return await self._reclaim(await self._submit(request, request.request_id, make_event))
+        make_event = partial(ReturnReclaim, name=request.name)
+        return await self._reclaim(await submit_request(self._commit_loop, request, make_event))
 
     async def _reclaim(self, reply: object) -> lending_pb2.Reclaim:
         if isinstance(reply, Replayed):
             return await self._stored(reply.result)
         assert isinstance(reply, Reclaim), f"expected a Reclaim, got {type(reply).__name__}"
         return RECLAIM_PB.to_pb(reply)
-
-    def _submit(
-        self, request: Message, request_id: str, make_event: Callable[[int, str], object]
-    ) -> Awaitable[object]:
-        digest = request_digest(request)
-        return self._commit_loop.call(
-            lambda correlation_id: make_event(correlation_id, digest),
-            (REQUESTS, request_id, digest),
-        )
 
 
 def check_policy(policy: Lending) -> None:

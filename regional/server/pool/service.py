@@ -6,7 +6,8 @@ Mutations carry a request_id, and a repeated request returns the original result
 import asyncio
 import hashlib
 import unicodedata
-from collections.abc import Awaitable, Mapping
+from collections.abc import Mapping
+from functools import partial
 from typing import Any, Protocol
 
 from intertie.api.regional.v1 import pool_service_pb2 as pb
@@ -27,16 +28,17 @@ from intertie.runtime.effects import Replayed
 from intertie.store.codec import decoder
 from intertie.transport.call import Context, caller
 from intertie.transport.outbox import take_batch
-from intertie.wire.canonical import check_request_id, check_size, encode_spec, request_digest
+from intertie.wire.canonical import check_request_id, check_size, encode_spec
 from intertie.wire.tasks import spec_from_pb
 from intertie.wire.tokens import Tokens
 from regional.domain.core import RegionCore
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNode
-from regional.domain.rows import DONE, LISTED, REQUESTS, RUN, SHARD
+from regional.domain.rows import DONE, LISTED, RUN, SHARD
 from regional.domain.runs.run import RegionRun, key_of
 from regional.server.pool.failures import FailureMethods, node_id
 from regional.server.pool.lending import LendingMethods
 from regional.server.pool.messages import missing_node_to_pb, node_to_pb, run_to_pb
+from regional.server.pool.requests import submit_request
 from regional.server.validation import check_reason, page_size
 
 MAX_ADJUSTMENTS = 10_000
@@ -94,7 +96,6 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         self, request: pb.ListNodesRequest, context: Context
     ) -> pb.ListNodesResponse:
         """List nodes, sorted by ID."""
-        del context
         size = page_size(request.page_size)
         after = self._tokens.open_page("nodes", (), request.page_token)
         core = self._core()
@@ -108,7 +109,6 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
 
     async def GetNode(self, request: pb.GetNodeRequest, context: Context) -> pb.Node:
         """Return one node."""
-        del context
         return self._node(node_id(request.name))
 
     def _node(self, name: str) -> pb.Node:
@@ -127,7 +127,6 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         self, request: pb.RemoveNodeRequest, context: Context
     ) -> pb.RemoveNodeResponse:
         """Declare a node dead."""
-        del context
         check_request_id(request.request_id)
         check_reason(request.reason)
         node = node_id(request.name)
@@ -140,18 +139,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 ),
                 remedy="Power off or reboot the machine before you declare it dead.",
             )
-        digest = request_digest(request)
-
-        def make_event(correlation_id: int) -> RemoveNode:
-            return RemoveNode(
-                correlation_id=correlation_id,
-                node=node,
-                reason=request.reason,
-                request_id=request.request_id,
-                request_digest=digest,
-            )
-
-        reply = await self._commit_loop.call(make_event, (REQUESTS, request.request_id, digest))
+        make_event = partial(RemoveNode, node=node, reason=request.reason)
+        reply = await submit_request(self._commit_loop, request, make_event)
         runs = int(reply.result) if isinstance(reply, Replayed) else reply
         assert isinstance(runs, int), f"expected a run count, got {type(runs).__name__}"
         return pb.RemoveNodeResponse(runs=runs)
@@ -160,7 +149,6 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
 
     async def ListRuns(self, request: pb.ListRunsRequest, context: Context) -> pb.ListRunsResponse:
         """List native and guest runs, newest first."""
-        del context
         size = page_size(request.page_size)
         bound = (str(request.live_only),)
         before = self._tokens.open_page("runs", bound, request.page_token)
@@ -183,48 +171,23 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         self, request: pb.CreateNativeTaskRequest, context: Context
     ) -> pb.PoolRun:
         """Queue a native task."""
-        del context
         check_request_id(request.request_id)
         spec = await self._spec(request)
         check_size(encode_spec(spec))
-        digest = request_digest(request)
         id_ = task_id(shard_of(self._region, request.request_id), self._ids.uuid7())
         principal = _principal(caller())
-
-        def make_event(correlation_id: int) -> CreateNative:
-            return CreateNative(
-                correlation_id=correlation_id,
-                task=str(TaskName(self._region, id_)),
-                spec=spec,
-                principal=principal,
-                request_id=request.request_id,
-                request_digest=digest,
-            )
-
-        return await self._run(
-            self._commit_loop.call(make_event, (REQUESTS, request.request_id, digest))
+        make_event = partial(
+            CreateNative, task=str(TaskName(self._region, id_)), spec=spec, principal=principal
         )
+        return await self._run(await submit_request(self._commit_loop, request, make_event))
 
     async def EvictRun(self, request: pb.EvictRunRequest, context: Context) -> pb.PoolRun:
         """Stop one run."""
-        del context
         check_request_id(request.request_id)
         TaskName.parse(request.task, "task")
         check_reason(request.reason)
-        digest = request_digest(request)
-
-        def make_event(correlation_id: int) -> EvictRun:
-            return EvictRun(
-                correlation_id=correlation_id,
-                task=request.task,
-                reason=request.reason,
-                request_id=request.request_id,
-                request_digest=digest,
-            )
-
-        return await self._run(
-            self._commit_loop.call(make_event, (REQUESTS, request.request_id, digest))
-        )
+        make_event = partial(EvictRun, task=request.task, reason=request.reason)
+        return await self._run(await submit_request(self._commit_loop, request, make_event))
 
     async def _spec(self, request: pb.CreateNativeTaskRequest) -> TaskSpec:
         spec = spec_from_pb(request.spec)
@@ -249,12 +212,11 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 )
         return with_defaults(spec)
 
-    async def _run(self, reply: Awaitable[object]) -> pb.PoolRun:
-        run = await reply
-        if isinstance(run, Replayed):
-            return run_to_pb(self._core(), await self._load_run(run.result))
-        assert isinstance(run, RegionRun), f"expected a RegionRun, got {type(run).__name__}"
-        return run_to_pb(self._core(), run)
+    async def _run(self, reply: object) -> pb.PoolRun:
+        if isinstance(reply, Replayed):
+            return run_to_pb(self._core(), await self._load_run(reply.result))
+        assert isinstance(reply, RegionRun), f"expected a RegionRun, got {type(reply).__name__}"
+        return run_to_pb(self._core(), reply)
 
     async def _load_run(self, key: str) -> RegionRun:
         """Load the run that the original request returned, live or finished."""
@@ -270,7 +232,6 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         self, request: pb.CreateAdjustmentRequest, context: Context
     ) -> pb.CreateAdjustmentResponse:
         """Correct a usage record by appending an adjustment."""
-        del context
         check_request_id(request.request_id)
         check_reason(request.reason)
         reason = unicodedata.normalize("NFC", request.reason)  # Records must be in NFC.
@@ -278,29 +239,22 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             raise invalid("reason", f"is over {MAX_TEXT} characters, the limit of a record")
         if not 0 < abs(request.quantity) < MAX_QUANTITY:
             raise invalid("quantity", f"{request.quantity} is zero or too large")
-        digest = request_digest(request)
-        claim = (REQUESTS, request.request_id, digest)
         async with self._adjusting:  # Otherwise two adjustments of one record could get one number.
             original, record = await self._usage(request.seq)
             n = await self._next_number(record["rid"])
             key = _run_key(record)
             body = await self._store.get(SHARD, DONE, key)
             closed = _decode(body) if body is not None else None
-
-            def make_event(correlation_id: int) -> AdjustUsage:
-                return AdjustUsage(
-                    correlation_id=correlation_id,
-                    original=original,
-                    run=key,
-                    closed=closed,
-                    n=n,
-                    quantity=request.quantity,
-                    reason=reason,
-                    request_id=request.request_id,
-                    request_digest=digest,
-                )
-
-            reply = await self._commit_loop.call(make_event, claim)
+            make_event = partial(
+                AdjustUsage,
+                original=original,
+                run=key,
+                closed=closed,
+                n=n,
+                quantity=request.quantity,
+                reason=reason,
+            )
+            reply = await submit_request(self._commit_loop, request, make_event)
         rid = reply.result if isinstance(reply, Replayed) else reply
         assert isinstance(rid, str), f"expected a record ID, got {type(rid).__name__}"
         return pb.CreateAdjustmentResponse(rid=rid)

@@ -44,10 +44,6 @@ _SETTINGS = {
     "jit": "off",
 }
 
-_REFUSALS = (
-    asyncpg.InvalidCatalogNameError,
-    asyncpg.InvalidAuthorizationSpecificationError,
-)
 
 log = logger(__name__)
 
