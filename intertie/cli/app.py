@@ -5,7 +5,8 @@ Each command lives in its own module, which is imported only when the command ru
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Annotated, Any
 
 import typer
@@ -14,7 +15,7 @@ from typer.main import get_command
 from intertie.cli.errors import print_error, print_internal_error, print_traceback
 from intertie.cli.lazy import Entry, LazyGroup
 from intertie.cli.options import GlobalOptions
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, invalid
 
 _TASKS, _POOLS, _BILLING, _SETUP = "Tasks", "Regions and pools", "Metering", "Setup"
 
@@ -111,7 +112,8 @@ class Root(LazyGroup):
     def invoke(self, ctx: Any) -> Any:  # noqa: ANN401 - as in typer
         """Run the command."""
         try:
-            return super().invoke(ctx)
+            with _reject_non_utf8():
+                return super().invoke(ctx)
         except IntertieError as exc:
             if isinstance(ctx.obj, GlobalOptions) and ctx.obj.traceback:
                 raise
@@ -120,6 +122,17 @@ class Root(LazyGroup):
             # The reader closed the pipe. Redirect stdout so that the flush at exit succeeds.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             raise typer.Exit(1) from None
+
+
+@contextmanager
+def _reject_non_utf8() -> Iterator[None]:
+    """Report non-UTF-8 text when it is encoded. File names in arguments may be any bytes."""
+    try:
+        yield
+    except UnicodeEncodeError as exc:
+        if exc.reason != "surrogates not allowed":
+            raise
+        raise invalid("argument", f"{exc.object[:120]!r} is not valid UTF-8") from exc
 
 
 def _context_in_use(ctx: Any) -> str:  # noqa: ANN401 - as in typer

@@ -232,3 +232,11 @@ def test_show_supports_yaml_output(harness: CliHarness) -> None:
     name = harness.submit("in-yaml")
     text = harness.ok("task", "show", name, "-o", "yaml")
     assert f"name: {name}" in text
+
+
+def test_non_utf8_argument_is_reported_as_invalid(harness: CliHarness) -> None:
+    name = harness.submit("bad-reason")
+    result = harness.cli("task", "cancel", name, "--reason", "a\udcffb")
+    assert result.exit_code != 0
+    assert r"'a\udcffb' is not valid UTF-8" in result.stderr
+    harness.cli("task", "cancel", name, "--wait")
