@@ -273,7 +273,7 @@ class Application(BaseApplication):
         self, commit_loop: CommitLoop, blobs: BlobStore, blob_access: BlobAccess, auditing: Auditing
     ) -> None:
         self._sweepers = (
-            *make_sweepers(self.config, commit_loop, blobs, blob_access.let_go, self._clock),
+            *make_sweepers(self.config, commit_loop, blobs, blob_access.try_release, self._clock),
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
             auditing,
         )

@@ -21,7 +21,7 @@ _Converter = Callable[[Any], Any]
 _CONVERTERS: dict[type[Any], _Converter] = {}
 
 
-def bare(value: Any) -> Any:  # noqa: ANN401 - any value, and what JSON can say of it
+def bare(value: Any) -> Any:  # noqa: ANN401 - any value in, any JSON value out
     """Recursively convert every `Value` to a dictionary that omits default fields."""
     cls = value.__class__
     return (_CONVERTERS.get(cls) or _converter_for(cls))(value)

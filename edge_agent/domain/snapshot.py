@@ -23,10 +23,10 @@ _SIGNAL_DELAY_MS = 50
 """A process that SIGTERM kills may still write for this long after the stop notice."""
 
 
-class Observed(Value, frozen=True, kw_only=True):
+class ObservedFile(Value, frozen=True, kw_only=True):
     """An entry of the directory.
 
-    `changed_ms` is its last change, 0 if it is as it was restored. It was last seen open for
+    `changed_ms` is its last change, 0 if unchanged since the restore. It was last seen open for
     writing from `opened_ms` until `closed_ms` (infinite while it is open). `intact` is whether it
     has the length that its format requires, None for an unknown format.
     """
@@ -45,7 +45,7 @@ class Observed(Value, frozen=True, kw_only=True):
 class Exit(Value, frozen=True, kw_only=True):
     """How the run ended. `stopped_ms` is when it got SIGTERM, if it did.
 
-    `forced`: a process was killed for its memory use, or at the end of the grace period.
+    `forced` is true if a process was killed for its memory use, or at the end of the grace period.
     """
 
     at_ms: float
@@ -61,7 +61,7 @@ class Selection(Value, frozen=True, kw_only=True):
     A `provisional` snapshot had not settled. It is kept only because there is no better one.
     """
 
-    files: tuple[Observed, ...] | None
+    files: tuple[ObservedFile, ...] | None
     warning: str = ""
     provisional: bool = False
 
@@ -74,8 +74,11 @@ def is_log(path: str) -> bool:
 class SnapshotPolicy(Value, frozen=True, kw_only=True):
     """The rules for one run.
 
-    `has_good`: a snapshot exists that is not provisional. `in_gang`: an unfinished step cannot be
-    left out, because the other ranks would keep their part of it.
+    Attributes:
+        settle_ms: How long files must be unchanged before they are saved.
+        has_good: Whether a snapshot exists that is not provisional.
+        in_gang: Whether the run has other ranks. An unfinished step then cannot be omitted,
+            because the other ranks would keep their part of it.
     """
 
     settle_ms: int
@@ -83,12 +86,12 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
     in_gang: bool = False
 
     def while_running(
-        self, files: Sequence[Observed], now_ms: float, removed_ms: float
+        self, files: Sequence[ObservedFile], now_ms: float, removed_ms: float
     ) -> Selection:
         """Select from a live directory, from which something was last removed at `removed_ms`."""
         return self._select(files, now_ms, removed_ms, killed=False)
 
-    def after_exit(self, files: Sequence[Observed], end: Exit, removed_ms: float) -> Selection:
+    def after_exit(self, files: Sequence[ObservedFile], end: Exit, removed_ms: float) -> Selection:
         """Select from the directory of a run whose processes are all dead."""
         if end.code == 0 and end.stopped_ms is None and not end.forced:
             return Selection(files=tuple(files))
@@ -102,7 +105,7 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
         return self._select(files, killed_ms, removed_ms, killed=True)
 
     def _select(
-        self, files: Sequence[Observed], at_ms: float, removed_ms: float, *, killed: bool
+        self, files: Sequence[ObservedFile], at_ms: float, removed_ms: float, *, killed: bool
     ) -> Selection:
         since_ms = at_ms - self.settle_ms
         state = [file for file in files if not is_log(file.entry.path)]
@@ -114,7 +117,7 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
         }
         recent = {file for file in written if max(file.changed_ms, file.closed_ms) > since_ms}
         is_deleting = removed_ms > since_ms and not recent
-        steps, omitted, warning = _steps(state), set[Observed](), ""
+        steps, omitted, warning = _steps(state), set[ObservedFile](), ""
         if len(steps) > 1:
             newest = steps[-1]
             is_recent = bool(newest & recent)
@@ -148,7 +151,7 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
         return Selection(files=None, warning=unsettled)
 
 
-def _links_into(entry: FileRef, files: Sequence[Observed]) -> bool:
+def _links_into(entry: FileRef, files: Sequence[ObservedFile]) -> bool:
     """Whether the entry is a symbolic link to one of the files, or to a directory above one."""
     if not entry.symlink:
         return False
@@ -156,7 +159,7 @@ def _links_into(entry: FileRef, files: Sequence[Observed]) -> bool:
     return any(f"{file.entry.path}/".startswith(f"{target}/") for file in files)
 
 
-def _finished_saving(state: Sequence[Observed], end: Exit) -> bool:
+def _finished_saving(state: Sequence[ObservedFile], end: Exit) -> bool:
     """Whether the program, rather than a signal, chose when to stop writing."""
     signal = end.signal or max(0, (end.code or 0) - _EXIT_SIGNALLED)  # as a shell reports it
     if end.forced or (0 < signal < 32 and signal != _SIGTERM):
@@ -168,7 +171,7 @@ def _finished_saving(state: Sequence[Observed], end: Exit) -> bool:
     return handled or _wrote_after(state, end.stopped_ms)
 
 
-def _wrote_after(state: Sequence[Observed], stopped_ms: float) -> bool:
+def _wrote_after(state: Sequence[ObservedFile], stopped_ms: float) -> bool:
     """Whether a writer survived SIGTERM. The exit status may be that of a shell or launcher."""
     return any(
         f.changed_ms > stopped_ms + (_SIGNAL_DELAY_MS if f.open_at(stopped_ms) else 0)
@@ -176,9 +179,9 @@ def _wrote_after(state: Sequence[Observed], stopped_ms: float) -> bool:
     )
 
 
-def _steps(state: Sequence[Observed]) -> list[set[Observed]]:
+def _steps(state: Sequence[ObservedFile]) -> list[set[ObservedFile]]:
     """Group entries such as `checkpoint-500/*` by step number, in the order they were written."""
-    steps: dict[int, set[Observed]] = {}
+    steps: dict[int, set[ObservedFile]] = {}
     for file in state:
         if numbers := _STEP.findall(file.entry.path + "/" * file.entry.directory):
             steps.setdefault(int("".join(numbers[-1])), set()).add(file)
@@ -186,13 +189,15 @@ def _steps(state: Sequence[Observed]) -> list[set[Observed]]:
     return [steps[n] for n in order]
 
 
-def _is_partial(step: set[Observed], earlier: Sequence[set[Observed]], is_recent: bool) -> bool:
+def _is_partial(
+    step: set[ObservedFile], earlier: Sequence[set[ObservedFile]], is_recent: bool
+) -> bool:
     """Return whether a step lacks files or bytes that all earlier steps have."""
 
-    def names(files: set[Observed]) -> Counter[str]:
+    def names(files: set[ObservedFile]) -> Counter[str]:
         return Counter(re.sub(r"\d+", "", f.entry.path) for f in files if f.entry.is_file)
 
-    def size(files: set[Observed]) -> int:
+    def size(files: set[ObservedFile]) -> int:
         return sum(file.entry.size for file in files)
 
     missing = reduce(and_, map(names, earlier)) - names(step)
@@ -207,5 +212,5 @@ def _is_partial(step: set[Observed], earlier: Sequence[set[Observed]], is_recent
     )
 
 
-def _paths(files: set[Observed]) -> str:
+def _paths(files: set[ObservedFile]) -> str:
     return abbreviated(sorted(repr(file.entry.path) for file in files))

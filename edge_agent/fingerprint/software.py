@@ -86,12 +86,12 @@ def _by_files(root: Path, places: tuple[tuple[str, str], ...]) -> Probe[str]:
         for path in sorted(root.glob(pattern), reverse=True):
             source = f"/{path.relative_to(root)}"
             try:
-                found = re.search(version, text(path), re.MULTILINE)
+                match = re.search(version, text(path), re.MULTILINE)
             except (OSError, UnicodeDecodeError) as error:
                 unreadable = NotFound(Absence.FAILED, str(error), source)
                 continue
-            if found:
-                return Found(found[1], source)
+            if match:
+                return Found(match[1], source)
             unreadable = NotFound(Absence.FAILED, "no version in the file", source)
     looked_at = ", ".join(f"/{pattern}" for pattern, _ in places)
     return unreadable or NotFound(Absence.ABSENT, "not installed", looked_at)

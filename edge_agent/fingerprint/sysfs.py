@@ -43,5 +43,5 @@ def id_list(ranges: str) -> tuple[int, ...]:
 
 def kib_fields(content: str) -> dict[str, int]:
     """Parse the `Name: 123 kB` lines of meminfo into KiB, ignoring a `Node 0 ` prefix."""
-    found = re.findall(r"^(?:Node \d+ )?([\w()]+):\s+(\d+) kB$", content, flags=re.MULTILINE)
-    return {name: int(kib) for name, kib in found}
+    matches = re.findall(r"^(?:Node \d+ )?([\w()]+):\s+(\d+) kB$", content, flags=re.MULTILINE)
+    return {name: int(kib) for name, kib in matches}

@@ -172,9 +172,9 @@ class RegionBlobs:
         try:
             await self._send(source, offset)
         except grpc.aio.AioRpcError as failure:
-            problem = error_from_rpc(failure)
-            expected = problem.metadata.get("expected_offset", "")
-            if problem.reason is not Reason.OFFSET_MISMATCH or not expected.isdigit():
+            last_error = error_from_rpc(failure)
+            expected = last_error.metadata.get("expected_offset", "")
+            if last_error.reason is not Reason.OFFSET_MISMATCH or not expected.isdigit():
                 raise
             await self._send(source, int(expected))
 
@@ -199,14 +199,14 @@ class RegionBlobs:
             try:
                 return await attempt()
             except grpc.aio.AioRpcError as failure:
-                problem = error_from_rpc(failure)
+                last_error = error_from_rpc(failure)
             except TimeoutError:
-                problem = error(
+                last_error = error(
                     Reason.DEADLINE_EXCEEDED, "The transfer from or to the region timed out."
                 )
-            if not (isinstance(problem, InfrastructureError) or problem.reason in _TRANSIENT):
-                raise problem
-            _log.info("blob service unavailable", error=problem.message, retry_in_s=backoff_s)
+            if not (isinstance(last_error, InfrastructureError) or last_error.reason in _TRANSIENT):
+                raise last_error
+            _log.info("blob service unavailable", error=last_error.message, retry_in_s=backoff_s)
             await asyncio.sleep(backoff_s * (0.5 + self._rng.random()))
             backoff_s = min(backoff_s * 2, MAX_BACKOFF_S)
 

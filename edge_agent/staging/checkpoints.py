@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from edge_agent.domain.events import RunKey, SavedCheckpoint, TakeSnapshot
-from edge_agent.domain.snapshot import Exit, Observed, Selection, SnapshotPolicy, is_log
+from edge_agent.domain.snapshot import Exit, ObservedFile, Selection, SnapshotPolicy, is_log
 from edge_agent.staging.blobs import RegionBlobs
 from edge_agent.staging.directories import Directories, RunDirectories
 from edge_agent.staging.observer import Observation, Observer
@@ -106,7 +106,7 @@ class Snapshotter:
         self._restored = restored = Restored.read(directories)
         self._borrowed = {entry.path for entry in restored.borrowed}
         self._observer = Observer(self._tree, (*restored.own, *restored.borrowed), clock)
-        self._digests: dict[Observed, FileRef] = {}
+        self._digests: dict[ObservedFile, FileRef] = {}
         self._uploaded = restored.own
         self._scans: asyncio.Queue[Observation] = asyncio.Queue(1)
         self._polling: asyncio.Task[None] | None = None
@@ -183,7 +183,7 @@ class Snapshotter:
             in_gang=request.command.nodes > 1,
         )
 
-    def _own(self, observation: Observation) -> list[Observed]:
+    def _own(self, observation: Observation) -> list[ObservedFile]:
         return [f for f in observation.files if f.changed_ms or f.entry.path not in self._borrowed]
 
     def _with_notice(self, end: Exit) -> Exit:
@@ -226,7 +226,7 @@ class Snapshotter:
             logs_only=all(is_log(entry.path) for entry in differences),
         )
 
-    def _hash(self, files: Sequence[Observed], max_bytes: int) -> tuple[FileRef, ...]:
+    def _hash(self, files: Sequence[ObservedFile], max_bytes: int) -> tuple[FileRef, ...]:
         """Return the entries with digests, reading only files that changed. Blocks."""
         if (size := tree_size(file.entry for file in files)) > max_bytes:
             raise RefusedError(f"the files have {size} bytes; resources.disk allows {max_bytes}")

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from edge_agent.domain.snapshot import Observed, is_log
+from edge_agent.domain.snapshot import ObservedFile, is_log
 from intertie.model.spec import FileRef
 from intertie.ports import Clock
 from intertie.tree.paths import open_parent
@@ -26,7 +26,7 @@ class Observation:
     """One scan. `skipped` has a message for each entry that cannot be saved."""
 
     at_ms: int
-    files: tuple[Observed, ...]
+    files: tuple[ObservedFile, ...]
     skipped: tuple[str, ...]
     removed_ms: int
 
@@ -38,7 +38,7 @@ class Observer:
         self._tree = tree
         self._restored = {_comparable(entry) for entry in restored}
         self._clock = clock
-        self._files: dict[str, Observed] = {}
+        self._files: dict[str, ObservedFile] = {}
         self._removed_ms = 0
         self._lock = threading.Lock()
 
@@ -53,9 +53,9 @@ class Observer:
             self._files = files
             return Observation(at_ms, tuple(files.values()), listing.skipped, self._removed_ms)
 
-    def _observe(self, entry: FileRef) -> Observed:
+    def _observe(self, entry: FileRef) -> ObservedFile:
         if _comparable(entry) in self._restored:
-            return Observed(entry=entry, changed_ms=0)
+            return ObservedFile(entry=entry, changed_ms=0)
         before = self._files.get(entry.path)
         was_open = before is not None and before.closed_ms == math.inf
         with open_parent(self._tree.root, entry.path) as (parent, name):
@@ -64,14 +64,14 @@ class Observer:
             if before and not was_open and (before.entry, before.changed_ms) == (entry, changed_ms):
                 return before
             if not entry.is_file or is_log(entry.path):
-                return Observed(entry=entry, changed_ms=changed_ms)
+                return ObservedFile(entry=entry, changed_ms=changed_ms)
             fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
         try:
             is_open, intact = _has_writer(fd), _is_intact(fd, entry)
         finally:
             os.close(fd)
         now_ms = self._clock.now().utc_ms + 1  # rounded up
-        observation = Observed(entry=entry, changed_ms=changed_ms, intact=intact)
+        observation = ObservedFile(entry=entry, changed_ms=changed_ms, intact=intact)
         if before is not None and was_open:
             closed_ms = math.inf if is_open else now_ms
             return changed(observation, opened_ms=before.opened_ms, closed_ms=closed_ms)

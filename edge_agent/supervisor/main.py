@@ -52,7 +52,7 @@ class Options(NamedTuple):
 
 def main(arguments: list[str]) -> int:
     """Run a supervisor until it receives SIGTERM or SIGINT. Return the exit status."""
-    options = _options(arguments)
+    options = _parse_options(arguments)
     if options is None:
         sys.stderr.write(USAGE)
         return EXIT_USAGE
@@ -65,7 +65,7 @@ def main(arguments: list[str]) -> int:
     if lock is None:
         log("directory_locked", directory=directory)
         return EXIT_LOCKED
-    name = _claim(node)
+    name = _lock_node_name(node)
     if name is None:
         other = launch.find_running(node)
         if other is None or other.state_dir == directory:  # The previous watchdog is exiting.
@@ -87,7 +87,7 @@ def main(arguments: list[str]) -> int:
     status = fork_supervisor(backend, t_kill_ms)
     if status is not None:
         return status
-    table = _recovered_table(journal, backend, t_kill_ms)
+    table = _recover_table(journal, backend, t_kill_ms)
     socket_path = os.path.join(directory, protocol.SOCKET_NAME)
     features = (
         (*protocol.FEATURES, protocol.OWN_MOUNTS) if mounts.are_supported() else protocol.FEATURES
@@ -102,7 +102,7 @@ def main(arguments: list[str]) -> int:
     return 0
 
 
-def _recovered_table(journal: Journal, backend: Backend | None, t_kill_ms: int) -> RunTable:
+def _recover_table(journal: Journal, backend: Backend | None, t_kill_ms: int) -> RunTable:
     state = journal.load()
     runs, lost = recover(state.runs, backend, clock=linux.boot_ns, t_kill_ms=t_kill_ms)
     table = RunTable(linux.boot_id(), t_kill_ms=t_kill_ms, runs=tuple(runs), fences=state.fences)
@@ -132,7 +132,7 @@ def _raise_open_files() -> int:
     return max(soft, TASK_OPEN_FILES)
 
 
-def _options(arguments: list[str]) -> Options | None:
+def _parse_options(arguments: list[str]) -> Options | None:
     values = {"--cgroup": "auto", "--t-kill-ms": str(T_KILL_MS), "--node": "-"}
     if len(arguments) % 2 != 1 or arguments[0].startswith("-"):
         return None
@@ -150,7 +150,7 @@ def _options(arguments: list[str]) -> Options | None:
     )
 
 
-def _claim(node: str) -> socket.socket | None:
+def _lock_node_name(node: str) -> socket.socket | None:
     """Lock the node's name until the supervisor and watchdog exit. Return None if it is taken.
 
     The lock is an abstract socket (unix(7)), so it does not depend on the state directory.

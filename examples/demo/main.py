@@ -70,10 +70,10 @@ def _plan_file(examples: Path) -> Path:
     return path
 
 
-def _with_debug_hint(problem: IntertieError, cluster: Cluster, *, keep: bool) -> IntertieError:
+def _with_debug_hint(exc: IntertieError, cluster: Cluster, *, keep: bool) -> IntertieError:
     """Return the error with debugging hints added to its remedy."""
     root = cluster.layout.root
     left = f"run intertie dev status --state {root}" if keep else "run the demo again with --keep"
     look = f"The process logs are in {root}/*/log.jsonl. To inspect the cluster, {left}."
-    remedy = f"{problem.remedy} {look}".strip()
-    return error(problem.reason, problem.message, remedy=remedy, metadata=dict(problem.metadata))
+    remedy = f"{exc.remedy} {look}".strip()
+    return error(exc.reason, exc.message, remedy=remedy, metadata=dict(exc.metadata))

@@ -117,7 +117,11 @@ def _batches(keys: Iterable[str]) -> list[tuple[str, ...]]:
 
 
 def make_sweepers(
-    config: Config, commit_loop: CommitLoop, blobs: BlobStore, let_go: ReleaseBlob, clock: Clock
+    config: Config,
+    commit_loop: CommitLoop,
+    blobs: BlobStore,
+    release_blob: ReleaseBlob,
+    clock: Clock,
 ) -> tuple[Sweeper, ...]:
     """Create the sweepers, not started. `release_blob` decides if a blob can be deleted."""
     collector = BlobCollector(
@@ -125,7 +129,7 @@ def make_sweepers(
         clock,
         upload_ms=config.blob.upload_timeout,
         keep_ms=config.blob.retention,
-        release_blob=let_go,
+        release_blob=release_blob,
     )
     return (
         Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),

@@ -3,7 +3,7 @@
 from intertie.values import Value
 
 MAX_GRANT_MS = 24 * 3_600_000
-"""The most run time that a grant may cover in advance."""
+"""The maximum run time that a grant may cover in advance."""
 
 
 class Timing(Value, frozen=True, kw_only=True):

@@ -132,7 +132,7 @@ class BlobAccess:
 
     # --- garbage collection ----------------------------------------------------------------------
 
-    async def let_go(self, sha256: str, before_utc_ms: int) -> bool:
+    async def try_release(self, sha256: str, before_utc_ms: int) -> bool:
         """Delete ownership rows last used before the cutoff. The caller must hold the blob's lock.
 
         Returns:

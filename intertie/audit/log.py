@@ -48,12 +48,12 @@ class AuditLog:
     async def read(self, after: int = 0) -> AsyncIterator[AuditEntry]:
         """Yield the entries after a sequence number, in order."""
         while True:
-            found = await self.store.events(AUDIT, after, limit=PAGE)
-            for event in found:
+            events = await self.store.events(AUDIT, after, limit=PAGE)
+            for event in events:
                 yield changed(_read(event.body), seq=event.seq)
-            if len(found) < PAGE:
+            if len(events) < PAGE:
                 return
-            after = found[-1].seq
+            after = events[-1].seq
 
     async def _write_waiting(self) -> None:
         while self._waiting:

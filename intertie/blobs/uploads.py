@@ -55,7 +55,11 @@ class UploadDirectory:
         self._track(name, 0)
 
     def append(self, name: str, offset: int, data: bytes) -> int:
-        """Append data and return the new length. `offset` must equal the current length."""
+        """Append data and return the new length. `offset` must equal the current length.
+
+        Raises:
+            IntertieError: OFFSET_MISMATCH if the offset differs or the upload was discarded.
+        """
         try:
             fd = _open(self.path(name), os.O_APPEND)
         except FileNotFoundError:

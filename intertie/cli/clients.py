@@ -153,9 +153,9 @@ def _timeouts(ctx: typer.Context) -> Timeouts:
 def _retry_notifier() -> OnRetry:
     reported: set[str] = set()
 
-    def notify(problem: IntertieError) -> None:
-        if problem.reason not in reported:
-            reported.add(problem.reason)
-            print_notice(f"notice: {problem.message.rstrip('.')}; retrying.")
+    def notify(exc: IntertieError) -> None:
+        if exc.reason not in reported:
+            reported.add(exc.reason)
+            print_notice(f"notice: {exc.message.rstrip('.')}; retrying.")
 
     return notify

@@ -7,37 +7,37 @@ from intertie.cli.printing import print_notice
 from intertie.errors import IntertieError, Reason
 
 
-def print_error(problem: IntertieError, context: str = "") -> int:
+def print_error(exc: IntertieError, context: str = "") -> int:
     """Print an error and its remedy to stderr, and return the exit code.
 
     Args:
-        problem: The error.
+        exc: The error.
         context: Name of the context in use. Mentioned if permission was denied.
     """
-    print_notice(f"error: {problem.message}")
-    remedy = problem.remedy
-    if context and problem.reason is Reason.PERMISSION_DENIED:
+    print_notice(f"error: {exc.message}")
+    remedy = exc.remedy
+    if context and exc.reason is Reason.PERMISSION_DENIED:
         remedy += (
             f" The current context is {context!r}. To use another, run `intertie --context NAME "
             "...` (see intertie context list)."
         )
     if remedy:
         print_notice(f"remedy: {remedy.strip()}")
-    return problem.entry.exit
+    return exc.entry.exit
 
 
 def print_internal_error(
-    kind: type[BaseException], problem: BaseException, _: TracebackType | None
+    kind: type[BaseException], exc: BaseException, _: TracebackType | None
 ) -> None:
     """Print an unexpected exception without a traceback, for `sys.excepthook`."""
-    print_notice(f"error: internal error: {kind.__name__}: {problem}")
+    print_notice(f"error: internal error: {kind.__name__}: {exc}")
     print_notice(
         "remedy: Run the command again as `intertie --traceback ...` and report the output."
     )
 
 
 def print_traceback(
-    kind: type[BaseException], problem: BaseException, stack: TracebackType | None
+    kind: type[BaseException], exc: BaseException, stack: TracebackType | None
 ) -> None:
     """Print a traceback with its messages escaped, for `sys.excepthook`."""
-    print_notice("".join(traceback.format_exception(kind, problem, stack)).rstrip())
+    print_notice("".join(traceback.format_exception(kind, exc, stack)).rstrip())

@@ -310,7 +310,7 @@ def describe(
             f"agent-{n}": Agent(Ports(0, ports.take()), JURISDICTION) for n in range(1, agents + 1)
         }
         return Description(
-            etcd=ports.three(),
+            etcd=ports.take_etcd_ports(),
             federation=ports.pair(),
             regions={
                 "region": Region(REGION, JURISDICTION, ports.pair(), members, join=ports.take())
@@ -330,7 +330,7 @@ def describe_plan(
         shared = _shared(ports, replicas, postgres=postgres)
         names = ["federation", *shared["standbys"]]
         return Description(
-            etcd=ports.three(),
+            etcd=ports.take_etcd_ports(),
             federation=ports.pair(),
             regions={region.id: _planned(region, plan, names, ports) for region in plan.region},
             near=plan.federation,
@@ -372,7 +372,7 @@ def _shared(ports: "_PortAllocator", replicas: int, *, postgres: bool) -> dict[s
         "standbys": {name: ports.pair() for name in standbys},
         "standby_joins": {name: ports.take() for name in standbys},
         "postgres": ports.take() if postgres else 0,
-        "etcd_others": {f"etcd-{n}": ports.three() for n in members},
+        "etcd_others": {f"etcd-{n}": ports.take_etcd_ports() for n in members},
     }
 
 
@@ -428,7 +428,7 @@ class _PortAllocator:
         """Allocate the gRPC and telemetry ports of a process."""
         return Ports(self.take(), self.take())
 
-    def three(self) -> tuple[int, int, int]:
+    def take_etcd_ports(self) -> tuple[int, int, int]:
         """Allocate the three ports of an etcd member."""
         return self.take(), self.take(), self.take()
 

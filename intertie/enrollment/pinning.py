@@ -63,7 +63,11 @@ def find_pinned_root(chain: list[x509.Certificate], pin: str, target: str) -> Pi
 
 
 def split_target(target: str) -> tuple[str, int]:
-    """Split `host:port` or `[address]:port` into host and port."""
+    """Split `host:port` or `[address]:port` into host and port.
+
+    Raises:
+        IntertieError: INVALID_FIELD if the target has another form.
+    """
     host, colon, port = target.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     if not colon or not host or not port.isdigit() or not 0 < int(port) < 65_536:

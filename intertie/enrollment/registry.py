@@ -244,7 +244,11 @@ class Registry:
         raise _contention_error(str(caller))
 
     async def rebind(self, issuance: Issuance) -> Issuance:
-        """Bind a name to a new key. The caller must have verified the member's identity."""
+        """Bind a name to a new key. The caller must have verified the member's identity.
+
+        Raises:
+            IntertieError: STORE_UNAVAILABLE if concurrent changes prevent the write.
+        """
         name = _identity_key(issuance.subject)
         for _ in range(MAX_ATTEMPTS):
             entry = await self._ledger.get(name)

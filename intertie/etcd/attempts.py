@@ -116,8 +116,8 @@ class Attempts:
         return max(_MIN_TIMEOUT_S, min(self._limits.attempt_s, remaining_s))
 
     def _may_repeat(self, exc: BaseException) -> bool:
-        harmless = self._repeatable or not self._maybe_applied
-        return isinstance(exc, EtcdUnavailableError) and harmless and not self._cluster.closed
+        is_safe = self._repeatable or not self._maybe_applied
+        return isinstance(exc, EtcdUnavailableError) and is_safe and not self._cluster.closed
 
     def _error(self, cause: str) -> EtcdUnavailableError:
         kind = OutcomeUnknownError if self._maybe_applied else EtcdUnavailableError

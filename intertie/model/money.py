@@ -50,7 +50,11 @@ class Money(Value, frozen=True, order=True):
 
     @classmethod
     def parse(cls, currency: str, text: str) -> Self:
-        """Parse a decimal number with at most nine decimal places, such as `12.345`."""
+        """Parse a decimal number with at most nine decimal places, such as `12.345`.
+
+        Raises:
+            IntertieError: INVALID_FIELD if the amount is invalid.
+        """
         if re.fullmatch(r"-?(?:0|[1-9][0-9]{0,18})(?:\.[0-9]{1,9})?", text) is None:
             raise invalid(
                 "amount", f"{text[:40]!r} is not a number with at most nine decimal places"

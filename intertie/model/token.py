@@ -41,7 +41,11 @@ class Token(Value, frozen=True, order=True):
 
     @classmethod
     def parse(cls, text: str, field: str = "token") -> Self:
-        """Parse `generation-n.sub`."""
+        """Parse `generation-n.sub`.
+
+        Raises:
+            IntertieError: INVALID_FIELD if the text has another form.
+        """
         head, _, sub = text.partition(".")
         generation, _, n = head.partition("-")
         parts = (generation, n, sub)

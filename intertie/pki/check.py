@@ -47,7 +47,11 @@ class PeerCheck:
         return result
 
     def revalidate(self, identity: Identity, now: Now) -> None:
-        """Check only the validity period and the ban list. Takes about a microsecond."""
+        """Check only the validity period and the ban list. Takes about a microsecond.
+
+        Raises:
+            IntertieError: CERTIFICATE_EXPIRED, BANNED, or CLOCK_SKEW if it is not valid yet.
+        """
         if now.utc_ms >= identity.not_after_ms:
             raise error(
                 Reason.CERTIFICATE_EXPIRED,

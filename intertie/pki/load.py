@@ -109,7 +109,11 @@ def load(path: Path, federation: str) -> Credentials:
 
 
 def load_tls_key(path: Path, pem: bytes) -> ec.EllipticCurvePrivateKey:
-    """Parse a P-256 key read from `path`."""
+    """Parse a P-256 key read from `path`.
+
+    Raises:
+        IntertieError: CONFIG_INVALID if the data is not such a key.
+    """
     try:
         key = serialization.load_pem_private_key(pem, password=None)
     except (ValueError, TypeError) as exc:

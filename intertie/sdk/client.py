@@ -286,8 +286,8 @@ class Client(ServiceClient):
         passed: set[object] = set()
         errors: dict[int, IntertieError] = {}
         for i, spec in enumerate(specs):
-            want = constraints_of(spec)
-            if want in passed:
+            constraints = constraints_of(spec)
+            if constraints in passed:
                 continue
             try:
                 await self._check_residency(spec)
@@ -296,7 +296,7 @@ class Client(ServiceClient):
                     raise
                 errors[i] = exc
             else:
-                passed.add(want)
+                passed.add(constraints)
         return errors
 
     # --- tasks -----------------------------------------------------------------------------------
@@ -494,7 +494,11 @@ class Client(ServiceClient):
         timeout_s: float | None = None,
         on_task: OnTask | None = None,
     ) -> dict[str, Task]:
-        """Wait for several tasks, as `wait` does, and return them by full name."""
+        """Wait for several tasks, as `wait` does, and return them by full name.
+
+        Raises:
+            IntertieError: DEADLINE_EXCEEDED after `timeout_s`. The tasks keep running.
+        """
         try:
             async with asyncio.timeout(timeout_s):
                 return await wait_all(self.connection, self._parent, names, on_task)

@@ -79,12 +79,12 @@ class Timeouts:
     stream_s: float = 300.0
 
 
-def is_unavailable(problem: BaseException) -> bool:
+def is_unavailable(exc: BaseException) -> bool:
     """Return whether a retry may succeed. An untrusted server certificate is not retryable."""
     return (
-        isinstance(problem, IntertieError)
-        and problem.entry.code == "UNAVAILABLE"
-        and not any(fragment in problem.message for fragment in _UNTRUSTED)
+        isinstance(exc, IntertieError)
+        and exc.entry.code == "UNAVAILABLE"
+        and not any(fragment in exc.message for fragment in _UNTRUSTED)
     )
 
 
@@ -252,6 +252,6 @@ class Connection:
         return self._channels.stub(self.endpoint.target, self.endpoint.server_name, stub_class)
 
     def _before_retry(self, state: RetryCallState) -> None:
-        problem = state.outcome.exception() if state.outcome is not None else None
-        if self._on_retry is not None and isinstance(problem, IntertieError):
-            self._on_retry(problem)
+        exc = state.outcome.exception() if state.outcome is not None else None
+        if self._on_retry is not None and isinstance(exc, IntertieError):
+            self._on_retry(exc)

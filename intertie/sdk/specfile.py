@@ -152,8 +152,8 @@ def _wrap_shell_command(run: Node | None) -> None:
 def _with_override(root: Node, path: str, value: Node) -> Node:
     """Return the tree with `value` set at `path`, creating missing parents."""
     steps = re.findall(r"([^.\[\]]+)|\[(\d+)\]", path)
-    spelled = "".join(f".{name}" if name else f"[{index}]" for name, index in steps)
-    if not steps or spelled.removeprefix(".") != path:
+    field_path = "".join(f".{name}" if name else f"[{index}]" for name, index in steps)
+    if not steps or field_path.removeprefix(".") != path:
         raise invalid(path, "is not a valid field path", remedy="Use a path such as resources.cpu.")
     return _put(root, steps, value, path)
 

@@ -8,7 +8,7 @@ from intertie.ports import FencedError, StoreUnavailableError
 from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 
-EVERY_S = 3_600.0
+DEFAULT_INTERVAL_S = 3_600.0
 POLL_S = 1.0
 """How often to check whether sweeping is allowed."""
 
@@ -27,11 +27,11 @@ class Sweeper:
         every_s: Seconds between runs.
     """
 
-    def __init__(self, name: str, sweep: Sweep, every_s: float = EVERY_S) -> None:
-        assert every_s > 0, "the interval must be positive"
+    def __init__(self, name: str, sweep: Sweep, interval_s: float = DEFAULT_INTERVAL_S) -> None:
+        assert interval_s > 0, "the interval must be positive"
         self._name = name
         self._sweep = sweep
-        self._every_s = every_s
+        self._interval_s = interval_s
         self._task: asyncio.Task[None] | None = None
 
     def start(self, is_allowed: Callable[[], bool] = lambda: True) -> None:
@@ -59,4 +59,4 @@ class Sweeper:
             else:
                 if deleted:
                     _log.info("swept", sweep=self._name, count=deleted)
-            await asyncio.sleep(self._every_s)
+            await asyncio.sleep(self._interval_s)

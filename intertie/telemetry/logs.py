@@ -110,8 +110,8 @@ class _LazyLogger:
 def redact_secrets(_logger: WrappedLogger, _name: str, event: EventDict) -> EventDict:
     """Redact values whose field name or content looks like a secret."""
     for key, value in event.items():
-        named = any(part in key.lower() for part in SECRET_PARTS)
-        if named or (isinstance(value, str) and _looks_secret(value)):
+        is_secret_key = any(part in key.lower() for part in SECRET_PARTS)
+        if is_secret_key or (isinstance(value, str) and _looks_secret(value)):
             event[key] = REDACTED
     return event
 

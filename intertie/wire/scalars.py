@@ -1,6 +1,6 @@
 """Convert between milliseconds and protobuf's Duration and Timestamp.
 
-Durations are never rounded: negative, out-of-range and sub-millisecond values are rejected.
+Durations are never rounded: negative, out-of-range and sub-millisecond values raise FieldError.
 Timestamps are truncated to milliseconds.
 """
 

@@ -62,10 +62,10 @@ class CheckpointRelay:
             try:
                 await self._copy(task, sha256)
             except grpc.aio.AioRpcError as failure:
-                problem = error_from_rpc(failure)
-                if problem.reason not in _UNOBTAINABLE:
-                    raise problem from None
-                _log.info("checkpoint blob not relayed", task=task, error=problem.message)
+                last_error = error_from_rpc(failure)
+                if last_error.reason not in _UNOBTAINABLE:
+                    raise last_error from None
+                _log.info("checkpoint blob not relayed", task=task, error=last_error.message)
             else:
                 return True
         return False
@@ -131,7 +131,7 @@ class BlobSource:
         await cancel_and_wait(*self._fetching.values())
 
     async def _fetch(self, sha256: str) -> None:
-        problem = error(
+        last_error = error(
             Reason.NOT_FOUND,
             f"The region has no blob {sha256} and is not part of a federation.",
             remedy="Upload it first.",
@@ -141,16 +141,16 @@ class BlobSource:
             try:
                 await self._copy(stub, sha256)
             except grpc.aio.AioRpcError as failure:
-                problem = error_from_rpc(failure)
+                last_error = error_from_rpc(failure)
             except IntertieError as exc:
-                problem = exc
+                last_error = exc
             else:
                 return
         for peer, url in self._peers.items():
             if await self._copy_from_peer(peer, url, sha256):
                 return
         if self._relay is None or not await self._relay.fetch(sha256):
-            raise problem
+            raise last_error
 
     async def _copy(self, stub: BlobServiceStub, sha256: str) -> None:
         stats = await stub.StatBlobs(pb.StatBlobsRequest(sha256=[sha256]))

@@ -22,7 +22,7 @@ from intertie.residency.parser import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import PolicyReceived
-from regional.domain.rows import ONLY, POLICY
+from regional.domain.rows import POLICY, SINGLETON_KEY
 from regional.domain.runs.run import RegionRun
 
 
@@ -59,7 +59,7 @@ class Egress:
         )
 
     def _policy(self) -> Policy:
-        row = self._commit_loop.runtime.view.get(POLICY, ONLY)
+        row = self._commit_loop.runtime.view.get(POLICY, SINGLETON_KEY)
         return decode_policy(row.body) if isinstance(row, KnownPolicy) else EMPTY_POLICY
 
 

@@ -172,12 +172,12 @@ class FederationClient:
             backoff_s = min(backoff_s, MAX_BACKOFF_S)
             await asyncio.sleep(jittered_s(backoff_s, self._deps.rng))
 
-    def _log_end(self, problem: IntertieError) -> None:
+    def _log_end(self, exc: IntertieError) -> None:
         """Log why a session ended. The same error on consecutive attempts is logged once."""
-        ending = (self._number, str(problem))
+        ending = (self._number, str(exc))
         if ending != self._last_logged:
-            log = _log.error if problem.reason is Reason.SESSION_TAKEN else _log.warning
-            log("federation session ended", target=self._target, error=str(problem))
+            log = _log.error if exc.reason is Reason.SESSION_TAKEN else _log.warning
+            log("federation session ended", target=self._target, error=str(exc))
         self._last_logged = ending
 
     async def _attach(self) -> None:

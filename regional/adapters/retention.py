@@ -81,7 +81,7 @@ class BlobReferences:
         self._scanned_cutoff_ms = -1
         self._needed: frozenset[bytes] = frozenset()
 
-    async def let_go(self, sha256: str, before_utc_ms: int) -> bool:
+    async def try_release(self, sha256: str, before_utc_ms: int) -> bool:
         """Return whether a blob is unneeded and unused since the cutoff. Hold the blob's lock."""
         if before_utc_ms != self._scanned_cutoff_ms:
             self._needed = await self._all_needed()
@@ -132,7 +132,7 @@ def make_sweepers(
         clock,
         upload_ms=config.blob.upload_timeout,
         keep_ms=config.blob.retention,
-        release_blob=BlobReferences(commit_loop.store, blobs).let_go,
+        release_blob=BlobReferences(commit_loop.store, blobs).try_release,
     )
     return (
         Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),

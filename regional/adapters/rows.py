@@ -12,7 +12,7 @@ from regional.domain.nodes.leases import LeaseDuration
 from regional.domain.nodes.pool import NodeRecord
 from regional.domain.nodes.quarantine import Quarantined
 from regional.domain.nodes.removal import Removed
-from regional.domain.restore.status import Awaited, RestoreMarker
+from regional.domain.restore.status import AwaitedNode, RestoreMarker
 from regional.domain.rows import (
     AWAITED,
     DONE,
@@ -49,7 +49,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     HIGH_WATER: decoder(HighWater),
     LEADER: decoder(Leader),
     RESTORED: decoder(RestoreMarker),
-    AWAITED: decoder(Awaited),
+    AWAITED: decoder(AwaitedNode),
     METERED: decoder(NodeRecord),
     LEASED: decoder(LeaseDuration),
 }

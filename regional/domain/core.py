@@ -74,7 +74,7 @@ from regional.domain.nodes.removal import NodeRemoval, Removed
 from regional.domain.operator import RunRequests
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.reconciler import RestoreReconciler
-from regional.domain.restore.status import Awaited, RestoreMarker, RestoreStatus
+from regional.domain.restore.status import AwaitedNode, RestoreMarker, RestoreStatus
 from regional.domain.rows import RUN, UNFENCED
 from regional.domain.runs.budgets import BudgetTimers
 from regional.domain.runs.completion import RunCompletion
@@ -406,7 +406,7 @@ class RegionCore:
                 self.quarantine.load(value)
             case HighWater() | Leader():
                 self.session.load(value)
-            case RestoreMarker() | Awaited():
+            case RestoreMarker() | AwaitedNode():
                 self.restore.load(value)
             case Lending() | Reclaim() | Quantity():
                 self.lender.load(value)

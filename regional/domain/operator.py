@@ -73,9 +73,9 @@ class RunRequests:
             return
         assert run.key == request.run, "an adjustment applies to the run of its record"
         original = records.parse_record(request.original)
-        problem = adjustment_error(run, original, request.quantity, self.effects.now.utc_ms)
-        if problem is not None:
-            self.effects.fail(request, problem)
+        rejection = adjustment_error(run, original, request.quantity, self.effects.now.utc_ms)
+        if rejection is not None:
+            self.effects.fail(request, rejection)
             return
         body = records.adjustment(
             request.original, n=request.n, quantity=request.quantity, reason=request.reason

@@ -2,8 +2,8 @@
 
 SHARD = 0
 """A region keeps all of its state in one shard."""
-ONLY = "only"
-"""The key of a kind that has a single row."""
+SINGLETON_KEY = "only"
+"""The row key for kinds that have only one row."""
 
 RUN = "run"
 """One rank of a run that is active, or whose end the federation has not acknowledged."""

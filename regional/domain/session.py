@@ -17,7 +17,7 @@ from intertie.values import Value
 from regional.domain.effects import Alarm, CloseFederationSession, EffectBuffer, ToFederation
 from regional.domain.events import FederationConnected, FederationDisconnected, RenewalSent
 from regional.domain.restore.status import RestoreStatus
-from regional.domain.rows import HIGH_WATER, LEADER, ONLY, SHARD
+from regional.domain.rows import HIGH_WATER, LEADER, SHARD, SINGLETON_KEY
 from regional.domain.runs.gangs import build_update, inventory_entry
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
@@ -118,7 +118,7 @@ class FederationSession:
             return False
         if newest is None or leader.is_after(newest):
             self._leader = leader
-            self.effects.emit(Write(SHARD, LEADER, ONLY, leader))
+            self.effects.emit(Write(SHARD, LEADER, SINGLETON_KEY, leader))
         return True
 
     def send(self, message: FromRegion) -> None:
@@ -187,7 +187,7 @@ class FederationSession:
         """Store the mark for the next hello, where it lets the federation detect a restore."""
         if mark is not None and (self.high_water is None or mark.is_newer_than(self.high_water)):
             self.high_water = mark
-            self.effects.emit(Write(SHARD, HIGH_WATER, ONLY, mark))
+            self.effects.emit(Write(SHARD, HIGH_WATER, SINGLETON_KEY, mark))
 
     # --- summaries -------------------------------------------------------------------------------
 

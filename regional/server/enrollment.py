@@ -141,8 +141,8 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     async def CreateNodeToken(
         self, request: pb.CreateNodeTokenRequest, context: Context
     ) -> join_pb2.JoinToken:
-        enrollment, who = self._enrollment, str(caller())
-        request_key = f"{who}\n{request.request_id}" if request.request_id else ""
+        enrollment, creator = self._enrollment, str(caller())
+        request_key = f"{creator}\n{request.request_id}" if request.request_id else ""
         region = enrollment.site.region
         join_string = new_join_string(
             Purpose.NODE, enrollment.pin, enrollment.ids, region=region, request=request_key
@@ -154,7 +154,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 purpose=Purpose.NODE,
                 secret_sha256=hash_secret(join_string.secret),
                 subject=str(enrollment.node(request.node)) if request.node else "",
-                creator=who,
+                creator=creator,
                 created_ms=now_ms,
                 expires_ms=now_ms + token_ttl_ms(request.ttl, HOUR_MS),
                 max_uses=request.max_uses or 1,
@@ -162,7 +162,7 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 pre_approved=True,
             )
         )
-        _log.info("node token created", token=token.id, uses=token.max_uses, by=who)
+        _log.info("node token created", token=token.id, uses=token.max_uses, by=creator)
         message = token_to_pb(token, revealed=join_string.reveal())
         message.endpoints.extend(enrollment.site.join_endpoints)
         return message

@@ -15,7 +15,7 @@ from regional.domain.events import EvictRun, LogReplayed, RemoveNode
 from regional.domain.nodes.removal import Removed
 from regional.domain.restore.replay import LogReplay
 from regional.domain.restore.status import RestoreMarker
-from regional.domain.rows import ONLY, REMOVED, RESTORED
+from regional.domain.rows import REMOVED, RESTORED, SINGLETON_KEY
 from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]
@@ -25,7 +25,7 @@ Rows = Mapping[tuple[str, str], object]
 def _restore(world: SingleRegion, backup: Rows) -> list[bytes]:
     """Restart the region from a backup, disconnected. Return the newer metering records."""
     pending = {key: body for key, body in world.region_rows.items() if key[0] == "pending"}
-    world.region_rows = {**backup, (RESTORED, ONLY): RestoreMarker()}
+    world.region_rows = {**backup, (RESTORED, SINGLETON_KEY): RestoreMarker()}
     world.restart_region(connect=False)
     return [body for key, body in pending.items() if key not in backup and isinstance(body, bytes)]
 
@@ -97,7 +97,7 @@ def test_runs_that_ended_after_the_backup_do_not_restart(
     world.run(60_000)
     assert _started(world) == started
     assert {task.id: world.task(task.id).state for task in tasks} == ended
-    assert (RESTORED, ONLY) not in world.region_rows
+    assert (RESTORED, SINGLETON_KEY) not in world.region_rows
     ends = [json.loads(body) for body in since] + world.records("run_end")
     names = [end["task"] for end in ends if end["kind"] == "run_end"]
     assert len(names) == len(set(names)), "each run has one end"

@@ -107,7 +107,7 @@ def _rows(definition: Mapping[str, Any], path: str) -> Iterator[str]:
     for name, field in definition["properties"].items():
         full = f"{path}.{name}" if path else name
         meaning = _meaning(field, full)
-        default = "required" if name in required else _default(field)
+        default = "required" if name in required else _default(name, field)
         yield f"| `{name}` | {_value(field)} | {default} | {meaning} |"
 
 
@@ -120,11 +120,11 @@ def _meaning(field: Mapping[str, Any], full: str) -> str:
     return text
 
 
-def _default(field: Mapping[str, Any]) -> str:
+def _default(name: str, field: Mapping[str, Any]) -> str:
     default = field.get("default")
     if default is None or default is False or default in (0, "0s", "0B", "0"):
         return ""
-    return f"`{default}`"
+    return f"`{default:#o}`" if name == "mode" else f"`{default}`"
 
 
 def _value(field: Mapping[str, Any]) -> str:

@@ -150,7 +150,7 @@ class RegionSession:
     def _next_delay(self, delay_s: float) -> float:
         taken = self.last_error is not None and self.last_error.reason is Reason.SESSION_TAKEN
         if taken:
-            _log.error("ALARM: another agent has this node's id", error=str(self.last_error))
+            _log.error("ALARM: another agent has this node's ID", error=str(self.last_error))
         elif self.last_error is not None and self.last_error.reason is Reason.CONFIG_INVALID:
             _log.error(
                 "ALARM: the configuration is incompatible with the region",

@@ -52,7 +52,7 @@ async def start_generation(
     Args:
         store: The restored store.
         clock: Timestamps the generation.
-        by: The user who restores.
+        by: Name of the user who runs the restore.
         reason: Recorded with the generation.
         high_water: The mark saved in etcd. The new generation exceeds it, because the backup may
             predate earlier restores.

@@ -102,7 +102,7 @@ def identity_error(record: RegionRecord | None, hello: RegionHello) -> IntertieE
     if record.log_vkeys and hello.log_vkey not in ("", *record.log_vkeys):
         return error(
             Reason.PERMISSION_DENIED,
-            f"{hello.region} presents another log key than it had.",
+            f"{hello.region} presents a different log key than before.",
             remedy="Restore the region's log key. A new log under the same name is a fork.",
             metadata={"region": hello.region},
         )

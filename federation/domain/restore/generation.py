@@ -51,7 +51,8 @@ def next_generation(
         now_ms: The current time (UTC).
         by: The operator.
         reason: The operator's reason.
-        published: The mark in etcd. The result is higher than this too, so no epoch is reused (I5).
+        published: The mark in etcd. The result is higher than this too, so no epoch is reused
+            (docs/safety.md, I5).
     """
     number = max((before or Generation()).number, published.generation if published else 0) + 1
     return Generation(number=number, mark_ms=now_ms, since_ms=now_ms, by=by, reason=reason)

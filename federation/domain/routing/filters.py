@@ -26,10 +26,10 @@ from intertie.values import Value
 
 ASSUMED_DOWN = "one that is assumed to be down"
 UNMEASURED = "no measurement"
-NOT_ADMITTED = "(estimated; only `latency.allow_estimated` admits it)"
+ESTIMATE_NOT_ALLOWED = "(estimated; requires `latency.allow_estimated`)"
 
 
-class Subject(Value, frozen=True):
+class FilterInput(Value, frozen=True):
     """A region and a class to check. If no node fits, `variant` is -1 and `node` is None."""
 
     scheduling_class: SchedulingClass
@@ -51,17 +51,17 @@ class Filter(Value, frozen=True, gc=True):
     """
 
     name: str
-    evaluate: Callable[[Subject], tuple[str, str, bool]]
+    evaluate: Callable[[FilterInput], tuple[str, str, bool]]
     reason: WaitReason
 
-    def check(self, subject: Subject) -> Check:
+    def check(self, subject: FilterInput) -> Check:
         """Run the filter."""
         assert (subject.node is None) == (subject.variant < 0), "a variant requires a node"
         need, have, passed = self.evaluate(subject)
         return Check(self.name, need, have, passed)
 
 
-def _state(s: Subject) -> tuple[str, str, bool]:
+def _state(s: FilterInput) -> tuple[str, str, bool]:
     if s.region in s.facts.down:
         return "an active region", ASSUMED_DOWN, False
     state = s.member.state
@@ -71,12 +71,12 @@ def _state(s: Subject) -> tuple[str, str, bool]:
     return "an active region", f"one that is {state.lower()}{why}", False
 
 
-def _reachable(s: Subject) -> tuple[str, str, bool]:
+def _reachable(s: FilterInput) -> tuple[str, str, bool]:
     member, facts = s.member, s.facts
     need = f"a summary younger than {facts.timing.summary_max_age_ms / 1000:g} s"
     if not member.session:
         unreachable_s = max(0, facts.now.boot_ns - member.last_seen_ns) // (1000 * NS_PER_MS)
-        return "a connection", f"been unreachable for {format_millis(unreachable_s * 1000)}", False
+        return "a connection", f"no connection for {format_millis(unreachable_s * 1000)}", False
     if member.summary is None:
         return need, "no summary yet", False
     age_ms = (facts.now.boot_ns - member.summary_ns) / NS_PER_MS
@@ -85,7 +85,7 @@ def _reachable(s: Subject) -> tuple[str, str, bool]:
     return need, f"{age_ms / 1000:.1f} s", age_ms <= facts.timing.summary_max_age_ms
 
 
-def _placement(s: Subject) -> tuple[str, str, bool]:
+def _placement(s: FilterInput) -> tuple[str, str, bool]:
     scheduling_class, need = s.scheduling_class, []
     if scheduling_class.only:
         need.append("one of " + ", ".join(scheduling_class.only))
@@ -98,7 +98,7 @@ def _placement(s: Subject) -> tuple[str, str, bool]:
     return " and ".join(need) or "any", have, passed
 
 
-def _residency(s: Subject) -> tuple[str, str, bool]:
+def _residency(s: FilterInput) -> tuple[str, str, bool]:
     within, not_within, need = s.scheduling_class.within, s.scheduling_class.not_within, []
     if within:
         need.append("within " + ", ".join(within))
@@ -115,18 +115,18 @@ def _residency(s: Subject) -> tuple[str, str, bool]:
     return " and ".join(need) or "any", have, ruling.allowed
 
 
-def _lending(s: Subject) -> tuple[str, str, bool]:
+def _lending(s: FilterInput) -> tuple[str, str, bool]:
     terms = s.member.summary.lending if s.member.summary is not None else None
-    need = f"a lender to {s.scheduling_class.kind}" + (
-        f" of {s.scheduling_class.project}" if s.scheduling_class.project else ""
+    need = f"an owner that lends to {s.scheduling_class.kind} tasks" + (
+        f" of project {s.scheduling_class.project}" if s.scheduling_class.project else ""
     )
     if terms is None:
-        return need, "lends to all", True
+        return need, "no lending restrictions", True
     rejection = lending_rejection(s.scheduling_class, terms)
-    return need, rejection or "lends to it", not rejection
+    return need, f"an owner that {rejection or 'lends to them'}", not rejection
 
 
-def _data(s: Subject) -> tuple[str, str, bool]:
+def _data(s: FilterInput) -> tuple[str, str, bool]:
     if not s.scheduling_class.inputs:
         return "no inputs", "-", True
     missing = unavailable_inputs(s.scheduling_class.inputs, s.region)
@@ -134,17 +134,17 @@ def _data(s: Subject) -> tuple[str, str, bool]:
     return ", ".join(item.name for item in s.scheduling_class.inputs), have, not missing
 
 
-def _capability(s: Subject) -> tuple[str, str, bool]:
+def _capability(s: FilterInput) -> tuple[str, str, bool]:
     requests = s.scheduling_class.requests
     if s.node is not None:
         have = "nodes that fit" if requests[s.variant].nodes > 1 else "a node that fits"
         return format_request(requests[s.variant]), have, True
     summary = s.member.summary
-    have = format_classes(summary.classes) if summary is not None else "not reported its nodes"
+    have = format_classes(summary.classes) if summary is not None else "no node summary yet"
     return format_request(requests[0]), have or "no nodes", False
 
 
-def _latency(s: Subject) -> tuple[str, str, bool]:
+def _latency(s: FilterInput) -> tuple[str, str, bool]:
     bound = s.scheduling_class.latency
     if bound is None:
         return "any", "-", True
@@ -155,23 +155,25 @@ def _latency(s: Subject) -> tuple[str, str, bool]:
     is_estimated = isinstance(rtt, Estimated)
     have = f"{rtt.p95_ms:.1f} ms"
     if is_estimated:
-        have += " (estimated)" if bound.allow_estimated else f" {NOT_ADMITTED}"
+        have += " (estimated)" if bound.allow_estimated else f" {ESTIMATE_NOT_ALLOWED}"
     passed = rtt.p95_ms <= bound.max_rtt and (bound.allow_estimated or not is_estimated)
     return need, have, passed
 
 
-def _budget(s: Subject) -> tuple[str, str, bool]:
+def _budget(s: FilterInput) -> tuple[str, str, bool]:
     total, per_hour = s.scheduling_class.total, s.scheduling_class.per_hour
     if total is None and per_hour is None:
         return "any", "-", True
-    bounds = [f"{m} {of}" for m, of in ((total, "in all"), (per_hour, "an hour")) if m is not None]
+    bounds = [
+        f"{m} {of}" for m, of in ((total, "in total"), (per_hour, "per hour")) if m is not None
+    ]
     need = "at most " + " and ".join(bounds)
     request = s.scheduling_class.requests[max(s.variant, 0)]
     run_ms = estimate_time(s.scheduling_class, s.region, s.node, s.facts).run_ms
     price = quote(request, s.facts.prices.of(s.region), run_ms)
     if price.total is None or price.per_hour is None:
         return need, "no price list", False
-    have = f"{price.total} in all, {price.per_hour} an hour"
+    have = f"{price.total} in total, {price.per_hour} per hour"
     return need, have, within_budget(s.scheduling_class, price)
 
 
@@ -200,7 +202,7 @@ def _covers(bound: Money | None, price: Money) -> bool:
     return bound.currency == price.currency and price.total_nanos <= bound.total_nanos
 
 
-def _deadline(s: Subject) -> tuple[str, str, bool]:
+def _deadline(s: FilterInput) -> tuple[str, str, bool]:
     deadline_ms = s.scheduling_class.deadline_ms
     if not deadline_ms:
         return "any", "-", True

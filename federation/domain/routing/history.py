@@ -60,7 +60,7 @@ class HistoryRecord(Value, frozen=True, kw_only=True):
         )
 
 
-class Typical(Value, frozen=True):
+class TypicalValue(Value, frozen=True):
     """A typical value with a confidence from 0 (no data) to 1 (many consistent samples)."""
 
     value: float
@@ -182,11 +182,11 @@ class History:
             assumed=key not in self._records,
         )
 
-    def duration(self, kind: Kind, name: str) -> Typical | None:
+    def duration(self, kind: Kind, name: str) -> TypicalValue | None:
         """Return the median duration in ms of work with this name, assuming a log-normal."""
         return _typical(self._records.get(f"takes/{kind}/{name}"))
 
-    def speed(self, kind: Kind, model: str) -> Typical | None:
+    def speed(self, kind: Kind, model: str) -> TypicalValue | None:
         """Return the speed of this kind of work on a device model, relative to its usual speed."""
         return _typical(self._records.get(f"speed/{kind}/{model}"))
 
@@ -196,13 +196,13 @@ def counts_against(run: Run) -> bool:
     return run.outcome in _FAILED and run.failure_class not in _USER_FAILURES
 
 
-def _typical(record: HistoryRecord | None) -> Typical | None:
+def _typical(record: HistoryRecord | None) -> TypicalValue | None:
     if record is None or record.good < 1e-3:
         return None
     mean = record.log_sum / record.good
     assert math.isfinite(mean), "logarithms of positive values are finite"
     spread = max(0.0, record.log_squares / record.good - mean * mean)
-    return Typical(math.exp(mean), record.good / (record.good + 2.0) / (1.0 + spread))
+    return TypicalValue(math.exp(mean), record.good / (record.good + 2.0) / (1.0 + spread))
 
 
 def _round_count(count: float) -> float:

@@ -14,26 +14,26 @@ from intertie.model.units import format_millis
 def lending_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
     """Return why the terms exclude a class, or "" if they allow it."""
     if not terms.open:
-        return "lends nothing at this hour"
+        return "does not lend at this hour"
     if (
         terms.projects
         and scheduling_class.project
         and scheduling_class.project not in terms.projects
     ):
-        return "lends to other projects"
+        return "lends only to other projects"
     if terms.kinds and scheduling_class.kind not in terms.kinds:
-        return f"lends to {', '.join(terms.kinds)}"
+        return f"lends only to {', '.join(terms.kinds)} tasks"
     residency = scheduling_class.residency
     classes = {residency.data_class, *(source.data_class for source in residency.sources)} - {""}
     if terms.data_classes and not classes <= {*terms.data_classes}:
-        return f"takes {', '.join(terms.data_classes)} data"
+        return f"accepts only {', '.join(terms.data_classes)} data"
     if terms.models and not any(
         _accepts_model(request, terms.models) for request in scheduling_class.requests
     ):
-        return f"lends {', '.join(terms.models)}"
+        return f"lends only {', '.join(terms.models)}"
     longest_ms = terms.longest_run_ms
     if longest_ms and not 0 < scheduling_class.timeout_ms <= longest_ms:
-        return f"lends to tasks with a run.timeout of up to {format_millis(longest_ms)}"
+        return f"lends only to tasks with a run.timeout of up to {format_millis(longest_ms)}"
     if scheduling_class.write_ms > terms.notice_ms:
         notice, takes = format_millis(terms.notice_ms), format_millis(scheduling_class.write_ms)
         return f"gives notice of {notice}, and writing a checkpoint takes {takes}"

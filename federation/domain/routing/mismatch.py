@@ -16,7 +16,7 @@ def capability_remedy(
 ) -> str:
     """Describe the fewest changes after which one of the variants fits, given that none does."""
     if not classes:
-        return f"{region} has no node that takes work: its operator can check `intertie node list`."
+        return f"{region} has no schedulable node: its operator can check `intertie node list`."
     largest_first = sorted(classes, key=lambda c: (-c.max_devices, -c.max_memory, -c.max_cpu))
     options = [
         (
@@ -65,7 +65,7 @@ def _size_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
         limits.append((request.devices, c.max_devices, f"accelerators.count: {c.max_devices}"))
         limits.append((request.device_memory, c.device_memory, f"accelerators.memory: {memory}"))
     elif request.devices:
-        yield "No node there has accelerators: remove `accelerators`, or wait for one that has."
+        yield "No node there has accelerators: remove `accelerators`, or wait for such a node."
     yield from (f"Ask for `{text}` or less." for need, limit, text in limits if need > limit)
 
 

@@ -255,9 +255,7 @@ class OfferRounds:
             queue.preferred_empty_since_ns = now_ns
         detail = refusals or "no region has free resources now"
         if round_.sample.deferred:
-            detail += (
-                f"; {round_.sample.deferred} more are not asked yet because runs often fail there"
-            )
+            detail += f"; {round_.sample.deferred} more are deferred because runs often fail there"
         self._back_off(queue, WaitReason.NO_CAPACITY, detail)
         if round_.preferred:  # Ask the other regions as soon as `spill_after` has passed.
             queue.due_ns = max(now_ns, min(queue.due_ns, _spill_at_ns(queue)))

@@ -9,8 +9,8 @@ from collections.abc import Collection, Mapping, Sequence
 
 from federation.domain.regions.fleet import Member
 from federation.domain.routing import fitting
-from federation.domain.routing.filters import ASSUMED_DOWN, NOT_ADMITTED, UNMEASURED
-from federation.domain.routing.lending import lendable_units
+from federation.domain.routing.filters import ASSUMED_DOWN, ESTIMATE_NOT_ALLOWED, UNMEASURED
+from federation.domain.routing.lending import lendable_units, lending_rejection
 from federation.domain.routing.mismatch import capability_remedy
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.pool import NodeClass, ResourceRequest
@@ -20,7 +20,7 @@ from intertie.model.states import RegionState
 from intertie.model.task import Check, Verdict
 from intertie.model.units import format_bytes, format_millis
 
-NO_OFFER = "no answer in time: start time unknown"
+NO_OFFER = "offer timed out: start time unknown"
 
 _GONE = (RegionState.LEFT, RegionState.REMOVED)
 _ORDER = (
@@ -53,10 +53,10 @@ def remedy_for(
         if NO_OFFER in best.assumed:
             return f"{best.region} can run it, but did not report a start time before the timeout."
         if _is_lending_exhausted(scheduling_class, best, members.get(best.region)):
-            owner = f"The owner of {best.region} lends too little now: it starts when"
+            owner = f"The owner of {best.region} does not lend enough now. The task starts when"
             if guests.get(best.region):
-                return f"{owner} a guest there ends, or more is lent."
-            return f"{owner} more is lent, or if it asks for less."
+                return f"{owner} a guest run ends or the owner lends more."
+            return f"{owner} the owner lends more, or if it requests less."
         return _when_full(scheduling_class, best, classes)
     failed = {check.name: check for check in best.checks if not check.passed}
     if "residency" in failed:  # If the closest region fails residency, all regions do.
@@ -79,7 +79,7 @@ def _difficulty(v: Verdict, member: Member) -> tuple[int, ...]:
 
 
 def _residency(scheduling_class: SchedulingClass, check: Check) -> str:
-    remedy = f"No connected region is where the task may be ({check.need}): it waits for one."
+    remedy = f"No connected region satisfies the task's residency ({check.need}): it waits for one."
     if scheduling_class.residency.sources:
         remedy += " A transfer rule may need `residency.transfer_basis`: see `intertie policy get`."
     return remedy
@@ -102,15 +102,13 @@ def _is_lending_exhausted(
 def _when_full(scheduling_class: SchedulingClass, v: Verdict, classes: Sequence[NodeClass]) -> str:
     request = scheduling_class.requests[max(v.variant, 0)]
     if request.nodes > 1:
-        return (
-            f"It starts when {request.nodes} nodes of {v.region} have enough free at the same time."
-        )
+        return f"The task starts when it fits on {request.nodes} nodes of {v.region} at once."
     free = _largest_block(request, classes)
     if free >= request.devices or v.units_now:
-        return f"{v.region} can run it but is full: it starts when something ends there."
+        return f"{v.region} can run it but is full: the task starts when a run there ends."
     need = f"It needs {request.devices} free {_device(request)} on one node"
     if not free:
-        return f"{need}; {v.region} has none free: it starts when something ends there."
+        return f"{need}; {v.region} has none free: the task starts when a run there ends."
     return f"{need}; {v.region} has {free}: ask for `count: {free}`, or wait."
 
 
@@ -136,7 +134,7 @@ def _latency_advice(have: str, v: Verdict, bound: Latency) -> str:
         return f"{region} has not declared its position: name a nearby region as `latency.origin`."
     if v.rtt_p95_ms is None:
         return f"{region} has not been measured from there: allow probes of its beacon."
-    changes = ["`latency.allow_estimated: true`"] if have.endswith(NOT_ADMITTED) else []
+    changes = ["`latency.allow_estimated: true`"] if have.endswith(ESTIMATE_NOT_ALLOWED) else []
     if v.rtt_p95_ms > bound.max_rtt:
         changes.append(f"`latency.max_rtt` to at least {math.ceil(v.rtt_p95_ms)}ms")
     return f"Set {' and '.join(changes)}."
@@ -161,19 +159,19 @@ def _budget_advice(check: Check, v: Verdict, scheduling_class: SchedulingClass) 
 
 def _placement(scheduling_class: SchedulingClass, region: str) -> str:
     if region in scheduling_class.excluded:
-        return f"It was refused or failed at {region}; if that is fixed: intertie task retry."
+        return f"The task was rejected or failed at {region}. Fix that, then: intertie task retry."
     if region in scheduling_class.never:
         also = " and add it to `placement.only`" if scheduling_class.only else ""
         return f"Remove {region} from `placement.never`{also}."
     return f"Add {region} to `placement.only`."
 
 
-def _lending(check: Check, scheduling_class: SchedulingClass, member: Member) -> str:
-    refusal = f"The owner of {member.hello.region} {check.have}"
+def _lending(scheduling_class: SchedulingClass, member: Member) -> str:
     terms = member.summary.lending if member.summary is not None else None
     assert terms is not None, "a region without lending terms accepts all tasks"
+    refusal = f"The owner of {member.hello.region} {lending_rejection(scheduling_class, terms)}"
     if not terms.open:
-        return f"{refusal}: ask it, or wait."
+        return f"{refusal}: contact the owner, or wait."
     if terms.longest_run_ms and not 0 < scheduling_class.timeout_ms <= terms.longest_run_ms:
         return f"{refusal}. Set `run.timeout: {format_millis(terms.longest_run_ms)}` or less."
     return f"{refusal}: change the task to match, or ask the owner to lend on other terms."
@@ -187,7 +185,7 @@ def _advice(check: Check, v: Verdict, scheduling_class: SchedulingClass, member:
         case "placement":
             return _placement(scheduling_class, region)
         case "lending":
-            return _lending(check, scheduling_class, member)
+            return _lending(scheduling_class, member)
         case "data":
             return f"Give the data a `uri`, or copy it to {region}."
         case "latency":
@@ -200,11 +198,11 @@ def _advice(check: Check, v: Verdict, scheduling_class: SchedulingClass, member:
         case "deadline":
             return f"{region} needs {check.have}: set `tolerance.deadline` above that."
         case "reachable":
-            return f"It can be tried when {region} is reachable and accepts tasks again."
+            return f"The task can be routed when {region} is reachable and accepts tasks again."
         case "state" if check.have == ASSUMED_DOWN:
-            return f"Nothing else can take it while {region} is down."
+            return f"No other region can run the task while {region} is down."
         case "state":
-            return "Its operator or an administrator decides when it takes tasks again."
+            return "Its operator or an administrator must make it active again."
         case "offer":
-            return f"It refuses: {check.have}."
+            return f"The region rejects the task: {check.have}."
     return capability_remedy(scheduling_class.requests, _classes(member), region)

@@ -126,11 +126,11 @@ class Router:
     def places_of(self, task: Task) -> dict[str, str]:
         """Return the known jurisdictions of the places that have copies of a task's data."""
         assert task.spec is not None, "a live task has its spec"
-        named = [place for _, item in items_of(task.spec) for place in (*item.at, FEDERATION)]
-        return {name: self.places[name] for name in named if name in self.places}
+        locations = [place for _, item in items_of(task.spec) for place in (*item.at, FEDERATION)]
+        return {name: self.places[name] for name in locations if name in self.places}
 
     def checkpoint_for(self, task: Task, region: str, now: Now) -> CheckpointRef | None:
-        """Return the task's checkpoint if the residency policy allows it in the region (I7)."""
+        """Return the task's checkpoint if the residency policy allows it in the region."""
         assert task.spec is not None, "a live task has its spec"
         ref = task.checkpoint
         if ref is None:

@@ -14,7 +14,7 @@ from federation.domain.routing.duration import (
     lending_ends_ms,
 )
 from federation.domain.routing.facts import RoutingInputs
-from federation.domain.routing.filters import FILTERS, Subject, reason_of
+from federation.domain.routing.filters import FILTERS, FilterInput, reason_of
 from federation.domain.routing.latency import round_trip
 from federation.domain.routing.lending import lendable_units
 from federation.domain.routing.loss import class_loss_probability
@@ -29,7 +29,7 @@ def verdict(scheduling_class: SchedulingClass, member: Member, facts: RoutingInp
     summary = member.summary
     classes = summary.classes if summary is not None else ()
     variant, node = fitting.choose_variant(scheduling_class.requests, classes)
-    subject = Subject(scheduling_class, member, facts, variant, node)
+    subject = FilterInput(scheduling_class, member, facts, variant, node)
     checks = tuple(row.check(subject) for row in FILTERS)
     failed = {check.name for check in checks if not check.passed}
     factors = _factors(subject)
@@ -56,12 +56,12 @@ def verdict(scheduling_class: SchedulingClass, member: Member, facts: RoutingInp
     )
 
 
-def _quote(subject: Subject, estimate: TimeEstimate) -> Quote:
+def _quote(subject: FilterInput, estimate: TimeEstimate) -> Quote:
     request = subject.scheduling_class.requests[max(subject.variant, 0)]
     return quote(request, subject.facts.prices.of(subject.region), estimate.run_ms)
 
 
-def _factors(s: Subject) -> tuple[Weight, ...]:
+def _factors(s: FilterInput) -> tuple[Weight, ...]:
     scheduling_class, facts, summary = s.scheduling_class, s.facts, s.member.summary
     free = capacity = 0.0
     if s.node is not None and summary is not None:
@@ -93,7 +93,7 @@ def _factors(s: Subject) -> tuple[Weight, ...]:
     )
 
 
-def _nearness(s: Subject) -> tuple[float, bool]:
+def _nearness(s: FilterInput) -> tuple[float, bool]:
     bound = s.scheduling_class.latency
     if bound is None:
         return 1.0, False
@@ -107,7 +107,7 @@ def _assumptions(factors: Sequence[Weight]) -> Iterator[str]:
     """Describe the assumed factors. Skip `lost`, which has the same basis as `success`."""
     for factor in factors:
         if factor.assumed and factor.name != "lost":
-            why = ", for no such run has ended there" if factor.name == "success" else ""
+            why = " (no runs of this kind have ended there)" if factor.name == "success" else ""
             yield f"{factor.name} {factor.value:.3g}{why}"
 
 

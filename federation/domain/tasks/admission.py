@@ -55,7 +55,7 @@ class Admission:
             return error(
                 Reason.QUOTA_EXCEEDED,
                 f"projects/{project} has {live} open tasks; {self._max_open} are allowed.",
-                remedy="Wait until some have ended, or ask for a higher limit.",
+                remedy="Wait until some tasks end, or ask for a higher limit.",
                 metadata={"resource": f"projects/{project}"},
             )
         return self._unmatched_error(project, spec) if must_match else None
@@ -80,7 +80,7 @@ class Admission:
         return error(
             Reason.NO_MATCHING_REGION,
             f"No region could ever run this: {detail}.",
-            remedy="Ask for less, or leave fail_if_unmatched out to wait for a region that can.",
+            remedy="Request less, or omit fail_if_unmatched to wait for a matching region.",
         )
 
 
@@ -100,7 +100,7 @@ def origin_error(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> Interti
     return invalid(
         "latency.origin",
         f"the federation has no region {origin[:60]!r}{suggestion(origin, known)}",
-        remedy="Name a region of `intertie region list`.",
+        remedy="Use a region from `intertie region list`.",
     )
 
 
@@ -123,6 +123,6 @@ def unknown_region_warnings(spec: TaskSpec, records: Mapping[str, RegionRecord])
 def _not_measured_error() -> IntertieError:
     return invalid(
         "latency.measured",
-        "is empty, and only the client can measure from here",
+        "is empty, but origin `here` needs measurements from the client",
         remedy="Submit with the intertie command or library, or name a region as latency.origin.",
     )

@@ -75,7 +75,7 @@ class Assigner:
         Returns:
             False if the task's budget cannot pay for the run. The task then waits or fails.
         """
-        assert region not in task.excluded, "an excluded region is never chosen again (I10)"
+        assert region not in task.excluded, "the region is excluded (docs/safety.md, I10)"
         assert region not in task.regions, "a duplicate run needs another region"
         spec, now = spec_of(task), self._effects.now
         prices, hourly_nanos = self._router.prices.of(region), 0
@@ -196,7 +196,7 @@ def _assigned_message(task: Task) -> str:
     other = task.duplicate_run
     if other is None:
         return f"to {task.region}"
-    return f"to {task.region}, beside run {other.n} at {other.region}: the first result counts"
+    return f"to {task.region}, alongside run {other.n} at {other.region}: the first result counts"
 
 
 def _local_retries(task: Task) -> int:

@@ -61,7 +61,7 @@ def format_hold(held: Held) -> str:
     """Format the reason and remedy of a hold as one line."""
     last = held.failures[-1:]
     last_failure = "".join(f"; last: {_format_failure(failure)}" for failure in last)
-    return f"{held.reason}{last_failure}. To have it run: {held.remedy}, then retry it."
+    return f"{held.reason}{last_failure}. To run it: {held.remedy}, then retry it."
 
 
 def format_location(failure: Failure) -> str:

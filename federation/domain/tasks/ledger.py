@@ -255,7 +255,7 @@ class Ledger:
     def open(
         self, task: Task, grant: Grant, sha256: str, hourly_nanos: int, now: Now, *, placements: int
     ) -> None:
-        """Reserve the first period of a new grant, for a run of at most so many `placements`."""
+        """Reserve the first period of a new grant, for a run with up to `placements` placements."""
         reservation = Reservation(
             task=task.id,
             epoch=task.epoch,

@@ -32,8 +32,8 @@ def check_residency(source: Task, spec: TaskSpec) -> None:
         )
 
 
-def _classes(want: Constraints) -> set[str]:
-    return {want.data_class, *(item.data_class for item in want.sources)} - {""}
+def _classes(constraints: Constraints) -> set[str]:
+    return {constraints.data_class, *(item.data_class for item in constraints.sources)} - {""}
 
 
 def resume_from(tasks: Sequence[Task], source: Task, router: Router, now: Now) -> list[Task]:

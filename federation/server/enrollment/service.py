@@ -39,13 +39,13 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     async def CreateJoinToken(
         self, request: pb.CreateJoinTokenRequest, context: Context
     ) -> join_pb2.JoinToken:
-        enrollment, who = self._enrollment, str(caller())
+        enrollment, creator = self._enrollment, str(caller())
         issuer = enrollment.issuer
         purpose = purpose_from_pb(request.purpose)
         subject = _subject(purpose, request, issuer.trust_domain)
         if purpose is Purpose.REGION:
             enrollment.check_region(request.region)
-        request_key = f"{who}\n{request.request_id}" if request.request_id else ""
+        request_key = f"{creator}\n{request.request_id}" if request.request_id else ""
         join_string = new_join_string(purpose, issuer.pin, enrollment.ids, request=request_key)
         now_ms = enrollment.clock.now().utc_ms
         token = await enrollment.registry.create_token(
@@ -54,13 +54,13 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 purpose=purpose,
                 secret_sha256=hash_secret(join_string.secret),
                 subject=subject,
-                creator=who,
+                creator=creator,
                 created_ms=now_ms,
                 expires_ms=now_ms + token_ttl_ms(request.ttl, MAX_TTL_MS[purpose]),
                 pre_approved=request.pre_approved,
             )
         )
-        _log.info("join token created", token=token.id, subject=subject, by=who)
+        _log.info("join token created", token=token.id, subject=subject, by=creator)
         message = token_to_pb(token, revealed=join_string.reveal())
         message.endpoints.extend(enrollment.access.join_endpoints)
         return message
@@ -107,15 +107,15 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         )
 
     async def WhoAmI(self, request: pb.WhoAmIRequest, context: Context) -> pb.WhoAmIResponse:
-        who = caller()
+        identity = caller()
         message = pb.WhoAmIResponse(
-            subject=str(who),
-            role=who.role.value,
-            project=who.project or "",
-            region=who.region or "",
-            serial=who.serial,
+            subject=str(identity),
+            role=identity.role.value,
+            project=identity.project or "",
+            region=identity.region or "",
+            serial=identity.serial,
         )
-        fill_timestamp(who.not_after_ms, message.expire_time)
+        fill_timestamp(identity.not_after_ms, message.expire_time)
         return message
 
     def _identities_to_pb(self, identities: Sequence[Issuance]) -> list[pb.IssuedIdentity]:

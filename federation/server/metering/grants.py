@@ -38,7 +38,7 @@ class Grants:
         return "".join(f"{line}\n" for line in lines).encode()
 
     async def signed(
-        self, digests: Sequence[str], who: Identity
+        self, digests: Sequence[str], identity: Identity
     ) -> list[tuple[SignedGrant, bytes]]:
         """Return the grants that the caller may see, each with its signed observation."""
         if len(digests) > MAX_GRANTS:
@@ -55,7 +55,7 @@ class Grants:
         observations: dict[bytes, bytes] = {}
         for digest in dict.fromkeys(digests):
             data = await self._find(digest)
-            if data is None or not _may_see(grant := parse_grant(data), who):
+            if data is None or not _may_see(grant := parse_grant(data), identity):
                 continue
             observed = await observe(self._store, self._clock, grant, digest)
             if observed is not None:
@@ -71,7 +71,7 @@ class Grants:
         return rows[0].body
 
 
-def _may_see(grant: Grant, who: Identity) -> bool:
-    if who.role is Role.PROJECT:
-        return who.project in (grant.payer, grant.project)
-    return who.role in (Role.ADMIN, Role.BILLING) or who.region == grant.region
+def _may_see(grant: Grant, identity: Identity) -> bool:
+    if identity.role is Role.PROJECT:
+        return identity.project in (grant.payer, grant.project)
+    return identity.role in (Role.ADMIN, Role.BILLING) or identity.region == grant.region

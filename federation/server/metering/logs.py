@@ -109,17 +109,17 @@ class LogDirectory:
             if record.log_vkeys
         )
 
-    def readable(self, origin: str, who: Identity) -> list[str]:
+    def readable(self, origin: str, identity: Identity) -> list[str]:
         """Return `origin` after an access check or, if it is empty, all readable logs."""
         if origin:
-            self.check_may_read(origin, who)
+            self.check_may_read(origin, identity)
             return [origin]
-        return [each for each in self.all_origins() if _may_read(each, who)]
+        return [each for each in self.all_origins() if _may_read(each, identity)]
 
-    def check_may_read(self, origin: str, who: Identity) -> None:
+    def check_may_read(self, origin: str, identity: Identity) -> None:
         """Raise PERMISSION_DENIED for another region's log, and NOT_FOUND for an unknown log."""
-        if not _may_read(origin, who):
-            raise _denied(who, origin)
+        if not _may_read(origin, identity):
+            raise _denied(identity, origin)
         if not self.keys(origin):
             raise error(
                 Reason.NOT_FOUND,
@@ -128,22 +128,24 @@ class LogDirectory:
                 metadata={"resource": origin[:200]},
             )
 
-    def own_origin(self, who: Identity) -> str:
+    def own_origin(self, identity: Identity) -> str:
         """Return the origin of the calling region's log."""
-        assert who.region is not None, "only regions may call this method"
-        return origin_of(self.trust_domain, who.region)
+        assert identity.region is not None, "only regions may call this method"
+        return origin_of(self.trust_domain, identity.region)
 
-    def check_own(self, origin: str, who: Identity) -> None:
+    def check_own(self, origin: str, identity: Identity) -> None:
         """Raise PERMISSION_DENIED unless the log belongs to the calling region."""
-        if origin != self.own_origin(who):
-            raise _denied(who, origin)
+        if origin != self.own_origin(identity):
+            raise _denied(identity, origin)
 
 
-def is_visible(leaf: bytes, who: Identity) -> bool:
+def is_visible(leaf: bytes, identity: Identity) -> bool:
     """Return whether a caller may read the content of an entry, not only its hash."""
-    if who.role in _SEES_ALL or who.role in _OF_ONE_REGION:  # Access to the log is already checked.
+    if (
+        identity.role in _SEES_ALL or identity.role in _OF_ONE_REGION
+    ):  # Access to the log is already checked.
         return True
-    if who.role is not Role.PROJECT:
+    if identity.role is not Role.PROJECT:
         return False
     record = parse_entry(leaf)
     if record is None:
@@ -151,7 +153,7 @@ def is_visible(leaf: bytes, who: Identity) -> bool:
     payer = record.get("payer")
     if payer is not None and payer == record.get("region"):
         return False  # Native work belongs to no project, even one that is named like the region.
-    return payer is None or who.project in (payer, record.get("project"))
+    return payer is None or identity.project in (payer, record.get("project"))
 
 
 def parse_entry(leaf: bytes) -> dict[str, Any] | None:
@@ -162,13 +164,13 @@ def parse_entry(leaf: bytes) -> dict[str, Any] | None:
         return None
 
 
-def _may_read(origin: str, who: Identity) -> bool:
-    return who.role not in _OF_ONE_REGION or region_of(origin) == who.region
+def _may_read(origin: str, identity: Identity) -> bool:
+    return identity.role not in _OF_ONE_REGION or region_of(origin) == identity.region
 
 
-def _denied(who: Identity, origin: str) -> IntertieError:
+def _denied(identity: Identity, origin: str) -> IntertieError:
     return error(
         Reason.PERMISSION_DENIED,
-        f"{who} may access only its own region's log, not {origin[:200]!r}.",
+        f"{identity} may access only its own region's log, not {origin[:200]!r}.",
         remedy="Use the identity of that region.",
     )

@@ -70,14 +70,14 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     async def PullEntries(
         self, request: pb.PullEntriesRequest, context: Context
     ) -> AsyncIterator[pb.PullEntriesResponse]:
-        who = caller()
+        identity = caller()
         if request.start < 0 or request.end < 0:
             raise invalid("start" if request.start < 0 else "end", "must not be negative")
-        for origin in self._origins.readable(request.origin, who):
+        for origin in self._origins.readable(request.origin, identity):
             size = (await self._logs.head(origin)).published_size
             end = min(request.end or size, size)
             async for start, leaves in self._logs.entries(origin, request.start, end):
-                for response in _responses(origin, start, leaves, who):
+                for response in _responses(origin, start, leaves, identity):
                     yield response
 
     async def GetLogCheckpoint(
@@ -90,11 +90,11 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     async def GetReceipt(
         self, request: pb.GetReceiptRequest, context: Context
     ) -> pb.GetReceiptResponse:
-        who = caller()
-        self._origins.check_may_read(request.origin, who)
+        identity = caller()
+        self._origins.check_may_read(request.origin, identity)
         receipt = await self._logs.receipt(request.origin, request.seq)
         assert receipt.record is not None, "the mirror's receipts include the record"
-        if not is_visible(receipt.record, who):
+        if not is_visible(receipt.record, identity):
             raise error(
                 Reason.PERMISSION_DENIED,
                 f"Record {request.seq} of {request.origin} belongs to another payer.",
@@ -183,7 +183,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
 
 
 def _responses(
-    origin: str, start: int, leaves: Sequence[bytes], who: Identity
+    origin: str, start: int, leaves: Sequence[bytes], identity: Identity
 ) -> list[pb.PullEntriesResponse]:
     """Split a page into messages, replacing entries the caller may not see with hashes."""
     responses: list[pb.PullEntriesResponse] = []
@@ -193,25 +193,25 @@ def _responses(
             responses.append(pb.PullEntriesResponse(origin=origin, start=seq))
             size = 0
         size += len(leaf)
-        may_see = is_visible(leaf, who)
+        may_see = is_visible(leaf, identity)
         responses[-1].entries.append(leaf if may_see else b"")
         responses[-1].hashes.append(b"" if may_see else leaf_hash(leaf))
     return responses
 
 
-def _payer(named: str, who: Identity, origins: LogDirectory) -> str:
-    if who.role is Role.PROJECT:
-        assert who.project is not None, "a project identity names its project"
-        if named and named != who.project:
+def _payer(named: str, identity: Identity, origins: LogDirectory) -> str:
+    if identity.role is Role.PROJECT:
+        assert identity.project is not None, "a project identity names its project"
+        if named and named != identity.project:
             raise error(
                 Reason.PERMISSION_DENIED,
-                f"{who} may not read the statement of {named[:80]}.",
+                f"{identity} may not read the statement of {named[:80]}.",
                 remedy="Omit the payer.",
             )
-        name_clash = project_name_error(who.project, origins.regions)
+        name_clash = project_name_error(identity.project, origins.regions)
         if name_clash is not None:
             raise name_clash
-        return who.project
+        return identity.project
     if not PROJECT.fullmatch(named):
         raise invalid("payer", f"unknown payer {named[:80]!r}" if named else "must be given")
     return named

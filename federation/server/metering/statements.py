@@ -119,8 +119,10 @@ async def _bill_record(
             return GrantMismatch.OTHER_PROJECT
         totals.account.add_run_end(record)
         return None
-    cited = record.get("grant_sha256")
-    observed = await totals.grants.find(record["task"], cited) if cited is not None else None
+    grant_digest = record.get("grant_sha256")
+    observed = (
+        await totals.grants.find(record["task"], grant_digest) if grant_digest is not None else None
+    )
     if observed is None:
         return GrantMismatch.NO_GRANT
     reason = find_mismatch(observed.grant, record)

@@ -38,13 +38,13 @@ class Egress:
     clock: Clock
     session_forwarded_by: Callable[[str], str | None] = lambda _: None
 
-    def reader(self, who: Identity) -> str:
+    def reader(self, identity: Identity) -> str:
         """Return the caller's jurisdiction, or empty if undeclared."""
-        if who.role is Role.SCHEDULER:
-            return self.jurisdiction_of(who.region or "")
-        if who.role is Role.ADMIN:
-            return self.readers.get(f"admin/{who.name}", "")
-        return self.readers.get(who.project or "", "")
+        if identity.role is Role.SCHEDULER:
+            return self.jurisdiction_of(identity.region or "")
+        if identity.role is Role.ADMIN:
+            return self.readers.get(f"admin/{identity.name}", "")
+        return self.readers.get(identity.project or "", "")
 
     def relays(self) -> tuple[Hop, ...]:
         """Return the replicas on the path of the current call: this one and any forwarder."""
@@ -52,14 +52,14 @@ class Egress:
         local = Hop("relay", self.relay)
         return (local,) if forwarder is None else (local, Hop("relay", forwarder))
 
-    def check(self, task: Task, region: str, who: Identity) -> None:
+    def check(self, task: Task, region: str, identity: Identity) -> None:
         """Raise RESIDENCY_VIOLATION unless the caller may read the task's logs and outputs."""
         spec = task.spec
         if spec is None:
             return  # The region has the spec and does the check.
         forwarder = self.session_forwarded_by(region)
         session_hops = () if forwarder is None else (Hop("relay", forwarder),)
-        stops = (*session_hops, *self.relays(), Hop("reader", self.reader(who)))
+        stops = (*session_hops, *self.relays(), Hop("reader", self.reader(identity)))
         day = day_of(self.clock.now().utc_ms)
         ruling = check_egress(
             self.policy(), constraints_of(spec), self.jurisdiction_of(region), stops, day
@@ -86,8 +86,9 @@ class Egress:
         basis, day = constraints_of(spec).basis, day_of(self.clock.now().utc_ms)
         relays = () if spec.residency.allow_relay else self.relays()[1:]
         stops = (*relays, Hop("region", self.jurisdiction_of(region)))
-        named = [item for _, item in items_of(spec) if digest_of(item) == sha256]
-        wants = [Constraints(data_class=class_of(spec, item), basis=basis) for item in named]
+        inputs = [item for _, item in items_of(spec) if digest_of(item) == sha256]
+        constraints = [Constraints(data_class=class_of(spec, item), basis=basis) for item in inputs]
         return all(
-            check_egress(self.policy(), want, self.relay, stops, day).allowed for want in wants
+            check_egress(self.policy(), want, self.relay, stops, day).allowed
+            for want in constraints
         )

@@ -43,7 +43,7 @@ class Ingress:
         """Return the jurisdictions that may have the payload only because of `allow_relay`.
 
         Args:
-            project: who submits.
+            project: The submitting project.
             spec: the task, with or without its payload.
             policy: a what-if policy to use instead of the current one.
 

@@ -106,16 +106,16 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
         today = day_of(self._clock.now().utc_ms)
         for record in sorted(records, key=lambda record: record.id):
             now = decide(self._policies.policy, requirements, record.jurisdiction, today)
-            then = decide(policy, requirements, record.jurisdiction, today)
-            if now.allowed != then.allowed:
+            new_decision = decide(policy, requirements, record.jurisdiction, today)
+            if now.allowed != new_decision.allowed:
                 yield pb.PolicyChange(
                     task=str(task.name),
                     region=record.id,
                     assigned=task.region == record.id,
                     allowed_now=now.allowed,
-                    allowed_then=then.allowed,
-                    rule=then.rule,
-                    reason=then.reason,
+                    allowed_then=new_decision.allowed,
+                    rule=new_decision.rule,
+                    reason=new_decision.reason,
                 )
 
 

@@ -183,8 +183,8 @@ class PolicyStore:
 
         A ledger that was restored or wiped must not roll the policy back.
         """
-        named = _version(entry.value) if entry is not None else Version()
-        return named if named.revision >= self.version.revision else self.version
+        version = _version(entry.value) if entry is not None else Version()
+        return version if version.revision >= self.version.revision else self.version
 
     async def _swap_pointer(self, entry: Entry | None, version: Version) -> bool:
         """Compare-and-swap the pointer. Return False if it changed after `entry` was read."""
@@ -257,10 +257,10 @@ def _etcd_unreachable() -> IntertieError:
 
 
 def _etag_mismatch(current: Version) -> IntertieError:
-    who = f" by {current.setter}" if current.setter else ""
+    author = f" by {current.setter}" if current.setter else ""
     return error(
         Reason.ETAG_MISMATCH,
-        f"The policy was changed{who} and is now at revision {current.revision}.",
+        f"The policy was changed{author} and is now at revision {current.revision}.",
         remedy="Read it again (intertie policy get), then retry with the new etag.",
         metadata={"etag": current.etag},
     )

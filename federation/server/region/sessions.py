@@ -159,8 +159,11 @@ class RegionSessions:
     def send_beacons(self, feature: str, joined: RegionSession | None = None) -> None:
         """Send the beacon addresses to all regions if they changed, otherwise only to `joined`."""
         sessions = [session for session in self._by_region.values() if session.is_welcomed]
-        named = [Beacon(region=r.region, address=r.beacon) for r in (n.hello for n in sessions)]
-        before, self._beacons = self._beacons, Beacons(beacons=tuple(b for b in named if b.address))
+        beacons = [Beacon(region=r.region, address=r.beacon) for r in (n.hello for n in sessions)]
+        before, self._beacons = (
+            self._beacons,
+            Beacons(beacons=tuple(b for b in beacons if b.address)),
+        )
         if set(before.beacons) != set(self._beacons.beacons):
             self.broadcast(feature, self._beacons)
         elif joined is not None and feature in joined.hello.features:

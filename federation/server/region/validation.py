@@ -204,8 +204,8 @@ def _is_address(text: str) -> bool:
 def _check_report(report: RttReport) -> None:
     if len(report.round_trips) > MAX_ROUND_TRIPS:
         raise _protocol_error(f"rtt_report: at most {MAX_ROUND_TRIPS} round trips")
-    named = {trip.region for trip in report.round_trips}
-    if len(named) < len(report.round_trips):
+    regions = {trip.region for trip in report.round_trips}
+    if len(regions) < len(report.round_trips):
         raise _protocol_error("rtt_report: a region is named twice")
     for trip in report.round_trips:
         if REGION.fullmatch(trip.region) is None:

@@ -131,10 +131,10 @@ class Forwarder:
         if not leader or any(key == ON_BEHALF_KEY for key, _ in metadata):
             raise no_leader_error()
         channel = self._channels.get(leader, self._server_name)
-        who = caller()
+        client = caller()
         identity = (
-            (ON_BEHALF_KEY, str(who)),
-            (SERIAL_KEY, who.serial),
+            (ON_BEHALF_KEY, str(client)),
+            (SERIAL_KEY, client.serial),
             (JURISDICTION_KEY, self._jurisdiction),
         )
         forwarded_metadata = (*clock_metadata(self._clock), *identity)

@@ -30,20 +30,22 @@ class Checkpoints:
         self, request: pb.ReadTaskCheckpointRequest
     ) -> AsyncIterator[pb.ReadTaskCheckpointResponse]:
         """Stream one blob. A region may read only for a task that is assigned to it."""
-        name, who = TaskName.parse(request.name), caller()
+        name, identity = TaskName.parse(request.name), caller()
         check_digests([request.sha256])
         task = await self._tasks.get(name)
-        if who.role is Role.SCHEDULER and (task.is_final or who.region not in task.regions):
+        if identity.role is Role.SCHEDULER and (
+            task.is_final or identity.region not in task.regions
+        ):
             raise not_found(name)
         region, read = _locate(task)
-        self._egress.check(task, region, who)
+        self._egress.check(task, region, identity)
         read = changed(
             read,
             checkpoint_blob=request.sha256,
             offset=request.offset,
             limit=CHUNK,
             relay=self._egress.relays()[-1].path,
-            reader=self._egress.reader(who),
+            reader=self._egress.reader(identity),
         )
         while True:
             chunk = await self._relay.read(region, read)

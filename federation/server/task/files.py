@@ -105,10 +105,10 @@ class FileReader:
 
     async def _check_residency(self, name: TaskName, run: Run) -> tuple[str, str]:
         """Check residency, and return the jurisdictions of the relay and the reader."""
-        who = caller()
-        self._egress.check(await self._tasks.get(name), run.region, who)
+        identity = caller()
+        self._egress.check(await self._tasks.get(name), run.region, identity)
         # The region checks only one relay: the replica that the reader is connected to.
-        return self._egress.relays()[-1].path, self._egress.reader(who)
+        return self._egress.relays()[-1].path, self._egress.reader(identity)
 
     async def _has_ended(self, name: TaskName, n: int) -> bool:
         run = run_of(await self._tasks.get(name), n)

@@ -48,10 +48,10 @@ class TaskLister:
             count, before = await self._count(project, filter_, before)
             token = self._tokens.seal_page("tasks", bound, before)
             return pb.ListTasksResponse(count=count, next_page_token=token)
-        found, before = await self._matching(project, filter_, size, before)
-        tasks = take_batch(task_to_pb(self._tasks.with_wait_reason(task)) for task in found)
-        if len(tasks) < len(found):
-            before = order_of_id(found[len(tasks) - 1].id)
+        events, before = await self._matching(project, filter_, size, before)
+        tasks = take_batch(task_to_pb(self._tasks.with_wait_reason(task)) for task in events)
+        if len(tasks) < len(events):
+            before = order_of_id(events[len(tasks) - 1].id)
         return pb.ListTasksResponse(
             tasks=tasks,
             next_page_token=self._tokens.seal_page("tasks", bound, before),
@@ -63,7 +63,7 @@ class TaskLister:
             field, value = comparison.field, comparison.value
             if field == "region" and value and value not in self._tasks.core.registry.records:
                 hint = suggestion(value, self._tasks.core.registry.records)
-                remedy = "Name a region of `intertie region list`."
+                remedy = "Use a region from `intertie region list`."
                 raise invalid("filter", f"unknown region {value[:60]!r}{hint}", remedy=remedy)
             if field == "group" and value:
                 try:
@@ -78,28 +78,28 @@ class TaskLister:
         """Return the number of matches in one page, and the position of the next page."""
         if not filter_.comparisons and not before:
             return await self._store.count_rows((LIVE, DONE), project), ""
-        found, before = await self._matching(project, filter_, MAX_PAGE, before)
-        return len(found), before
+        events, before = await self._matching(project, filter_, MAX_PAGE, before)
+        return len(events), before
 
     async def _matching(
         self, project: str, filter_: Filter, size: int, before: str
     ) -> tuple[Sequence[Task], str]:
         """Return up to `size` tasks and the position of the next page, empty at the end."""
-        found: list[Task] = []
+        events: list[Task] = []
         scanned = 0
         while scanned < MAX_SCANNED:
-            limit = _SCAN_PAGE if filter_.comparisons else size - len(found) + 1
+            limit = _SCAN_PAGE if filter_.comparisons else size - len(events) + 1
             page = await self._tasks.page(project, before, limit)
             for order, task in page:
-                if len(found) == size:
-                    return found, before
+                if len(events) == size:
+                    return events, before
                 before = order
                 if filter_.matches(task):
-                    found.append(task)
+                    events.append(task)
             if len(page) < limit:
-                return found, ""
+                return events, ""
             scanned += len(page)
-        return found, before
+        return events, before
 
     async def events(self, request: pb.ListTaskEventsRequest) -> pb.ListTaskEventsResponse:
         """List the events of a task, oldest first."""
@@ -108,10 +108,10 @@ class TaskLister:
         size = page_size(request.page_size, 100)
         bound = (str(name),)
         after = int(self._tokens.open_page("events", bound, request.page_token) or 0)
-        found = await self._store.events(name.shard, after, limit=size + 1, key=name.id)
-        more = str(found[size - 1].seq) if len(found) > size else ""
+        events = await self._store.events(name.shard, after, limit=size + 1, key=name.id)
+        more = str(events[size - 1].seq) if len(events) > size else ""
         return pb.ListTaskEventsResponse(
-            events=[event_to_pb(decode_event(event.body)) for event in found[:size]],
+            events=[event_to_pb(decode_event(event.body)) for event in events[:size]],
             next_page_token=self._tokens.seal_page("events", bound, more),
         )
 
@@ -142,7 +142,7 @@ class TaskLister:
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
         after = self._tokens.open_page("outputs", bound, request.page_token)
-        remaining = [found for found in outputs_of(task) if _position(found[0]) > after]
+        remaining = [events for events in outputs_of(task) if _position(events[0]) > after]
         more = _position(remaining[size - 1][0]) if len(remaining) > size else ""
         return pb.ListTaskOutputsResponse(
             outputs=[

@@ -67,8 +67,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self._principal_of = principal_of
 
     async def CreateTask(self, request: pb.CreateTaskRequest, context: Context) -> task_pb2.Task:
-        who = caller()
-        task = await self._submissions.create(request, who, self._principal_of(who))
+        identity = caller()
+        task = await self._submissions.create(request, identity, self._principal_of(identity))
         message = task_to_pb(self._tasks.with_wait_reason(task))
         if request.validate_only:
             message.name = ""
@@ -77,8 +77,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     async def BatchCreateTasks(
         self, request: pb.BatchCreateTasksRequest, context: Context
     ) -> pb.BatchCreateTasksResponse:
-        who = caller()
-        return await self._submissions.create_batch(request, who, self._principal_of(who))
+        identity = caller()
+        return await self._submissions.create_batch(request, identity, self._principal_of(identity))
 
     async def CheckResidency(
         self, request: pb.CheckResidencyRequest, context: Context

@@ -167,7 +167,7 @@ def reclaim(
     deadline: Annotated[
         str, typer.Option("--deadline", help="How long guests may keep using the capacity.")
     ] = "2m",
-    lasts: Annotated[
+    duration: Annotated[
         str, typer.Option("--for", help="Lend it again after this time. Default: until give-back.")
     ] = "",
     detach: Annotated[bool, typer.Option("--detach", help="Return without waiting.")] = False,
@@ -186,13 +186,13 @@ def reclaim(
     )
     _check(quantity)
     deadline_ms = parse_millis(deadline, "--deadline")
-    lasts_ms = parse_millis(lasts, "--for") if lasts else 0
+    duration_ms = parse_millis(duration, "--for") if duration else 0
     view = _with_region_column(ctx, RECLAIMS)
 
     async def call() -> Reclaim:
         async with open_pool(ctx) as client:
             created = await client.create_reclaim(
-                quantity, reason, deadline_ms=deadline_ms, lasts_ms=lasts_ms
+                quantity, reason, deadline_ms=deadline_ms, lasts_ms=duration_ms
             )
             return created if detach else await _wait_with_progress(client, created)
 

@@ -160,17 +160,17 @@ class Auditor:
 
     def _find_grant(self, seq: int, record: dict[str, Any]) -> Observation | None:
         """Return the observation of the record's grant, or None if there is no usable grant."""
-        cited = record.get("grant_sha256")
-        if cited is None:
+        grant_digest = record.get("grant_sha256")
+        if grant_digest is None:
             self._add(
                 ErrorCode.NO_GRANT, seq, f"{record['meter']}: billable, but no grant is cited"
             )
             return None
         if self._grants is None:
             return None
-        observed = self._grants.get(cited)
+        observed = self._grants.get(grant_digest)
         if observed is None:
-            self._add(ErrorCode.NO_GRANT, seq, f"grant {cited} is unknown")
+            self._add(ErrorCode.NO_GRANT, seq, f"grant {grant_digest} is unknown")
             return None
         mismatch = find_mismatch(observed.grant, record)
         if mismatch is not None:

@@ -46,12 +46,12 @@ def find_mismatch(grant: Grant, record: Mapping[str, Any]) -> GrantMismatch | No
 
 def describe_mismatch(grant: Grant, record: Mapping[str, Any], mismatch: GrantMismatch) -> str:
     """Return a message with the mismatched field, its granted value and its recorded value."""
-    cited = record["grant_sha256"]
+    grant_digest = record["grant_sha256"]
     if mismatch is GrantMismatch.METER_NOT_GRANTED:
-        return f"{record['meter']}: grant {cited} does not include this meter"
+        return f"{record['meter']}: grant {grant_digest} does not include this meter"
     if mismatch is GrantMismatch.OTHER_EPOCH:
-        return f"run: grant {cited} is for epoch {grant.epoch}, got {record['run']}"
+        return f"run: grant {grant_digest} is for epoch {grant.epoch}, got {record['run']}"
     for name, candidate in _MATCHING_FIELDS:
         if candidate is mismatch:
-            return f"{name}: grant {cited} is for {getattr(grant, name)}, got {record[name]}"
+            return f"{name}: grant {grant_digest} is for {getattr(grant, name)}, got {record[name]}"
     raise AssertionError(f"{mismatch} is not a grant mismatch")

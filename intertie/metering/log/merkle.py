@@ -148,7 +148,11 @@ def consistency_proof(node: NodeReader, old: int, new: int) -> list[bytes]:
 def verify_inclusion(
     leaf: bytes, index: int, size: int, root: bytes, proof: Sequence[bytes]
 ) -> None:
-    """Check that a leaf hash is at `index` under `root` (RFC 9162, section 2.1.3.2)."""
+    """Check that a leaf hash is at `index` under `root` (RFC 9162, section 2.1.3.2).
+
+    Raises:
+        MeteringError: `bad_proof` if the proof is invalid.
+    """
     assert len(leaf) == len(root) == HASH_BYTES, "hashes must have 32 bytes"
     if not 0 <= index < size:
         raise _bad_proof("inclusion", f"an index below {size}", str(index))
@@ -171,7 +175,11 @@ def verify_inclusion(
 def verify_consistency(
     old: int, old_root: bytes, new: int, new_root: bytes, proof: Sequence[bytes]
 ) -> None:
-    """Check that one tree is a prefix of another (RFC 9162, section 2.1.4.2)."""
+    """Check that one tree is a prefix of another (RFC 9162, section 2.1.4.2).
+
+    Raises:
+        MeteringError: `bad_proof` if the proof is invalid.
+    """
     assert len(old_root) == len(new_root) == HASH_BYTES, "roots must have 32 bytes"
     if not 0 <= old <= new:
         raise _bad_proof("consistency", f"an old size up to {new}", str(old))

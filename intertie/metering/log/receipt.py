@@ -43,7 +43,11 @@ class Receipt:
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
-        """Parse a receipt. The proof ends at the first blank line."""
+        """Parse a receipt. The proof ends at the first blank line.
+
+        Raises:
+            MeteringError: The receipt is malformed.
+        """
         if len(data) > MAX_BYTES:
             raise _invalid(f"receipt: {len(data)} bytes, at most {MAX_BYTES} are allowed")
         head, blank, signed = data.partition(b"\n\n")

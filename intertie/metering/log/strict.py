@@ -2,7 +2,8 @@
 
 Python's parsers are too lenient for a transparency log. `int()` accepts `03`, `+3`, `1_000` and
 non-ASCII digits, and `b64decode` accepts non-zero padding bits even with validation. These
-functions accept exactly one encoding of each value.
+functions accept exactly one encoding of each value. Otherwise they raise MeteringError with the
+given `code`.
 """
 
 import base64

@@ -69,7 +69,11 @@ def _format_index(index: int) -> str:
 
 
 def parse_path(path: str) -> Tile:
-    """Parse a tile path, accepting only its canonical form."""
+    """Parse a tile path, accepting only its canonical form.
+
+    Raises:
+        MeteringError: `bad_proof` for any other path.
+    """
     head, _, partial = path.partition(".p/")
     parts = head.split("/", 2)
     if len(parts) == 3 and parts[0] == "tile" and _NUMBER.fullmatch(parts[2]):
@@ -177,7 +181,11 @@ def encode_bundle(leaves: Iterable[bytes]) -> bytes:
 
 
 def parse_bundle(data: bytes) -> list[bytes]:
-    """Parse an entry bundle."""
+    """Parse an entry bundle.
+
+    Raises:
+        MeteringError: `bad_proof` if the bundle is truncated or has too many entries.
+    """
     leaves, at = [], 0
     while at < len(data):
         end = at + 2 + int.from_bytes(data[at : at + 2], "big")

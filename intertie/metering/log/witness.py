@@ -69,7 +69,11 @@ def build_request(old: int, proof: Sequence[bytes], signed: bytes) -> bytes:
 
 
 def parse_request(body: bytes) -> AddCheckpoint:
-    """Parse an add-checkpoint body. The proof ends at the first blank line."""
+    """Parse an add-checkpoint body. The proof ends at the first blank line.
+
+    Raises:
+        MeteringError: The body is malformed.
+    """
     head, blank, signed = body.partition(b"\n\n")
     if not blank or not head.isascii():
         raise MeteringError(

@@ -123,10 +123,10 @@ class Uploader:
             self._on_progress(Progress(self._done, self._total))
 
 
-def _is_resumable(problem: BaseException) -> bool:
-    if isinstance(problem, IntertieError) and problem.reason is Reason.OFFSET_MISMATCH:
+def _is_resumable(exc: BaseException) -> bool:
+    if isinstance(exc, IntertieError) and exc.reason is Reason.OFFSET_MISMATCH:
         return True
-    return is_unavailable(problem)
+    return is_unavailable(exc)
 
 
 async def _chunks(

@@ -41,7 +41,11 @@ class LogDirectory:
         self._next = 0
 
     def cursor(self) -> Cursor:
-        """Return the saved cursor, or the start of the log if there is none."""
+        """Return the saved cursor, or the start of the log if there is none.
+
+        Raises:
+            IntertieError: INVALID_FIELD if the saved cursor is invalid.
+        """
         try:
             text = (self.path / CURSOR).read_text(encoding="utf-8")
         except FileNotFoundError:

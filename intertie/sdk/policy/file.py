@@ -120,12 +120,16 @@ class CaseResult(Value, frozen=True):
     def passed(self) -> bool:
         """Whether the verdict, and the rule if the case names one, are as expected."""
         verdict = "allowed" if self.ruling.allowed else "refused"
-        named = not self.case.rule or self.case.rule == self.ruling.rule
-        return verdict == self.case.expect and named
+        rule_matches = not self.case.rule or self.case.rule == self.ruling.rule
+        return verdict == self.case.expect and rule_matches
 
 
 def load_cases(path: Path) -> Cases:
-    """Read and validate a file of test cases."""
+    """Read and validate a file of test cases.
+
+    Raises:
+        IntertieError: INVALID_FIELD if a test case is invalid.
+    """
     cases = load_value(path, Cases)
     for i, case in enumerate(cases.cases):
         if case.expect not in ("allowed", "refused"):

@@ -27,24 +27,24 @@ class SqlStore(ABC, Generic[S]):
 
     async def get(self, shard: int, kind: str, key: str) -> bytes | None:
         """See `Store.get`."""
-        found = await self._fetch(self._statements.get, shard, kind, key)
-        return found[0][0] if found else None
+        rows = await self._fetch(self._statements.get, shard, kind, key)
+        return rows[0][0] if rows else None
 
     async def scan(self, shard: int, kind: str) -> AsyncIterator[Row]:
         """See `Store.scan`. Reads in pages, so no snapshot stays open."""
         sql, after = self._statements.scan(from_start=True), ""
         while True:
             page = await self._fetch(sql, shard, kind, after, SCAN_PAGE_ROWS)
-            for found in page:
-                yield Row(*found)
+            for rows in page:
+                yield Row(*rows)
             if len(page) < SCAN_PAGE_ROWS:
                 return
             sql, after = self._statements.scan(from_start=False), page[-1][2]
 
     async def count_rows(self, kinds: tuple[str, str], scope: str) -> int:
         """See `Store.count_rows`."""
-        found = await self._fetch(self._statements.count_rows, *kinds, scope)
-        return int(found[0][0])
+        rows = await self._fetch(self._statements.count_rows, *kinds, scope)
+        return int(rows[0][0])
 
     async def list_rows(
         self,
@@ -59,8 +59,8 @@ class SqlStore(ABC, Generic[S]):
         """See `Store.list_rows`."""
         sql = self._statements.list_rows(bounded=bool(before), descending=descending)
         bounds = (after, before) if before else (after,)
-        found = await self._fetch(sql, kind, scope, *bounds, limit)
-        return [Row(*row) for row in found]
+        rows = await self._fetch(sql, kind, scope, *bounds, limit)
+        return [Row(*row) for row in rows]
 
     async def events(
         self, shard: int, after: int, *, limit: int, key: str | None = None
@@ -68,15 +68,15 @@ class SqlStore(ABC, Generic[S]):
         """See `Store.events`."""
         fetch, statements = self._fetch, self._statements
         if key is None:
-            found = await fetch(statements.events, shard, after, limit)
+            rows = await fetch(statements.events, shard, after, limit)
         else:
-            found = await fetch(statements.events_of_key, shard, key, after, limit)
-        return [StoredEvent(*event) for event in found]
+            rows = await fetch(statements.events_of_key, shard, key, after, limit)
+        return [StoredEvent(*event) for event in rows]
 
     async def last_seq(self, shard: int) -> int:
         """See `Store.last_seq`."""
-        found = await self._fetch(self._statements.read_head, shard)
-        return int(found[0][1]) if found else 0
+        rows = await self._fetch(self._statements.read_head, shard)
+        return int(rows[0][1]) if rows else 0
 
     async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:
         """See `Store.purge_claims`."""

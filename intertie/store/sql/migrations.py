@@ -45,13 +45,13 @@ def migrate(connection: Connection, migrations: Sequence[Migration], location: s
     Raises:
         IntertieError: STATE_DIR_OLDER or STATE_DIR_NEWER. The database is not changed.
     """
-    found = schema_version(connection)
+    stored_version = schema_version(connection)
     connection.rollback()
-    if found:
+    if stored_version:
         newest = FIRST_VERSION + len(migrations) - 1
-        check_format_version(location, found, oldest=FIRST_VERSION, newest=newest)
+        check_format_version(location, stored_version, oldest=FIRST_VERSION, newest=newest)
     for version, step in enumerate(migrations, start=FIRST_VERSION):
-        if version <= found:
+        if version <= stored_version:
             continue
         with connection.begin():
             step(connection)

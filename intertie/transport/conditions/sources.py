@@ -169,7 +169,7 @@ def circuit_breaker(id_: str, get_status: Callable[[], CircuitBreakerStatus]) ->
                 subject=id_,
                 name="circuit breaker",
                 need="rescheduling is not paused",
-                have=f"frozen: {observed.reason}; {observed.held} held"
+                have=f"paused: {observed.reason}; {observed.held} held"
                 if observed.is_open
                 else "not paused",
                 passed=not observed.is_open,

@@ -39,7 +39,11 @@ class RateLimitLayer:
         self._buckets: OrderedDict[str, _Bucket] = OrderedDict()
 
     def enter(self, call: Call) -> None:
-        """Take a token, and a stream slot if the call is a stream."""
+        """Take a token, and a stream slot if the call is a stream.
+
+        Raises:
+            IntertieError: RATE_LIMITED if none is available.
+        """
         bucket = self._bucket(_key(call), call.arrived.boot_ns)
         if bucket.tokens < 1.0:
             wait_ms = int((1.0 - bucket.tokens) / self._limits.calls_per_s * 1000) + 1

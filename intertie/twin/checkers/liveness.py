@@ -215,9 +215,9 @@ class LivenessChecker(Checker):
 
 
 def _fits(spec: TaskSpec, capability: NodeCapability) -> bool:
-    shape = resource_requests(spec)[0]
+    request = resource_requests(spec)[0]
     return (
-        shape.cpu <= capability.cpu
-        and shape.memory <= capability.memory
-        and shape.devices <= len(capability.devices)
+        request.cpu <= capability.cpu
+        and request.memory <= capability.memory
+        and request.devices <= len(capability.devices)
     )

@@ -17,7 +17,7 @@ from intertie.twin.services.federation import FEDERATION
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import ClientRequest, Fault, Plan, RegionPlan
 from regional.domain.restore.status import RestoreMarker
-from regional.domain.rows import METERED, ONLY, PENDING, REMOVED, RESTORED
+from regional.domain.rows import METERED, PENDING, REMOVED, RESTORED, SINGLETON_KEY
 
 _DOWN_MS = 100
 """Database downtime during a restore. It keeps writes of crashed replicas out of the restored data.
@@ -85,7 +85,7 @@ def region_restore(cluster: Cluster, fault: Fault) -> Callable[[], None]:
         newer = list(host.disk.rows.get(PENDING, {}).items())[len(log) : region.mirrored]
         log.update(newer)
         region.fetched = [body for _, body in newer if isinstance(body, bytes)]
-        backup.rows[RESTORED] = {ONLY: RestoreMarker()}
+        backup.rows[RESTORED] = {SINGLETON_KEY: RestoreMarker()}
         cluster.recorder.add(
             StoreRestored(cluster.loop.now_ms, host.name, host.disk.restore(backup))
         )

@@ -30,7 +30,7 @@ from regional.domain.admission.lending_rules import (
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
 from regional.domain.nodes.pool import NodePool
-from regional.domain.rows import LENDING, ONLY, POOL, RECLAIM, RECLAIMS, SHARD
+from regional.domain.rows import LENDING, POOL, RECLAIM, RECLAIMS, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RegionRun, RunStopper, StopRequest
 from regional.domain.settings import Timing
 
@@ -108,7 +108,7 @@ class Lender:
         size = self._pool_size()
         if size != self._stored_pool_size:
             self._stored_pool_size = size
-            self.effects.emit(Write(SHARD, POOL, ONLY, size))
+            self.effects.emit(Write(SHARD, POOL, SINGLETON_KEY, size))
 
     def _pool_size(self) -> Quantity:
         """Return the total resources of the pool.
@@ -149,8 +149,8 @@ class Lender:
             self.effects.fail(request, error(Reason.ETAG_MISMATCH, message, remedy=remedy))
             return
         self.policy = changed(request.policy, revision=self.policy.revision + 1)
-        self.effects.emit(Write(SHARD, LENDING, ONLY, self.policy))
-        self.effects.reply(request, self.policy, result=ONLY)
+        self.effects.emit(Write(SHARD, LENDING, SINGLETON_KEY, self.policy))
+        self.effects.reply(request, self.policy, result=SINGLETON_KEY)
         self._reconcile()
 
     def create_reclaim(self, request: CreateReclaim) -> None:

@@ -90,7 +90,7 @@ def rejection_reason(policy: Lending, spec: TaskSpec, project: str) -> str:
     data_classes = (spec.residency.data_class, *(item.data_class for _, item in items_of(spec)))
     refused = [name for name in data_classes if name and name not in policy.data_classes]
     if policy.data_classes and refused:
-        return f"the region takes no data of class {refused[0]}"
+        return f"the region does not accept data of class {refused[0]}"
     if policy.longest_run and not 0 < spec.run.timeout <= policy.longest_run:
         bound = policy.longest_run // 1000
         return f"the region lends for {bound} s at most: set run.timeout to that or less"

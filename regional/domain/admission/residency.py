@@ -28,7 +28,7 @@ from intertie.values import Value, changed
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import PolicyReceived
 from regional.domain.nodes.pool import NodePool
-from regional.domain.rows import ONLY, POLICY, SHARD
+from regional.domain.rows import POLICY, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RunStopper, StopRequest
 from regional.domain.runs.store import RunStore
 from regional.domain.settings import Site
@@ -64,7 +64,7 @@ class ResidencyPolicy:
         self.policy, self.revision = event.policy, event.revision
         body = event.policy.canonical if event.policy.is_set else b""
         row = KnownPolicy(revision=event.revision, sha256=event.policy.sha256, body=body)
-        self.effects.emit(Write(SHARD, POLICY, ONLY, row))
+        self.effects.emit(Write(SHARD, POLICY, SINGLETON_KEY, row))
         fact = {"policy": row.sha256, "revision": row.revision, "cause": "federation"}
         self.effects.emit(Record(SHARD, POLICY, self.site.region, fact))
         return True

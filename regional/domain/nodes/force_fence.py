@@ -40,7 +40,7 @@ class ForceFence:
             self.effects.fail(request, _no_active_run_error(request.task))
             return
         errors = {rank.key: self._check(rank) for rank in self.runs.ranks(head)}
-        keys = [key for key, problem in errors.items() if problem is None]
+        keys = [key for key, rejection in errors.items() if rejection is None]
         if not keys:
             self.effects.fail(request, next(filter(None, errors.values())))
             return

@@ -1,4 +1,4 @@
-"""Quarantine nodes that make tasks fail (I12).
+"""Quarantine nodes that make tasks fail (docs/safety.md, I12).
 
 A node is blamed when several different tasks fail on it in a way that they do not fail elsewhere
 (`intertie.failure.blame`). It gets no new work until an operator releases it; its current runs

@@ -19,7 +19,7 @@ from intertie.values import changed
 from regional.domain.effects import EffectBuffer, ReconnectNodes
 from regional.domain.nodes.fencing import kill_failed
 from regional.domain.nodes.pool import Node, NodePool
-from regional.domain.restore.status import Awaited, RestoreStatus
+from regional.domain.restore.status import AwaitedNode, RestoreStatus
 from regional.domain.rows import AWAITED, SHARD
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
@@ -48,7 +48,7 @@ class InDoubtRuns:
         for node_id, allocation in self.pool.allocations.items():
             if (allocation.is_known or allocation.is_in_use) and not self.is_removed(node_id):
                 self.status.awaited_nodes.add(node_id)
-                self.effects.emit(Write(SHARD, AWAITED, node_id, Awaited(node=node_id)))
+                self.effects.emit(Write(SHARD, AWAITED, node_id, AwaitedNode(node=node_id)))
         for run in list(self.runs.values()):
             if self.status.awaited_nodes and not run.native and not run.restore.is_end_logged:
                 sub = max(run.token.sub, run.restore.max_lost_sub) + run.attempts.retries_left + 1

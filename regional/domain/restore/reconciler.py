@@ -23,7 +23,7 @@ from regional.domain.nodes.pool import Node, NodePool
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.replay import LoggedRun, apply_log
 from regional.domain.restore.status import RestoreMarker, RestoreStatus
-from regional.domain.rows import ONLY, RESTORED, SHARD
+from regional.domain.rows import RESTORED, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RegionRun, key_of, ranks_of
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
@@ -121,7 +121,7 @@ class RestoreReconciler:
         return changed(rank, token=last_seen.token)
 
     def _with_unlogged_placement(self, run: RegionRun, token: Token, node_id: str) -> RegionRun:
-        assert token > run.token, "tokens never decrease (I4)"
+        assert token > run.token, "tokens never decrease (docs/safety.md, I4)"
         placement_ms = max(run.request.queued_ms, run.placement.created_ms)
         logged = LoggedRun(token, 0, node_id, placement_ms=placement_ms)
         return apply_log(run, logged, self.effects.now.utc_ms)
@@ -148,12 +148,12 @@ class RestoreReconciler:
 
     def _save_marker(self, marker: RestoreMarker) -> None:
         self.status.marker = marker
-        self.effects.emit(Write(SHARD, RESTORED, ONLY, marker))
+        self.effects.emit(Write(SHARD, RESTORED, SINGLETON_KEY, marker))
 
     def _finish(self) -> None:
         """Resume normal operation. Nodes reconnect, so that their runs are reconciled again."""
         self.status.marker = None
-        self.effects.emit(Erase(SHARD, RESTORED, ONLY))
+        self.effects.emit(Erase(SHARD, RESTORED, SINGLETON_KEY))
         self.effects.emit(ReconnectNodes(reason="The region has resynced after a restore."))
         self.pool.on_capacity_change()
         self.recheck_nodes()

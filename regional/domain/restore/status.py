@@ -18,7 +18,7 @@ class RestoreMarker(Value, frozen=True, kw_only=True):
     """What the log shows about runs that are not in the backup, by run key."""
 
 
-class Awaited(Value, frozen=True, kw_only=True):
+class AwaitedNode(Value, frozen=True, kw_only=True):
     """The row of a node that may still have runs that were lost in the restore."""
 
     node: str
@@ -31,9 +31,9 @@ class RestoreStatus:
         self.marker: RestoreMarker | None = None
         self.awaited_nodes: set[str] = set()
 
-    def load(self, row: RestoreMarker | Awaited) -> None:
+    def load(self, row: RestoreMarker | AwaitedNode) -> None:
         """Load a stored row."""
-        if isinstance(row, Awaited):
+        if isinstance(row, AwaitedNode):
             self.awaited_nodes.add(row.node)
         else:
             self.marker = row

@@ -89,7 +89,7 @@ _EVIDENCE_CAUSES: Mapping[str, Cause] = {
     "lost": Cause(Outcome.LOST, None, "region", "the node lost it"),
     "superseded": Cause(Outcome.SUPERSEDED, None, "federation", "a newer run replaced it"),
     "oom": Cause(
-        Outcome.FAILED, FailureClass.OOM_HOST, "task", "it needed more memory than it asked for"
+        Outcome.FAILED, FailureClass.OOM_HOST, "task", "it needed more memory than it requested"
     ),
     "timeout": Cause(Outcome.TIMED_OUT, FailureClass.TIME_LIMIT, "task", "it ran into its timeout"),
     "disk": Cause(Outcome.FAILED, FailureClass.IO, "task", "it filled its disk quota"),

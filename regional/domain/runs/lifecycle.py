@@ -33,7 +33,7 @@ def place(
     `metered_until_ms` is the end of the last interval of the runs that have left the node.
     """
     assert run.state is RunState.QUEUED, "only a queued run is placed"
-    assert node not in run.attempts.excluded, "an excluded node is never chosen again (I10)"
+    assert node not in run.attempts.excluded, "the node is excluded (docs/safety.md, I10)"
     assert len(devices) == run.resources.devices, "a rank gets all of its devices"
     assert run.stop is None, "a stopping run is not placed"
     return transition(

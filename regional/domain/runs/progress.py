@@ -56,7 +56,7 @@ class RunProgress:
         now, placement = self.effects.now, run.placement
         sample = usage.clamp_sample(run, reported, now, self.timing, node.hello.capability)
         assert sample.boot_ms <= reported.boot_ms, "clamping never lengthens a sample"
-        assert sample.start_ms >= run.billing.metered_until_ms, "intervals never overlap (I8)"
+        assert sample.start_ms >= run.billing.metered_until_ms, "overlap (docs/safety.md, I8)"
         metered = usage.meter_sample(run, sample, self.region, now.utc_ms)
         # A start that was reported late looks like staging, until a sample shows the run time.
         unmetered_ms = placement_age_ms(run, now) - placement.run_ms - sample.boot_ms

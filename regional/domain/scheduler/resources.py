@@ -81,7 +81,7 @@ class NodeResources(Value, frozen=True):
         """Return what remains after placing some ranks, and the indices of their devices."""
         count = request.devices * ranks
         devices = self.matching_devices(request)[:count] if count else []
-        assert len(devices) == count, "the node has too few devices (I6)"
+        assert len(devices) == count, "the node has too few devices (docs/safety.md, I6)"
         rest = changed(
             self,
             cpu=self.cpu - request.cpu * ranks,

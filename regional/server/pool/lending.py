@@ -28,8 +28,7 @@ from intertie.wire.mapping import mapper
 from intertie.wire.tokens import Tokens
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
-from regional.domain.rows import LENDING, ONLY, POLICY, RECLAIM, RECLAIMS, SHARD
-from regional.domain.rows import ONLY as POLICY_KEY
+from regional.domain.rows import LENDING, POLICY, RECLAIM, RECLAIMS, SHARD, SINGLETON_KEY
 from regional.server.pool.requests import submit_request
 from regional.server.validation import check_reason, page_size
 
@@ -39,7 +38,7 @@ _QUANTITY = mapper(Quantity, lending_pb2.Quantity)
 _decode_lending, _decode_reclaim = decoder(Lending), decoder(Reclaim)
 _MAX_LIST = 1_000
 _MAX_NAME = 128
-_WEEK = 7
+_DAYS_PER_WEEK = 7
 _MAX_DURATION_MS = 366 * 86_400_000
 
 
@@ -67,10 +66,10 @@ class LendingMethods:
         self, request: pb.GetLendingPolicyRequest, context: Context
     ) -> lending_pb2.Lending:
         """Return the lending policy."""
-        return await self._policy()
+        return await self._load_policy()
 
-    async def _policy(self) -> lending_pb2.Lending:
-        body = await self._store.get(SHARD, LENDING, ONLY)
+    async def _load_policy(self) -> lending_pb2.Lending:
+        body = await self._store.get(SHARD, LENDING, SINGLETON_KEY)
         return LENDING_PB.to_pb(_decode_lending(body) if body is not None else Lending())
 
     async def SetLendingPolicy(
@@ -87,7 +86,7 @@ class LendingMethods:
             )
         policy = LENDING_PB.from_pb(request.policy, "policy")
         check_policy(policy)
-        row = self._commit_loop.runtime.view.get(POLICY, POLICY_KEY)
+        row = self._commit_loop.runtime.view.get(POLICY, SINGLETON_KEY)
         classes = dict(decode_policy(row.body).data_classes) if isinstance(row, KnownPolicy) else {}
         for name in policy.data_classes:
             if classes and name not in classes:
@@ -98,7 +97,7 @@ class LendingMethods:
         )
         reply = await submit_request(self._commit_loop, request, make_event)
         if isinstance(reply, Replayed):
-            return await self._policy()
+            return await self._load_policy()
         assert isinstance(reply, Lending), f"expected a Lending, got {type(reply).__name__}"
         return LENDING_PB.to_pb(reply)
 
@@ -130,15 +129,17 @@ class LendingMethods:
             for_ms=duration_ms,
             reason=request.reason,
         )
-        return await self._reclaim(await submit_request(self._commit_loop, request, make_event))
+        return await self._reclaim_from_reply(
+            await submit_request(self._commit_loop, request, make_event)
+        )
 
     async def GetReclaim(
         self, request: pb.GetReclaimRequest, context: Context
     ) -> lending_pb2.Reclaim:
         """Return one reclaim."""
-        return await self._stored(request.name)
+        return await self._load_reclaim(request.name)
 
-    async def _stored(self, name: str) -> lending_pb2.Reclaim:
+    async def _load_reclaim(self, name: str) -> lending_pb2.Reclaim:
         body = await self._store.get(SHARD, RECLAIM, name)
         if body is None:
             raise error(
@@ -168,15 +169,17 @@ class LendingMethods:
     ) -> lending_pb2.Reclaim:
         """Make the reclaimed resources available to guests again."""
         check_request_id(request.request_id)
-        current = await self._stored(request.name)
+        current = await self._load_reclaim(request.name)
         if current.state == lending_pb2.RECLAIM_STATE_RETURNED:
             return current
         make_event = partial(ReturnReclaim, name=request.name)
-        return await self._reclaim(await submit_request(self._commit_loop, request, make_event))
+        return await self._reclaim_from_reply(
+            await submit_request(self._commit_loop, request, make_event)
+        )
 
-    async def _reclaim(self, reply: object) -> lending_pb2.Reclaim:
+    async def _reclaim_from_reply(self, reply: object) -> lending_pb2.Reclaim:
         if isinstance(reply, Replayed):
-            return await self._stored(reply.result)
+            return await self._load_reclaim(reply.result)
         assert isinstance(reply, Reclaim), f"expected a Reclaim, got {type(reply).__name__}"
         return RECLAIM_PB.to_pb(reply)
 
@@ -221,7 +224,7 @@ def _check_quantity(field: str, quantity: Quantity) -> None:
 
 
 def _check_hours(field: str, hours: Hours) -> None:
-    if not hours.days or any(not 0 <= day < _WEEK for day in hours.days):
+    if not hours.days or any(not 0 <= day < _DAYS_PER_WEEK for day in hours.days):
         raise invalid(f"{field}.days", "must have days from 0 (Monday) to 6")
     for name in ("start_minute", "end_minute"):
         if not 0 <= getattr(hours, name) <= MINUTES_PER_DAY:

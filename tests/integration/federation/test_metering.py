@@ -287,7 +287,7 @@ async def test_region_with_a_different_log_key_is_rejected(
     await eu.detach()
     other = Signer.from_seed(ORIGIN, b"\5" * 32)
     eu.log_vkey = other.key.vkey
-    with pytest.raises(Exception, match="another log key"):
+    with pytest.raises(Exception, match="different log key"):
         await eu.attach()
 
 

@@ -99,7 +99,7 @@ async def test_only_unreferenced_blobs_can_be_deleted(
 
     async def free(sha256: str, before_ms: int = hour_ago_ms) -> bool:
         async with blobs.lock(sha256):
-            return await BlobReferences(commit_loop_of(region).store, blobs).let_go(
+            return await BlobReferences(commit_loop_of(region).store, blobs).try_release(
                 sha256, before_ms
             )
 

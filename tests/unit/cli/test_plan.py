@@ -57,7 +57,7 @@ def test_unknown_start_shows_duration_after_start() -> None:
 def test_probabilities_are_percent_in_tables_and_fractions_in_json(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assumption = "success 0.1, for no such run has ended there"
+    assumption = "success 0.1 (no runs of this kind have ended there)"
     factors = (Weight("success", 0.1, True), Weight("lost", 0.001001, True), Weight("weight", 1.6))
     plan = Plan(
         verdicts=(Verdict(region="eu", feasible=True, weights=factors, assumed=(assumption,)),)
@@ -66,7 +66,7 @@ def test_probabilities_are_percent_in_tables_and_fractions_in_json(
     printed = [line.split() for line in capsys.readouterr().out.splitlines()]
     assert ["eu", "success", "at", "least", "10%", "assumed"] in printed
     assert ["eu", "lost", "0.1%", "assumed"] in printed
-    assert printed[-1][:5] == ["assumed:", "success", "at", "least", "10%,"]
+    assert printed[-1][:5] == ["assumed:", "success", "at", "least", "10%"]
     show_plan(plan, Format.JSON)
     (verdict,) = json.loads(capsys.readouterr().out)["verdicts"]
     assert (verdict["weights"][0]["value"], verdict["assumed"]) == (0.1, [assumption])

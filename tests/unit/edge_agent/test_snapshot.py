@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from edge_agent.domain.snapshot import Exit, Observed, Selection, SnapshotPolicy
+from edge_agent.domain.snapshot import Exit, ObservedFile, Selection, SnapshotPolicy
 from intertie.model.spec import FileRef
 from intertie.values import changed
 
@@ -13,13 +13,13 @@ POLICY = SnapshotPolicy(settle_ms=2_000, has_good=True)
 TERMINATED = Exit(at_ms=NOW + 500, code=None, signal=15, stopped_ms=NOW)
 
 
-def file(path: str, at_ms: int, intact: bool | None = None, open_until: float = 0) -> Observed:
+def file(path: str, at_ms: int, intact: bool | None = None, open_until: float = 0) -> ObservedFile:
     entry = FileRef(path=path, size=100)
-    return Observed(entry=entry, changed_ms=at_ms, intact=intact, closed_ms=open_until)
+    return ObservedFile(entry=entry, changed_ms=at_ms, intact=intact, closed_ms=open_until)
 
 
-def link(path: str, target: str) -> Observed:
-    return Observed(entry=FileRef(path=path, symlink=target), changed_ms=RECENT)
+def link(path: str, target: str) -> ObservedFile:
+    return ObservedFile(entry=FileRef(path=path, symlink=target), changed_ms=RECENT)
 
 
 def paths(selection: Selection) -> str:
@@ -48,7 +48,7 @@ STEP = [file("step1/a", OLD), file("step1/b", OLD)]
         ([*STEP, file("step2/a", RECENT), link("latest", "step2")], ""),
     ],
 )
-def test_running_task_saves_only_complete_files(files: list[Observed], saved: str) -> None:
+def test_running_task_saves_only_complete_files(files: list[ObservedFile], saved: str) -> None:
     assert paths(POLICY.while_running(files, NOW, 0)) == saved
 
 
@@ -69,7 +69,7 @@ def test_running_task_saves_only_complete_files(files: list[Observed], saved: st
     ],
 )
 def test_ended_task_saves_only_complete_files(
-    observed: Observed, end: Exit, is_saved: bool
+    observed: ObservedFile, end: Exit, is_saved: bool
 ) -> None:
     selection = POLICY.after_exit([observed], end, 0)
     assert bool(selection.files) == is_saved

@@ -24,7 +24,7 @@ async def test_failed_sweep_is_retried(fault: Exception) -> None:
         done.set()
         return 1
 
-    sweeper = Sweeper("things", sweep, every_s=0.01)
+    sweeper = Sweeper("things", sweep, interval_s=0.01)
     sweeper.start()
     await eventually(done.is_set)
     await sweeper.stop()

@@ -73,8 +73,8 @@ class CapacityChecker(Checker):
                 and value.node
                 and (value.is_live or kind == "unfenced")
             ):
-                shape = value.resources
-                allocation = (shape.cpu, shape.memory, value.placement.devices)
+                resources = value.resources
+                allocation = (resources.cpu, resources.memory, value.placement.devices)
                 self._placed.setdefault(value.node, {})[slot] = allocation
                 self._node_by_row[entry.store, slot] = value.node
 

@@ -53,7 +53,7 @@ def test_short_lending_hours_require_interruptible_task(
     failed = [c for c in verdict(harness, long(make_spec())).checks if not c.passed]
     assert [c.name for c in failed] == ["lending"]
     assert failed[0].have == (
-        "lends for 120 min more, and the work takes longer and is not interruptible"
+        "an owner that lends for 120 min more, and the work takes longer and is not interruptible"
     )
     assert verdict(harness, long(make_spec(), interruptible=True)).feasible
 
@@ -79,4 +79,4 @@ def test_short_notice_fails_lending_filter(
     harness.connect(lending=lent(notice_ms=10_000))
     result = verdict(harness, long(make_spec(), interval=HOUR, write_time=60_000))
     (failed,) = [c for c in result.checks if not c.passed]
-    assert failed.have == "gives notice of 10s, and writing a checkpoint takes 1m"
+    assert failed.have == "an owner that gives notice of 10s, and writing a checkpoint takes 1m"

@@ -34,15 +34,15 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
         (
             {"residency": Residency(within=("FR",))},
             WhatIf(),
-            "No connected region is where the task may be (within FR): it waits for one.",
+            "No connected region satisfies the task's residency (within FR): it waits for one.",
         ),
         (
             {"resources": Resources(accelerators=Accelerators(count=2))},
             WhatIf(),
             "eu is nearest. No node there has accelerators: remove `accelerators`, or wait for"
-            " one that has.",
+            " such a node.",
         ),
-        ({}, DOWN, "eu is nearest. Nothing else can take it while eu is down."),
+        ({}, DOWN, "eu is nearest. No other region can run the task while eu is down."),
         (
             {"latency": Latency(origin="48.1,11.6", max_rtt=9, allow_estimated=True)},
             WhatIf(),
@@ -77,7 +77,8 @@ def test_remedy_distinguishes_lending_limit_from_full(harness: CoreHarness) -> N
     for region, request in messages(effects, OfferRequest):
         effects = harness.offer(request, region, units=0, units_now=0)
     assert reply(effects, Plan).remedy == (
-        "The owner of eu lends too little now: it starts when more is lent, or if it asks for less."
+        "The owner of eu does not lend enough now. The task starts when the owner lends more,"
+        " or if it requests less."
     )
 
 
@@ -90,7 +91,7 @@ def test_remedy_mentions_guests_that_use_lending_limit(harness: CoreHarness) -> 
     remedy = harness.core.explainer.explain(
         harness.core.tasks.live[waiting.id], harness.clock.now()
     ).remedy
-    assert remedy.endswith("it starts when a guest there ends, or more is lent.")
+    assert remedy.endswith("The task starts when a guest run ends or the owner lends more.")
 
 
 @pytest.mark.parametrize(
@@ -98,7 +99,12 @@ def test_remedy_mentions_guests_that_use_lending_limit(harness: CoreHarness) -> 
     [
         ("its queue is full", 0, True, "eu can run it but is full"),
         ("nothing more is lent now", 0, True, "eu can run it but is full"),
-        ("no node could ever run it", -1, False, "eu is nearest. It refuses: no node could"),
+        (
+            "no node could ever run it",
+            -1,
+            False,
+            "eu is nearest. The region rejects the task: no node could",
+        ),
     ],
 )
 def test_full_region_remains_feasible(
@@ -122,7 +128,7 @@ def test_offer_for_unknown_variant_counts_as_refusal(harness: CoreHarness, units
     )
     effects = harness.offer(request, region, units=units, units_now=units, variant=99)
     plan = reply(effects, Plan)
-    assert plan.remedy == "eu is nearest. It refuses: no variant of the task."
+    assert plan.remedy == "eu is nearest. The region rejects the task: no variant of the task."
 
 
 def test_plan_shows_cordon_reason(harness: CoreHarness) -> None:
@@ -135,7 +141,7 @@ def test_plan_shows_cordon_reason(harness: CoreHarness) -> None:
     plan = reply(harness.handle(PlanTask(correlation_id=9, spec=make_spec())), Plan)
     assert plan.verdicts[0].checks[0].have == "one that is cordoned (fan)"
     assert plan.remedy == (
-        "eu is nearest. Its operator or an administrator decides when it takes tasks again."
+        "eu is nearest. Its operator or an administrator must make it active again."
     )
 
 

@@ -440,7 +440,7 @@ def test_estimated_latency_check_names_allow_estimated(harness: CoreHarness) -> 
     harness.connect("us", jurisdiction="US")
     harness.core.router.latencies = KnownLatencies({("us", "eu"): Estimated(0.9)}, {}, 1)
     for allowed, has in (
-        (False, "0.9 ms (estimated; only `latency.allow_estimated` admits it)"),
+        (False, "0.9 ms (estimated; requires `latency.allow_estimated`)"),
         (True, "0.9 ms (estimated)"),
     ):
         near = make_spec(latency=Latency(origin="us", max_rtt=50, allow_estimated=allowed))

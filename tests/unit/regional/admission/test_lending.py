@@ -162,7 +162,7 @@ def test_project_is_limited_to_its_cap(pool: Region) -> None:
         (
             {"data_classes": ("public",)},
             task(residency=Residency(data_class="patients")),
-            "no data of class patients",
+            "not accept data of class patients",
         ),
         ({"longest_run": HOUR}, task(timeout=2 * HOUR), "for 3600 s at most"),
         ({"longest_run": HOUR}, task(), "for 3600 s at most"),

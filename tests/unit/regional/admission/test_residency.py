@@ -15,7 +15,7 @@ from intertie.store.codec import decoder, encode
 from intertie.values import changed
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import CreateNative, PolicyReceived
-from regional.domain.rows import ONLY, POLICY
+from regional.domain.rows import POLICY, SINGLETON_KEY
 from tests.support.regional import (
     Region,
     sent,
@@ -150,6 +150,6 @@ def test_offer_is_checked_against_zones(connected: Region) -> None:
 
 def test_stored_policy_round_trips(connected: Region) -> None:
     connected.handle(PolicyReceived(revision=3, policy=EU))
-    row = connected.rows[POLICY, ONLY]
+    row = connected.rows[POLICY, SINGLETON_KEY]
     back = decoder(KnownPolicy)(encode(row))
     assert (back.revision, decode_policy(back.body)) == (3, EU)

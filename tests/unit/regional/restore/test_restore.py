@@ -14,7 +14,7 @@ from regional.domain.effects import ReconnectNodes, RejectNode
 from regional.domain.events import CreateNative, LogReplayed, NoFederation, RestoreDetected
 from regional.domain.restore.replay import LogReplay
 from regional.domain.restore.status import RestoreMarker
-from regional.domain.rows import ONLY, RESTORED
+from regional.domain.rows import RESTORED, SINGLETON_KEY
 from tests.support.regional import (
     Region,
     gpu_spec,
@@ -23,7 +23,7 @@ from tests.support.regional import (
     sent,
 )
 
-MARK = (RESTORED, ONLY)
+MARK = (RESTORED, SINGLETON_KEY)
 NATIVE = "projects/eu/tasks/03-01890000-0000-7000-8000-0000000000ff"
 
 
