@@ -135,10 +135,8 @@ class Application:
         for closing in (self._channels, self._store):
             if closing is not None:
                 await closing.close()
-        self.session = self.supervisor = self._dispatcher = self._telemetry = self._commit_loop = (
-            None
-        )
-        self._channels = self._store = self._trees = None
+        self.session = self.supervisor = self._dispatcher = self._telemetry = None
+        self._commit_loop = self._channels = self._store = self._trees = None
 
     async def _start(self) -> None:
         settings, directories = self.settings, self.directories

@@ -23,8 +23,7 @@ LAST_UID = 2**31
 
 def _node_id(text: str) -> str:
     if NODE.fullmatch(text) is None:
-        message = f"{text[:40]!r} is not a node id: [a-z0-9][a-z0-9.-]{{0,62}}"
-        raise ValueError(message)
+        raise ValueError(f"{text[:40]!r} is not a node id: [a-z0-9][a-z0-9.-]{{0,62}}")
     return text
 
 

@@ -176,11 +176,8 @@ class Application(BaseApplication):
             await self._commit_loop.stop()
         if self._store is not None:
             await self._store.close()
-        self._server = self._join_listener = self._telemetry = self._commit_loop = self._store = (
-            None
-        )
-        self._ban_publisher = None
-        self._grant_reader = None
+        self._server = self._join_listener = self._telemetry = self._ban_publisher = None
+        self._commit_loop = self._store = self._grant_reader = None
         self._sweepers = ()
 
     async def _start(self) -> None:

@@ -71,14 +71,12 @@ _log = logger(__name__)
 class Replica:
     """Runs a standby or an `Application`, depending on the election. Implements `Service`."""
 
-    def __init__(
-        self, config: Config, *, clock: Clock | None = None, ids: IdSource | None = None
-    ) -> None:
+    def __init__(self, config: Config) -> None:
         self.config = config
         self.bans = Bans()
         self.application: Application | None = None
-        self._clock = clock or SystemClock()
-        self._ids = ids or SystemIds()
+        self._clock = SystemClock()
+        self._ids = SystemIds()
         self._ports: dict[str, object] = {}
         self._lock: StateDirLock | None = None
         self._store: Store | None = None

@@ -19,8 +19,7 @@ def __getattr__(name: str) -> Any:  # noqa: ANN401 - PEP 562: the attribute may 
     """Resolve a public name on first use."""
     if name in _HOMES:
         return getattr(import_module(_HOMES[name]), name)
-    message = f"module 'intertie' has no attribute {name!r}"
-    raise AttributeError(message)
+    raise AttributeError(f"module 'intertie' has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:

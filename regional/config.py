@@ -32,8 +32,7 @@ _KEY_BYTES = 32
 
 def _coordinates(text: str) -> str:
     if text and parse_position(text) is None:
-        message = f"{text[:60]!r} is not latitude,longitude in degrees"
-        raise ValueError(message)
+        raise ValueError(f"{text[:60]!r} is not latitude,longitude in degrees")
     return text
 
 
@@ -79,8 +78,7 @@ def _witness_vkey(text: str) -> str:
     except IntertieError as exc:
         raise ValueError(exc.message) from None
     if key.kind != ED25519_COSIGNATURE:
-        message = f"{key.name} is not a witness key (type 0x04)"
-        raise ValueError(message)
+        raise ValueError(f"{key.name} is not a witness key (type 0x04)")
     return text
 
 
@@ -282,11 +280,9 @@ class BeaconSection(Section):
         for name, address in addresses.items():
             host, _, port = address.rpartition(":")
             if address and not (host and port.isascii() and port.isdigit() and int(port) < 65_536):
-                message = f"{name}: {address[:80]!r} is not host:port"
-                raise ValueError(message)
+                raise ValueError(f"{name}: {address[:80]!r} is not host:port")
         if self.advertise and not self.listen:
-            message = "listen is needed with advertise"
-            raise ValueError(message)
+            raise ValueError("listen is needed with advertise")
         return self
 
 
@@ -398,9 +394,7 @@ class Config(ServiceSettings):
             )
             raise ValueError(message)
         if self.federation.endpoints and not self.federation.grant_keys:
-            message = "federation.grant_keys: is empty, so no assignment can be verified"
-            raise ValueError(message)
+            raise ValueError("federation.grant_keys: is empty, so no assignment can be verified")
         if self.federation.endpoints and not self.federation.witnesses:
-            message = "federation.witnesses: is empty, so no cosignature can be verified"
-            raise ValueError(message)
+            raise ValueError("federation.witnesses: is empty, so no cosignature can be verified")
         return self

@@ -28,8 +28,7 @@ def read_latencies(file: Path | None) -> KnownLatencies:
     try:
         declared = json.loads(file.read_text(encoding="utf-8"))
         if not isinstance(declared, dict) or declared.get("type") != TYPE:
-            message = f"type: must be {TYPE!r}"
-            raise ValueError(message)
+            raise ValueError(f"type: must be {TYPE!r}")
         bandwidths = _parse_bandwidths(declared.get("bandwidths", []))
         return KnownLatencies(_parse_pairs(declared.get("pairs", [])), bandwidths)
     except (OSError, ValueError) as exc:
@@ -42,18 +41,15 @@ def read_latencies(file: Path | None) -> KnownLatencies:
 
 def _parse_pairs(rows: object) -> dict[tuple[str, str], Estimated]:
     if not isinstance(rows, list) or len(rows) > MAX_PAIRS:
-        message = f"pairs: must be a list of at most {MAX_PAIRS} entries"
-        raise ValueError(message)
+        raise ValueError(f"pairs: must be a list of at most {MAX_PAIRS} entries")
     result: dict[tuple[str, str], Estimated] = {}
     for number, row in enumerate(rows):
         try:
             pair, estimate = _parse_pair(row)
         except ValueError as exc:
-            message = f"pairs[{number}]: {exc}"
-            raise ValueError(message) from None
+            raise ValueError(f"pairs[{number}]: {exc}") from None
         if pair in result:
-            message = f"pairs[{number}]: {' to '.join(pair)} is declared twice"
-            raise ValueError(message)
+            raise ValueError(f"pairs[{number}]: {' to '.join(pair)} is declared twice")
         result[pair] = estimate
     return result
 
@@ -61,18 +57,15 @@ def _parse_pairs(rows: object) -> dict[tuple[str, str], Estimated]:
 def _parse_bandwidths(rows: object) -> dict[str, float]:
     """Return the bandwidth from the federation to each region, in bytes per second."""
     if not isinstance(rows, list) or len(rows) > MAX_PAIRS:
-        message = f"bandwidths: must be a list of at most {MAX_PAIRS} entries"
-        raise ValueError(message)
+        raise ValueError(f"bandwidths: must be a list of at most {MAX_PAIRS} entries")
     result: dict[str, float] = {}
     for number, row in enumerate(rows):
         where = f"bandwidths[{number}]"
         if not isinstance(row, dict) or set(row) != {"region", "mbit_per_s"}:
-            message = f"{where}: needs region and mbit_per_s, and nothing else"
-            raise ValueError(message)
+            raise ValueError(f"{where}: needs region and mbit_per_s, and nothing else")
         region, value = row["region"], row["mbit_per_s"]
         if not isinstance(region, str) or REGION.fullmatch(region) is None or region in result:
-            message = f"{where}: region: {region!r} is not a region id, or is listed twice"
-            raise ValueError(message)
+            raise ValueError(f"{where}: region: {region!r} is not a region id, or is listed twice")
         is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
         if not is_number or not 0 < value <= MAX_MBIT:
             message = f"{where}: mbit_per_s: {value!r} must be above 0 and at most {MAX_MBIT:g}"
@@ -83,14 +76,11 @@ def _parse_bandwidths(rows: object) -> dict[str, float]:
 
 def _parse_pair(row: object) -> tuple[tuple[str, str], Estimated]:
     if not isinstance(row, dict) or set(row) != {"from", "to", "p95_ms"}:
-        message = "needs from, to and p95_ms, and nothing else"
-        raise ValueError(message)
+        raise ValueError("needs from, to and p95_ms, and nothing else")
     for end in ("from", "to"):
         if not isinstance(row[end], str) or REGION.fullmatch(row[end]) is None:
-            message = f"{end}: {row[end]!r} is not a region id"
-            raise ValueError(message)
+            raise ValueError(f"{end}: {row[end]!r} is not a region id")
     value = row["p95_ms"]
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 <= value <= MAX_MS:
-        message = f"p95_ms: {value!r} is not in 0..{MAX_MS:g}"
-        raise ValueError(message)
+        raise ValueError(f"p95_ms: {value!r} is not in 0..{MAX_MS:g}")
     return (row["from"], row["to"]), Estimated(float(value))

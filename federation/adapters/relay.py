@@ -8,6 +8,7 @@ from intertie.model.federation_session import ByteChunk, FromFederation, ReadByt
 from intertie.values import changed
 
 RESPONSE_TIMEOUT_S = 10.0
+"""Time to wait in addition to the request's own `wait_ms`."""
 MAX_PENDING = 2_000
 
 
@@ -16,14 +17,10 @@ class Relay:
 
     Args:
         send: Queues a message for a region, and returns False if the region is not connected.
-        timeout_s: Time to wait in addition to the request's own `wait_ms`.
     """
 
-    def __init__(
-        self, send: Callable[[str, FromFederation], bool], timeout_s: float = RESPONSE_TIMEOUT_S
-    ) -> None:
+    def __init__(self, send: Callable[[str, FromFederation], bool]) -> None:
         self._send = send
-        self._timeout_s = timeout_s
         self._pending: dict[int, tuple[str, asyncio.Future[ByteChunk]]] = {}
         self._count = 0
 
@@ -47,7 +44,7 @@ class Relay:
         try:
             if not self._send(region, changed(request, id=number)):
                 raise _unreachable(region)
-            async with asyncio.timeout(self._timeout_s + request.wait_ms / 1000):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S + request.wait_ms / 1000):
                 response = await future
         except TimeoutError:
             raise _unreachable(region) from None

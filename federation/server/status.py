@@ -6,13 +6,14 @@ from pathlib import Path
 from federation.server.region.conditions import RegionConditions
 from federation.server.services import ServiceDeps
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
+from intertie.config import EtcdSection
 from intertie.model.condition import Condition
 from intertie.model.names import SHARDS
 from intertie.ports import Now
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.registry import Metrics
 from intertie.transport.conditions import sources
-from intertie.transport.conditions.etcd import EtcdConfig, members
+from intertie.transport.conditions.etcd import members
 from intertie.transport.conditions.service import Source, StatusServicer
 from intertie.transport.server import Server
 
@@ -22,7 +23,7 @@ def add_status(
     deps: ServiceDeps,
     *,
     state: Path,
-    etcd: EtcdConfig,
+    etcd: EtcdSection,
     metrics: Metrics,
     extra_sources: Sequence[Source],
 ) -> None:

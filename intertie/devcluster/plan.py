@@ -111,12 +111,10 @@ class RegionPlan(_Strict):
     @model_validator(mode="after")
     def _check_sites(self) -> Self:
         if len(self.sites) > self.agents:
-            message = f"{len(self.sites)} sites for {self.agents} agents"
-            raise ValueError(message)
+            raise ValueError(f"{len(self.sites)} sites for {self.agents} agents")
         for site in self.sites:
             if not covers(self.jurisdiction, site):
-                message = f"site {site} is not within {self.jurisdiction}"
-                raise ValueError(message)
+                raise ValueError(f"site {site} is not within {self.jurisdiction}")
         return self
 
     def site(self, number: int) -> str:

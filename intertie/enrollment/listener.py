@@ -28,16 +28,12 @@ class JoinListener:
         server: An unstarted server with the enrollment services.
         address: `host:port`. Port 0 picks a free port. An empty address disables joining.
         subject: The replica or region, for the status condition.
-        retry_s: Seconds between attempts to bind the port.
     """
 
-    def __init__(
-        self, server: Server, address: str, subject: str, *, retry_s: float = RETRY_S
-    ) -> None:
+    def __init__(self, server: Server, address: str, subject: str) -> None:
         self.server = server
         self.address = address
         self._subject = subject
-        self._retry_s = retry_s
         self._bind_error = ""
         self._task: asyncio.Task[None] | None = None
         if address:
@@ -74,7 +70,7 @@ class JoinListener:
 
     async def _retry_bind(self) -> None:
         while self._bind_error:
-            await asyncio.sleep(self._retry_s)
+            await asyncio.sleep(RETRY_S)
             self._bind()
         await self.server.start()
         _log.info("serving the join port", address=self.address)

@@ -35,14 +35,14 @@ class PinnedRoot:
     trust_domain: str
 
 
-async def fetch_pinned(target: str, pin: str, timeout_s: float = TIMEOUT_S) -> PinnedRoot:
+async def fetch_pinned(target: str, pin: str) -> PinnedRoot:
     """Fetch the certificate chain of `host:port` and return the pinned root.
 
     Raises:
         IntertieError: UNREACHABLE, or IDENTITY_INVALID if the server has a different root.
     """
     host, port = split_target(target)
-    chain = await asyncio.to_thread(_chain, host, port, timeout_s)
+    chain = await asyncio.to_thread(_chain, host, port, TIMEOUT_S)
     return find_pinned_root(chain, pin, target)
 
 

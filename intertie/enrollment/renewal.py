@@ -128,7 +128,6 @@ def self_renewal(
     clock: Clock,
     rng: random.Random,
     is_clock_trusted: Callable[[], bool],
-    poll_s: float = POLL_S,
 ) -> Renewal:
     """Return a `Renewal` for a process that holds its own CA. Host names are preserved."""
 
@@ -143,9 +142,7 @@ def self_renewal(
             issue, authority, id_, key, now, hosts=hosts, since_ms=since_ms
         )
 
-    return Renewal(
-        identity, request_certificate, clock, rng, poll_s=poll_s, is_clock_trusted=is_clock_trusted
-    )
+    return Renewal(identity, request_certificate, clock, rng, is_clock_trusted=is_clock_trusted)
 
 
 def hosts_of(cert_pem: bytes) -> tuple[str, ...]:

@@ -67,12 +67,10 @@ def utc(ms: int) -> datetime:
     return datetime.fromtimestamp(ms // 1000, UTC)
 
 
-def create_root(
-    federation: str, now: Now, *, key: ec.EllipticCurvePrivateKey | None = None
-) -> Authority:
+def create_root(federation: str, now: Now) -> Authority:
     """Create the federation root, with the regions root as its `region_issuer`."""
     check_trust_domain(federation)
-    root = _root("root", federation, key or new_key(), now)
+    root = _root("root", federation, new_key(), now)
     return replace(root, region_issuer=_root("regions root", federation, new_key(), now))
 
 

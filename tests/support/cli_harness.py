@@ -28,7 +28,7 @@ from intertie.config import load
 from intertie.metering import canonical, records
 from intertie.metering.dsse import StatementKey
 from intertie.metering.log.checkpoint import Checkpoint, sign
-from intertie.metering.log.merkle import CompactRange, consistency_proof, leaf_hash, nodes_of
+from intertie.metering.log.merkle import CompactRange, consistency_proof, leaf_hash
 from intertie.metering.log.note import Signer
 from intertie.metering.log.witness import build_request
 from intertie.model.federation_session import LeaseRenew
@@ -44,6 +44,7 @@ from intertie.sdk.contexts import Context, Contexts
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
 from tests.support.fakes.region_client import FakeRegion, FakeRun
+from tests.support.metering import nodes_of
 from tests.support.pki import FederationPki
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync, let_pass
 

@@ -1,5 +1,6 @@
 """Builds small signed metering logs for tests."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -8,11 +9,12 @@ from typing import Any
 
 from intertie.metering import canonical, records, sequence
 from intertie.metering.cursor import Cursor
+from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.grant import Grant
-from intertie.metering.log import checkpoint
-from intertie.metering.log.merkle import CompactRange
+from intertie.metering.log import checkpoint, strict
+from intertie.metering.log.merkle import CompactRange, NodeReader, node_hash
 from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
-from intertie.metering.log.tiles import TreeEdge
+from intertie.metering.log.tiles import LEVELS, WIDTH, Tile, TreeEdge
 from intertie.metering.log.trust import Trust
 from intertie.metering.observation import Observation
 from intertie.metering.rids import unique_key
@@ -22,6 +24,7 @@ DATA = Path(__file__).parents[1] / "data" / "metering"
 HOUR = 3_600_000
 NOON = 1_796_036_400_000
 """2026-11-30T11:00:00Z, the hour in which the golden vector's second record starts."""
+_TILE_NUMBER = re.compile(r"(?:x[0-9]{3}/)*[0-9]{3}")
 ORIGIN = "fed.example/region/r1/metering"
 
 
@@ -141,3 +144,32 @@ class LogBuilder:
 
 
 assert ED25519_COSIGNATURE == 4, "LogBuilder uses this key type"
+
+
+def nodes_of(leaf_hashes: Sequence[bytes]) -> NodeReader:
+    """Return an in-memory NodeReader for these leaves."""
+    levels = [list(leaf_hashes)]
+    while len(below := levels[-1]) > 1:
+        levels.append([node_hash(*pair) for pair in zip(below[::2], below[1::2], strict=False)])
+
+    def node(height: int, index: int) -> bytes:
+        assert index < len(levels[height]), f"subtree ({height}, {index}) is not complete"
+        return levels[height][index]
+
+    return node
+
+
+def parse_path(path: str) -> Tile:
+    """Parse a tile path, accepting only its canonical form."""
+    head, _, partial = path.partition(".p/")
+    parts = head.split("/", 2)
+    if len(parts) == 3 and parts[0] == "tile" and _TILE_NUMBER.fullmatch(parts[2]):
+        code = ErrorCode.BAD_PROOF
+        level = -1 if parts[1] == "entries" else strict.size(parts[1], "tile level", code)
+        width = strict.size(partial, "tile width", code) if partial else WIDTH
+        index = int(parts[2].replace("x", "").replace("/", ""))
+        if 0 < width <= WIDTH and level < LEVELS:
+            tile = Tile(level, index, width)
+            if tile.path() == path:
+                return tile
+    raise MeteringError(ErrorCode.BAD_PROOF, f"{path[:120]!r} is not a tile path")

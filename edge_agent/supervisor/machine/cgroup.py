@@ -104,6 +104,13 @@ class CgroupFs:
         except OSError:
             return []
 
+    def all_pids(self, path: str) -> list[int]:
+        """Return the PIDs in a cgroup and its descendants."""
+        pids = self.pids(f"{path}/cgroup.procs")
+        for name in self.groups(path):
+            pids += self.all_pids(f"{path}/{name}")
+        return pids
+
 
 class Group(Protocol):
     """The cgroup of one run."""

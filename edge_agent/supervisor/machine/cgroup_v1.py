@@ -49,15 +49,15 @@ class GroupV1:
 
     def pids(self) -> list[int]:
         """Return the PIDs in the cgroup and its descendants."""
-        return self._members(self._anchor)
+        return self._fs.all_pids(self._anchor)
 
     def kill(self) -> list[int]:
         """Block forks, then kill all processes."""
-        pids = self._members(self._anchor)
+        pids = self._fs.all_pids(self._anchor)
         if not pids:
             return pids
         blocked = self._block_forks()
-        pids = self._members(self._anchor)
+        pids = self._fs.all_pids(self._anchor)
         for pid in pids:
             try:
                 os.kill(pid, signal.SIGKILL)
@@ -79,12 +79,6 @@ class GroupV1:
             pass
         self._freeze()
         return False
-
-    def _members(self, path: str) -> list[int]:
-        inside = self._fs.pids(f"{path}/cgroup.procs")
-        for name in self._fs.groups(path):
-            inside += self._members(f"{path}/{name}")
-        return inside
 
     def _freeze(self) -> None:
         path = self._paths.get("freezer")

@@ -29,11 +29,11 @@ class GroupV2:
 
     def pids(self) -> list[int]:
         """Return the PIDs in the cgroup and its descendants."""
-        return self._members(self._path)
+        return self._fs.all_pids(self._path)
 
     def kill(self) -> list[int]:
         """Kill the processes in the cgroup and in any child cgroups that the task created."""
-        pids = self._members(self._path)
+        pids = self._fs.all_pids(self._path)
         if not pids:
             return pids
         try:
@@ -42,15 +42,9 @@ class GroupV2:
             self._kill_frozen()
         return pids
 
-    def _members(self, path: str) -> list[int]:
-        inside = self._fs.pids(f"{path}/cgroup.procs")
-        for name in self._fs.groups(path):
-            inside += self._members(f"{path}/{name}")
-        return inside
-
     def _kill_frozen(self) -> None:
         self._try_write("cgroup.freeze", "1")
-        for pid in self._members(self._path):
+        for pid in self._fs.all_pids(self._path):
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:

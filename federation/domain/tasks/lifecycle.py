@@ -6,6 +6,7 @@ duplicate`, the run before it may also be live.
 """
 
 from federation.domain.tasks import holds
+from intertie.failure.blame import NODE_FAILURE_CLASSES
 from intertie.model.failure import Attestation, Failure
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
@@ -26,17 +27,7 @@ from intertie.values import changed
 _MAX_CHECKPOINT_STEP = 1 << 52
 """Nodes continue counting from this step, and a region disconnects a node that reaches 2**53."""
 
-RETRYABLE_FAILURES = frozenset(
-    {
-        FailureClass.HARDWARE,
-        FailureClass.COMMUNICATION,
-        FailureClass.IO,
-        FailureClass.ENVIRONMENT,
-        FailureClass.OOM_DEVICE,
-        FailureClass.HANG,
-        FailureClass.UNKNOWN,
-    }
-)
+RETRYABLE_FAILURES = NODE_FAILURE_CLASSES
 """Failures that may not occur on another node. USER, OOM_HOST and TIME_LIMIT would repeat."""
 
 UNCOUNTED_OUTCOMES = frozenset(

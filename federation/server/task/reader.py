@@ -115,11 +115,11 @@ class TaskReader:
         return changed(task, spec=spec)
 
 
-def parse_project(parent: str, field: str = "parent") -> str:
+def parse_project(parent: str) -> str:
     """Return the project in `projects/{project}`. Raises INVALID_FIELD."""
     collection, _, project = parent.partition("/")
     if collection != "projects" or not PROJECT.fullmatch(project):
-        raise invalid(field, f"{parent[:120]!r} is not projects/PROJECT")
+        raise invalid("parent", f"{parent[:120]!r} is not projects/PROJECT")
     return project
 
 

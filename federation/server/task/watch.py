@@ -34,18 +34,12 @@ class TaskWatcher:
     """Serves WatchTasks."""
 
     def __init__(
-        self,
-        event_feed: EventFeed,
-        tasks: TaskReader,
-        tokens: Tokens,
-        clock: Clock,
-        heartbeat_s: float = HEARTBEAT_S,
+        self, event_feed: EventFeed, tasks: TaskReader, tokens: Tokens, clock: Clock
     ) -> None:
         self._event_feed = event_feed
         self._tasks = tasks
         self._tokens = tokens
         self._clock = clock
-        self._heartbeat_s = heartbeat_s
 
     async def watch(self, request: pb.WatchTasksRequest) -> AsyncIterator[pb.WatchTasksResponse]:
         """Stream events with resume tokens until cancelled. Send heartbeats while idle."""
@@ -67,11 +61,11 @@ class TaskWatcher:
                 async for response in self._responses(entries, bound, sent, cursor):
                     yield response
                 sent_ns = now_ns
-            elif now_ns - sent_ns >= self._heartbeat_s * 1000 * NS_PER_MS:
+            elif now_ns - sent_ns >= HEARTBEAT_S * 1000 * NS_PER_MS:
                 yield pb.WatchTasksResponse(resume_token=self._token(bound, cursor))
                 sent_ns = now_ns
             elif not self._behind(cursor):
-                left_s = self._heartbeat_s - (now_ns - sent_ns) / 1e9
+                left_s = HEARTBEAT_S - (now_ns - sent_ns) / 1e9
                 await self._event_feed.wait(max(left_s, 0.0))
 
     def _behind(self, cursor: Cursor) -> Sequence[int]:

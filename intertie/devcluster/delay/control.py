@@ -47,8 +47,7 @@ async def _apply(proxy: DelayProxy, command: dict[str, Any]) -> None:
     if "rtt_ms" in command:
         rtt_ms = float(command["rtt_ms"])
         if not 0 <= rtt_ms <= 2 * MAX_DELAY_MS:
-            message = f"rtt_ms: {rtt_ms} is not in 0..{2 * MAX_DELAY_MS:g}"
-            raise ValueError(message)
+            raise ValueError(f"rtt_ms: {rtt_ms} is not in 0..{2 * MAX_DELAY_MS:g}")
         command = {**command, "delay_ms": rtt_ms / 2}
         directions.append((second, first))
     updates = [

@@ -22,8 +22,7 @@ class Path:
     def __post_init__(self) -> None:
         for name, value in (("delay_ms", self.delay_ms), ("jitter_ms", self.jitter_ms)):
             if not 0 <= value <= MAX_DELAY_MS:  # Also rejects NaN.
-                message = f"{name}: {value} is not in 0..{MAX_DELAY_MS:g}"
-                raise ValueError(message)
+                raise ValueError(f"{name}: {value} is not in 0..{MAX_DELAY_MS:g}")
 
     def sample_delay_s(self, rng: random.Random) -> float:
         """Return a random delay in seconds."""

@@ -220,19 +220,6 @@ def _fold_consistency(old: int, new: int, path: Sequence[bytes]) -> tuple[bytes,
     return first, second
 
 
-def nodes_of(leaf_hashes: Sequence[bytes]) -> NodeReader:
-    """Return an in-memory NodeReader for these leaves."""
-    levels = [list(leaf_hashes)]
-    while len(below := levels[-1]) > 1:
-        levels.append([node_hash(*pair) for pair in zip(below[::2], below[1::2], strict=False)])
-
-    def node(height: int, index: int) -> bytes:
-        assert index < len(levels[height]), f"subtree ({height}, {index}) is not complete"
-        return levels[height][index]
-
-    return node
-
-
 def _split(size: int) -> int:
     """Largest power of two below `size` (RFC 6962's k)."""
     assert size > 1, "a single leaf is not split"

@@ -8,13 +8,11 @@ Level L contains the roots of complete subtrees of 256^L leaves. This module doe
 stored hashes through a `TileReader`.
 """
 
-import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
 from intertie.metering.errors import ErrorCode, MeteringError
-from intertie.metering.log import strict
 from intertie.metering.log.merkle import HASH_BYTES, CompactRange, NodeReader
 
 T = TypeVar("T")
@@ -23,7 +21,6 @@ WIDTH = 256
 HEIGHT = 8
 LEVELS = 64 // HEIGHT
 MAX_ENTRY = 65_535
-_NUMBER = re.compile(r"(?:x[0-9]{3}/)*[0-9]{3}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,26 +63,6 @@ def _format_index(index: int) -> str:
         index //= 1000
         text = f"x{index % 1000:03d}/{text}"
     return text
-
-
-def parse_path(path: str) -> Tile:
-    """Parse a tile path, accepting only its canonical form.
-
-    Raises:
-        MeteringError: `bad_proof` for any other path.
-    """
-    head, _, partial = path.partition(".p/")
-    parts = head.split("/", 2)
-    if len(parts) == 3 and parts[0] == "tile" and _NUMBER.fullmatch(parts[2]):
-        code = ErrorCode.BAD_PROOF
-        level = -1 if parts[1] == "entries" else strict.size(parts[1], "tile level", code)
-        width = strict.size(partial, "tile width", code) if partial else WIDTH
-        index = int(parts[2].replace("x", "").replace("/", ""))
-        if 0 < width <= WIDTH and level < LEVELS:
-            tile = Tile(level, index, width)
-            if tile.path() == path:
-                return tile
-    raise MeteringError(ErrorCode.BAD_PROOF, f"{path[:120]!r} is not a tile path")
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,9 +2,8 @@
 
 import asyncio
 from collections.abc import Callable, Iterable
-from pathlib import Path
-from typing import Protocol
 
+from intertie.config import EtcdSection
 from intertie.enrollment.session import ReplicaSession
 from intertie.errors import InfrastructureError
 from intertie.etcd.channels import Limits, Tls, read_tls
@@ -39,16 +38,7 @@ def session(id_: str, get_session: Callable[[], ReplicaSession | None]) -> Sourc
     return check
 
 
-class EtcdConfig(Protocol):
-    """The etcd section of a service's configuration."""
-
-    endpoints: tuple[str, ...]
-    ca: Path | None
-    cert: Path | None
-    key: Path | None
-
-
-def members(id_: str, config: EtcdConfig) -> Source:
+def members(id_: str, config: EtcdSection) -> Source:
     """Return a source that checks each member with a linearizable read."""
     endpoints = config.endpoints
 

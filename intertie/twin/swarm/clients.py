@@ -4,7 +4,7 @@ Retries reuse the request ID, as the SDK does. A request must therefore take eff
 if responses are lost.
 """
 
-from functools import partial
+from collections.abc import Callable
 from itertools import count
 
 from federation.domain.events import CancelTask, ChangeRegion, CreateDrain, CreateTask, RetryTask
@@ -64,19 +64,21 @@ class Clients:
                 self._native(number, request)
             case "evict" if self.tasks:
                 task = str(TaskName(PROJECT, self.tasks[request.n % len(self.tasks)]))
-                self._operator_request(request.region, name, lambda t: _evict(t, task, name))
+                make_event = _factory(EvictRun, name, task=task, reason="requested")
+                self._operator_request(request.region, name, make_event)
             case "reclaim":
-                self._operator_request(request.region, name, lambda t: _reclaim(t, name, request))
+                self._reclaim(name, request)
             case "quarantine":
-                self._operator_request(
-                    request.region, name, lambda t: _quarantine(t, name, request)
+                make_event = _factory(
+                    QuarantineNode, name, node=request.node, reason="requested", actor="op"
                 )
+                self._operator_request(request.region, name, make_event)
             case "remove":
                 self._remove(name, request)
             case "fence":
                 self._fence(name, request.region)
             case "drain":
-                self._retry(FEDERATION, lambda t: _drain(t, name, request), _ignore_response, None)
+                self._drain(name, request)
             case "cordon":
                 self._cordon(request)
 
@@ -128,17 +130,7 @@ class Clients:
             self._cluster.loop.after(RETRY_MS, self.send, number, request)
 
     def _task_request(self, kind: type[CancelTask] | type[RetryTask], name: str, id_: str) -> None:
-        def make_event(correlation_id: int) -> object:
-            return kind(
-                correlation_id=correlation_id,
-                id=id_,
-                project=PROJECT,
-                reason="requested",
-                actor="p",
-                request_id=name,
-                request_digest=name,
-            )
-
+        make_event = _factory(kind, name, id=id_, project=PROJECT, reason="requested", actor="p")
         self._retry(FEDERATION, make_event, _ignore_response, (REQUESTS, f"{PROJECT}/{name}", name))
 
     # --- Operators -------------------------------------------------------------------------------
@@ -146,18 +138,8 @@ class Clients:
     def _native(self, number: int, request: ClientRequest) -> None:
         task = f"projects/{request.region}/tasks/00-01890000-{number:04x}-7000-9000-{number:012x}"
         assert request.spec is not None, "a native task has a spec"
-        spec, name = request.spec, f"ask{number}"
-
-        def make_event(correlation_id: int) -> CreateNative:
-            return CreateNative(
-                correlation_id=correlation_id,
-                task=task,
-                spec=spec,
-                principal="p",
-                request_id=name,
-                request_digest=name,
-            )
-
+        name = f"ask{number}"
+        make_event = _factory(CreateNative, name, task=task, spec=request.spec, principal="p")
         self._operator_request(request.region, name, make_event)
 
     def _operator_request(self, region: str, name: str, make_event: EventFactory) -> None:
@@ -168,13 +150,7 @@ class Clients:
         machine = self._cluster.machines[request.node]
         if not machine.is_off:
             return
-        make_event = lambda t: RemoveNode(  # noqa: E731 - as the others
-            correlation_id=t,
-            node=request.node,
-            reason="no power",
-            request_id=name,
-            request_digest=name,
-        )
+        make_event = _factory(RemoveNode, name, node=request.node, reason="no power")
         self._operator_request(machine.region, name, make_event)
 
     def _fence(self, name: str, region: str) -> None:
@@ -182,16 +158,40 @@ class Clients:
         cluster = self._cluster
         if not all(m.is_off for m in cluster.machines.values() if m.region == region):
             return
-        host, fence = (region, _fence_run) if cluster.hosts[region].is_up else (FEDERATION, _fence)
+        host = region if cluster.hosts[region].is_up else FEDERATION
         unordered = [f for f in cluster.plan.faults if f.kind in ("drop", "reorder")]
         pairs = [{region, replica} for replica in cluster.plan.federations]
         if host == FEDERATION and any({f.target, f.other} in pairs for f in unordered):
             return  # Fencing needs ordered streams: no lease grant may overtake the fence message.
         for task in cluster.hosts[FEDERATION].disk.rows.get(LIVE, {}).values():
             if isinstance(task, Task) and task.region == region:
-                cluster.request(
-                    host, 0, partial(fence, task, f"{name}/{task.id}"), _ignore_response, None
-                )
+                make_event = _fence_event(host, task, f"{name}/{task.id}")
+                cluster.request(host, 0, make_event, _ignore_response, None)
+
+    def _reclaim(self, name: str, request: ClientRequest) -> None:
+        make_event = _factory(
+            CreateReclaim,
+            name,
+            name=f"reclaims/{name}",
+            quantity=Quantity(cpu=(1_000, 2_000, 4_000)[request.n % 3], memory=256 * MIB),
+            deadline_ms=request.ms,
+            for_ms=2 * request.ms,
+            reason="requested",
+        )
+        self._operator_request(request.region, name, make_event)
+
+    def _drain(self, name: str, request: ClientRequest) -> None:
+        def make_event(correlation_id: int) -> CreateDrain:
+            return CreateDrain(
+                correlation_id=correlation_id,
+                region=request.region,
+                id=name,
+                reason="requested",
+                actor="op",
+                wait_ms=request.ms,
+            )
+
+        self._retry(FEDERATION, make_event, _ignore_response, None)
 
     def _cordon(self, request: ClientRequest) -> None:
         def change(to: RegionState) -> EventFactory:
@@ -251,70 +251,15 @@ def _name_of(response: object) -> str:
     return ""
 
 
-def _evict(correlation_id: int, task: str, name: str) -> EvictRun:
-    return EvictRun(
-        correlation_id=correlation_id,
-        task=task,
-        reason="requested",
-        request_id=name,
-        request_digest=name,
+def _factory(kind: Callable[..., object], request_id: str, /, **fields: object) -> EventFactory:
+    """Return a factory for an idempotent request. Its ID also serves as its digest."""
+    return lambda correlation_id: kind(
+        correlation_id=correlation_id, request_id=request_id, request_digest=request_id, **fields
     )
 
 
-def _fence(task: Task, name: str, correlation_id: int) -> FenceTask:
-    return FenceTask(
-        correlation_id=correlation_id,
-        id=task.id,
-        project=PROJECT,
-        reason="no power",
-        actor="op",
-        request_id=name,
-        request_digest=name,
-        etag=str(task.version),
-    )
-
-
-def _fence_run(task: Task, name: str, correlation_id: int) -> FenceRun:
-    return FenceRun(
-        correlation_id=correlation_id,
-        task=str(task.name),
-        reason="no power",
-        actor="op",
-        request_id=name,
-        request_digest=name,
-    )
-
-
-def _quarantine(correlation_id: int, name: str, request: ClientRequest) -> QuarantineNode:
-    return QuarantineNode(
-        correlation_id=correlation_id,
-        node=request.node,
-        reason="requested",
-        actor="op",
-        request_id=name,
-        request_digest=name,
-    )
-
-
-def _reclaim(correlation_id: int, name: str, request: ClientRequest) -> CreateReclaim:
-    return CreateReclaim(
-        correlation_id=correlation_id,
-        name=f"reclaims/{name}",
-        quantity=Quantity(cpu=(1_000, 2_000, 4_000)[request.n % 3], memory=256 * MIB),
-        deadline_ms=request.ms,
-        for_ms=2 * request.ms,
-        reason="requested",
-        request_id=name,
-        request_digest=name,
-    )
-
-
-def _drain(correlation_id: int, name: str, request: ClientRequest) -> CreateDrain:
-    return CreateDrain(
-        correlation_id=correlation_id,
-        region=request.region,
-        id=name,
-        reason="requested",
-        actor="op",
-        wait_ms=request.ms,
-    )
+def _fence_event(host: str, task: Task, name: str) -> EventFactory:
+    fields = {"reason": "no power", "actor": "op"}
+    if host != FEDERATION:
+        return _factory(FenceRun, name, task=str(task.name), **fields)
+    return _factory(FenceTask, name, id=task.id, project=PROJECT, etag=str(task.version), **fields)

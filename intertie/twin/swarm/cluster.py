@@ -47,7 +47,6 @@ class Machine:
     host: Host
     agent: AgentService
     supervisor: Supervisor
-    suspended_ns: int = 0
     is_off: bool = False
 
 

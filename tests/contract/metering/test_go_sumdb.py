@@ -20,6 +20,7 @@ from intertie.metering.log.merkle import CompactRange, leaf_hash
 from intertie.metering.log.note import Signer
 from intertie.metering.log.strict import base64_text
 from intertie.metering.log.tiles import TreeEdge, tiles_after_append
+from tests.support.metering import nodes_of
 
 SOURCE = Path(__file__).parent / "go" / "main.go"
 ORIGIN = "fed.example/region/r1/metering"
@@ -66,7 +67,7 @@ def checker(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def evidence() -> dict[str, Any]:
-    node = merkle.nodes_of(HASHES)
+    node = nodes_of(HASHES)
     root = CompactRange().extend(HASHES).root()
     signed = checkpoint.sign(Checkpoint(ORIGIN, SIZE, root), LOG)
     signed = checkpoint.cosign(signed, WITNESS, 1_700_000_000)

@@ -16,6 +16,7 @@ from intertie.metering.log.checkpoint import Checkpoint
 from intertie.metering.log.merkle import CompactRange, leaf_hash
 from intertie.metering.log.note import Signer
 from intertie.metering.log.tiles import WIDTH, Tile, TreeEdge, encode_bundle, tiles_after_append
+from tests.support.metering import nodes_of
 
 ORIGIN = "fed.example/region/r1/metering"
 LOG = Signer.from_seed(ORIGIN, b"\x01" * 32)
@@ -80,7 +81,7 @@ def test_monitor_verifies_signatures(scales: ModuleType, signed: bytes) -> None:
 def test_monitor_computes_and_accepts_same_proofs(scales: ModuleType, log_directory: Path) -> None:
     reader = scales.reader.TilesReader(scales.backend.LocalBackend(log_directory))
     root = reader.get_checkpoint().root_hash
-    node = merkle.nodes_of(HASHES)
+    node = nodes_of(HASHES)
     for index in (0, 1, 255, 256, 511, 767, SIZE - 1):
         proof = merkle.inclusion_proof(node, index, SIZE)
         assert reader.get_inclusion_proof(index, SIZE).node_hashes == proof

@@ -22,7 +22,6 @@ from intertie.metering.log.merkle import (
     CompactRange,
     consistency_proof,
     leaf_hash,
-    nodes_of,
 )
 from intertie.metering.log.note import Note, Signer
 from intertie.metering.log.receipt import check_receipt
@@ -33,6 +32,7 @@ from intertie.metering.records import RunKey, Span
 from intertie.model.states import Outcome
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import FederationHarness, make_create, refusal_of
+from tests.support.metering import nodes_of
 from tests.support.waiting import eventually
 
 ORIGIN = "intertie.example/region/eu/metering"

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log import merkle
 from intertie.metering.log.merkle import EMPTY_ROOT, CompactRange, leaf_hash
+from tests.support.metering import nodes_of
 
 SIZES = 70
 LEAVES = [b"leaf %d" % n for n in range(SIZES)]
@@ -28,7 +29,7 @@ def naive_root(leaves: list[bytes]) -> bytes:
 
 
 ROOTS = [naive_root(LEAVES[:size]) for size in range(SIZES + 1)]
-NODE = merkle.nodes_of(HASHES)
+NODE = nodes_of(HASHES)
 
 
 @given(st.lists(st.binary(max_size=8), max_size=70), st.integers(0, 70))

@@ -5,13 +5,13 @@ import pytest
 from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log import merkle
 from intertie.metering.log.receipt import Receipt, check_receipt
-from tests.support.metering import LogBuilder
+from tests.support.metering import LogBuilder, nodes_of
 
 
 @pytest.fixture
 def receipt(builder: LogBuilder) -> Receipt:
     builder.append(*(builder.usage(n) for n in range(1, 6)))
-    node = merkle.nodes_of([merkle.leaf_hash(leaf) for leaf in builder.leaves])
+    node = nodes_of([merkle.leaf_hash(leaf) for leaf in builder.leaves])
     proof = merkle.inclusion_proof(node, 2, 5)
     return Receipt(2, tuple(proof), builder.signed(), builder.leaves[2])
 

@@ -16,10 +16,10 @@ from intertie.metering.log.tiles import (
     encode_bundle,
     load_edge,
     parse_bundle,
-    parse_path,
     stored_nodes,
     tiles_after_append,
 )
+from tests.support.metering import nodes_of, parse_path
 
 HASHES = [leaf_hash(b"%d" % n) for n in range(1_100)]
 
@@ -55,7 +55,7 @@ def test_tree_is_independent_of_batching(steps: list[int], data: st.DataObject) 
         assert edge.range == CompactRange().extend(HASHES[:size])
     if size < 2:
         return
-    node, plain = stored_nodes(store, size), merkle.nodes_of(HASHES[:size])
+    node, plain = stored_nodes(store, size), nodes_of(HASHES[:size])
     index = data.draw(st.integers(0, size - 1))
     old = data.draw(st.integers(1, size))
     root = edge.range.root()

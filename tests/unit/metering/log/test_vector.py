@@ -17,10 +17,10 @@ from intertie.metering.log.tiles import (
     TreeEdge,
     encode_bundle,
     parse_bundle,
-    parse_path,
     tiles_after_append,
 )
 from intertie.metering.log.trust import Trust, open_checkpoint
+from tests.support.metering import nodes_of, parse_path
 
 TIME_S = 1_796_040_000
 DATA = Path(__file__).parents[3] / "data" / "metering"
@@ -84,7 +84,7 @@ def test_checkpoints_are_signed_byte_for_byte(
 
 def test_proofs_match_the_vector(vector: dict[str, Any]) -> None:
     hashes = [bytes.fromhex(text) for text in vector["leaf_hashes"]]
-    node = merkle.nodes_of(hashes)
+    node = nodes_of(hashes)
     consistency = merkle.consistency_proof(node, 2, 3)
     inclusion = merkle.inclusion_proof(node, 1, 3)
     assert [digest.hex() for digest in consistency] == vector["consistency_2_3"]

@@ -20,12 +20,13 @@ from intertie.metering.log.witness import (
     decide,
     parse_request,
 )
+from tests.support.metering import nodes_of
 
 ORIGIN = "fed.example/region/r1/metering"
 LOG = Signer.from_seed(ORIGIN, b"\x01" * 32)
 OWN = Signer.from_seed("fed.example/witness", b"\x02" * 32, 4)
 HASHES = [sha256(bytes([n])).digest() for n in range(20)]
-NODE = merkle.nodes_of(HASHES)
+NODE = nodes_of(HASHES)
 
 
 def root(size: int) -> bytes:
