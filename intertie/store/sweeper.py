@@ -24,7 +24,7 @@ class Sweeper:
     Args:
         name: What the sweep deletes, for log messages.
         sweep: The cleanup job.
-        every_s: Seconds between runs.
+        interval_s: Seconds between runs.
     """
 
     def __init__(self, name: str, sweep: Sweep, interval_s: float = DEFAULT_INTERVAL_S) -> None:
