@@ -1,6 +1,7 @@
 """Settings that make a test run give the same result on every machine."""
 
 import asyncio
+import gc
 import os
 import re
 import signal
@@ -33,6 +34,8 @@ for variable in list(filter(SHELL_SETTINGS.fullmatch, os.environ)):
     del os.environ[variable]
 urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
 os.umask(0o022)
+# BLAS threads spin while they wait, which starves the tests that run beside them.
+os.environ.setdefault("OMP_NUM_THREADS", "1")
 
 # Otherwise pytest-asyncio creates an event loop before its first test and never closes it. A later
 # asyncio.run discards that loop, and the ResourceWarning fails an unrelated test.
@@ -52,3 +55,9 @@ def shared_data() -> Path:
     if not SHARED_DATA.is_dir():
         pytest.skip("needs the public data sets in ../shared/data, which are not here")
     return SHARED_DATA
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from scanning thousands of collected tests again and again."""
+    gc.freeze()
+    gc.set_threshold(20_000, 20, 100)

@@ -56,7 +56,7 @@ def run(cluster: RealCluster, name: str, *changes: str) -> "subprocess.Completed
     return subprocess.run(argv, capture_output=True, text=True, timeout=30, check=False)
 
 
-def made_by_a_newer_version(directory: Path) -> None:
+def create_newer_store(directory: Path) -> None:
     store = open_store(f"sqlite:///{directory / 'store.sqlite'}")
     asyncio.run(store.close())
     with contextlib.closing(sqlite3.connect(directory / "store.sqlite")) as connection:
@@ -68,11 +68,11 @@ def made_by_a_newer_version(directory: Path) -> None:
 def test_state_directory_of_a_newer_version_is_refused_unchanged(
     cluster: RealCluster, tmp_path: Path, name: str
 ) -> None:
-    made_by_a_newer_version(tmp_path)
+    create_newer_store(tmp_path)
     before = (tmp_path / "store.sqlite").read_bytes()
     ended = run(cluster, name, f"state_dir={tmp_path}", "listen=127.0.0.1:0")
     assert ended.returncode != 0
-    assert "schema version 99" in ended.stdout + ended.stderr
+    assert "format version 99" in ended.stdout + ended.stderr
     assert "Traceback" not in ended.stdout + ended.stderr
     assert (tmp_path / "store.sqlite").read_bytes() == before
 
@@ -86,7 +86,7 @@ def test_agent_journal_of_a_newer_version_is_refused_unchanged(
     (short_path / "journal" / "journal").write_bytes(line)
     ended = run(cluster, "agent-1", f"state_dir={short_path}")
     assert ended.returncode != 0
-    assert "has version 99" in ended.stdout + ended.stderr
+    assert "format version 99" in ended.stdout + ended.stderr
     assert "Traceback" not in ended.stdout + ended.stderr
     assert (short_path / "journal" / "journal").read_bytes() == line
     assert not supervisor_pids(short_path)

@@ -1,9 +1,13 @@
 """Startup and shutdown of a service process.
 
-A service's `__main__` imports this package first. That stops structlog from importing rich, which
-takes 3 MiB and is only used for coloured tracebacks.
+A service's `__main__` imports this package first. It imports structlog while rich is hidden,
+because structlog would load rich, which takes 3 MiB and is only used for coloured tracebacks.
 """
 
+import importlib
 import sys
 
-sys.modules.setdefault("rich", None)  # type: ignore[arg-type] # None is how an import is refused
+if "rich" not in sys.modules:
+    sys.modules["rich"] = None  # type: ignore[assignment] # None makes an import fail
+    importlib.import_module("structlog")
+    del sys.modules["rich"]

@@ -1,17 +1,12 @@
-"""Random plans violate no invariant, and simulations are deterministic."""
-
-import pytest
+"""Simulations are deterministic. The `seeds` check of `make test` looks for violations."""
 
 from intertie.twin.engine.history import Entry
 from intertie.twin.swarm.generate import generate_plan
 from intertie.twin.swarm.run import simulate
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_seed_violates_no_invariant(seed: int) -> None:
-    result = simulate(generate_plan(seed))
-    assert not result.violations, f"python -m intertie.twin replay {seed} --trace"
-    assert result.tasks, "every plan submits tasks"
+def test_generated_plans_submit_tasks() -> None:
+    assert all(simulate(generate_plan(seed)).tasks for seed in range(3))
 
 
 def test_same_seed_produces_the_same_history() -> None:
