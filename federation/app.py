@@ -25,6 +25,7 @@ from federation.adapters.restore.etcd_monitor import EtcdMonitor
 from federation.adapters.retention import make_sweepers
 from federation.config import Config
 from federation.domain.core import FederationCore
+from federation.domain.effects import ExternalEffect
 from federation.domain.events import AdmitRegion, PolicyChanged
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.routing.decisions import DECISION
@@ -383,7 +384,7 @@ class Application(BaseApplication):
         )
         self._event_feed = EventFeed(store, lambda: commit_loop.heads, decode_event)
 
-        def on_commit(effects: Sequence[object], logged: Sequence[LogEntry]) -> None:
+        def on_commit(effects: Sequence[ExternalEffect], logged: Sequence[LogEntry]) -> None:
             self._event_feed.on_commit(logged)
             dispatch(effects)
 

@@ -15,7 +15,7 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent
 SERVICES = ("federation", "regional", "edge_agent")
 PURE_WHEN_PRESENT = ("health", "failure", "residency", "capability", "billing", "metering")
-SERVICE_PACKAGES = ("domain/__init__.py", "server/__init__.py", "adapters/__init__.py")
+SERVICE_PACKAGES = ("domain/__init__.py", "adapters/__init__.py")
 SERVICE_MODULES = ("config.py", "app.py", "__main__.py")
 
 

@@ -1,10 +1,12 @@
 """Dispatch the core's external effects, in order, after their commit."""
 
 from collections.abc import Callable, Sequence
+from typing import assert_never
 
 from federation.adapters.assignments import SpecCache, build_assignments
 from federation.domain.effects import (
     CloseSession,
+    ExternalEffect,
     FederationAlarm,
     PublishMark,
     ReadGrant,
@@ -59,7 +61,7 @@ class EffectDispatcher:
         self._metrics = metrics
         self._save_mark = save_mark
 
-    def __call__(self, effects: Sequence[object]) -> None:
+    def __call__(self, effects: Sequence[ExternalEffect]) -> None:
         """Dispatch the effects of one commit. Its assignments share one signature."""
         assignments = [effect for effect in effects if isinstance(effect, SendAssignment)]
         signed = iter(build_assignments(assignments, self._signer, self._specs))
@@ -81,4 +83,4 @@ class EffectDispatcher:
                 case CircuitBreakerChanged():
                     report_circuit_breaker(self._metrics, effect)
                 case _:
-                    raise AssertionError(f"unknown effect {type(effect).__name__}")
+                    assert_never(effect)

@@ -8,9 +8,20 @@ layer must notify a higher one, it gets a callback from here.
 from collections.abc import Iterable, Sequence
 from typing import assert_never
 
-from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, Heartbeat, UsageSample
+from intertie.model.agent_session import (
+    AgentByteChunk,
+    AgentHello,
+    AgentRunUpdate,
+    CheckpointOffer,
+    Heartbeat,
+    UsageSample,
+)
 from intertie.model.federation_session import (
+    Assign,
+    BanList,
+    Beacons,
     CancelRun,
+    FederationHello,
     FromFederation,
     GrantRenewal,
     HighWater,
@@ -18,7 +29,10 @@ from intertie.model.federation_session import (
     LeaseGrant,
     OfferRelease,
     OfferRequest,
+    PolicyUpdate,
+    ReadBytes,
     ResyncDone,
+    ResyncRequest,
     RunClosed,
 )
 from intertie.model.lending import Lending, Quantity, Reclaim
@@ -340,8 +354,18 @@ class RegionCore:
                 self.session.send_inventory(message.id)
             case ResyncDone():
                 self._restorer.on_resync_done()
-            case _:
+            case (
+                FederationHello()
+                | Assign()
+                | PolicyUpdate()
+                | ReadBytes()
+                | Beacons()
+                | BanList()
+                | ResyncRequest()
+            ):
                 raise AssertionError(f"the adapter must handle {type(message).__name__}")
+            case _:
+                assert_never(message)
 
     def _on_node_message(self, event: NodeMessage) -> None:
         node = self._node_controller.accept_message(event)
@@ -359,8 +383,10 @@ class RegionCore:
                 self._progress.on_sample(node, message)
             case CheckpointOffer():
                 self._progress.on_checkpoint_offer(node, message)
-            case _:
+            case AgentHello() | AgentByteChunk():
                 raise AssertionError(f"the server must handle {type(message).__name__}")
+            case _:
+                assert_never(message)
 
     def _on_node_connect(self, event: NodeConnected) -> None:
         node = self._node_controller.on_connect(event)
