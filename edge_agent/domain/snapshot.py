@@ -58,7 +58,8 @@ class Exit(Value, frozen=True, kw_only=True):
 class Selection(Value, frozen=True, kw_only=True):
     """The files to save, or None if nothing may be saved. `warning` is shown to the user.
 
-    A `provisional` snapshot had not settled. It is kept only because there is no better one.
+    A snapshot is `provisional` if the task may still have been writing to the directory. It is kept
+    only because there is no better one.
     """
 
     files: tuple[ObservedFile, ...] | None

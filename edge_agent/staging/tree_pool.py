@@ -31,8 +31,8 @@ from edge_agent.staging.directories import (
 
 MAX_SPARE = 64
 ROOT_MODE = 0o710
-"""Mode of a tree's root, whose group is the run's. It keeps other tasks out, whatever modes the
-task sets on its own directories.
+"""Mode of a tree's root directory, which belongs to the run's group. Other tasks cannot enter it,
+regardless of the modes that the task sets on its own directories.
 """
 
 Stamps = tuple[int, ...]

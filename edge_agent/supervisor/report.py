@@ -57,8 +57,9 @@ class Ended(NamedTuple):
     signal: int | None = None
     start_failure: StartFailure | None = None
     oom: str | None = None
-    """`kernel`: the cgroup's OOM killer took processes of this run. `measured`: there is no
-    memory cgroup, and the run was killed because its resident memory exceeded the limit."""
+    """Set to `kernel` if the cgroup's OOM killer killed processes of this run. Set to `measured` if
+    there is no memory cgroup, and the run was killed because its resident memory exceeded the
+    limit."""
     oom_kills: int = 0
     unkillable: bool = False
     """The death was not verified within T_kill, but only later, at `boot_ns`."""

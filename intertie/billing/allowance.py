@@ -1,9 +1,10 @@
 """Limits the billed quantity of each grant, regardless of what a region recorded.
 
 For each grant and meter, this module sums the net quantity before and within the billing period.
-The quantity billed up to any time is the net usage that started before it, clamped between 0 and
-the grant's limit. As a result, the order of records does not matter, later corrections are
-included, and monthly statements add up to the total.
+The total billed up to a time T is the net usage that started before T, clamped between 0 and the
+grant's limit. A period is billed the total at its end minus the total at its start. As a result,
+the order of records does not matter, later corrections are included, and monthly statements add up
+to the total.
 """
 
 from collections.abc import Hashable, Iterator
@@ -15,7 +16,10 @@ L = TypeVar("L", bound=Hashable)
 
 @dataclass(frozen=True, slots=True)
 class Reduction(Generic[L]):
-    """A quantity to subtract from a statement line to respect a grant. Negative values add."""
+    """A quantity to subtract from a statement line, so that it stays within a grant's limit.
+
+    A negative quantity increases the line.
+    """
 
     line: L
     meter: str

@@ -32,7 +32,10 @@ _MAX_LINK_BYTES = 4095
 
 
 class Manifest(Value, frozen=True, kw_only=True):
-    """The entries of a tree. `provisional` marks a snapshot of a tree that had not settled."""
+    """The entries of a tree.
+
+    `provisional` is true if the task may still have been writing when the snapshot was taken.
+    """
 
     files: tuple[FileRef, ...]
     provisional: bool = False
@@ -105,7 +108,10 @@ def tree_errors(entries: Sequence[FileRef]) -> Iterator[tuple[str, str]]:
 
 
 def entry_errors(ref: FileRef, *, hashed: bool = True) -> Iterator[tuple[str, str]]:
-    """Yield a field and a problem for each defect of an entry. `hashed`: files need a digest."""
+    """Yield a field and a problem for each defect of an entry.
+
+    If `hashed` is true, a file without a digest is a defect.
+    """
     if problem := relative_path_error(ref.path):
         yield "path", problem
     if not ref.is_file:

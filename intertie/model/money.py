@@ -63,7 +63,7 @@ class Money(Value, frozen=True, order=True):
 
     @property
     def total_nanos(self) -> int:
-        """The amount in nanos."""
+        """The amount in nanos (billionths of a currency unit)."""
         return self.units * NANOS + self.nanos
 
     def to_decimal(self) -> Decimal:

@@ -3,7 +3,8 @@
     key.pem           the private key
     cert.pem          the certificate, followed by its intermediates
     trust.pem         the federation root
-    region-trust.pem  members of a region: that region's CA; replicas: the regions root
+    region-trust.pem  for a member of a region, the CA of that region;
+                      for a replica, the root CA that signs the CAs of all regions
 
 Rotation replaces the files one by one, the certificate last. A reader that sees a mismatched key
 and certificate keeps its current credentials. Expiry and bans are checked in `check`.

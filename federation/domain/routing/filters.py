@@ -30,7 +30,10 @@ ESTIMATE_NOT_ALLOWED = "(estimated; requires `latency.allow_estimated`)"
 
 
 class FilterInput(Value, frozen=True):
-    """A region and a class to check. If no node fits, `variant` is -1 and `node` is None."""
+    """A region and a scheduling class to check.
+
+    If no node fits, `variant` is -1 and `node` is None.
+    """
 
     scheduling_class: SchedulingClass
     member: Member

@@ -27,7 +27,7 @@ def is_compatible(request: ResourceRequest, c: NodeClass) -> bool:
 
 
 def fits(request: ResourceRequest, c: NodeClass) -> bool:
-    """Return whether one rank of the request fits on an empty node of the class."""
+    """Return whether one rank of the request fits on an empty node of a node class."""
     return (
         request.cpu <= c.max_cpu
         and request.memory <= c.max_memory
@@ -52,7 +52,7 @@ def _free(request: ResourceRequest, c: NodeClass) -> int:
 
 
 def capacity_units(request: ResourceRequest, classes: Iterable[NodeClass]) -> float:
-    """Return how many units fit into an empty region, using each class's largest node size."""
+    """Return how many units fit into an empty region, using the largest node of each node class."""
     assert request.nodes > 0, "a request needs at least one node"
     parts = sum(c.nodes * _ranks_per_node(request, c) for c in classes if fits(request, c))
     return float(parts // request.nodes)

@@ -12,7 +12,7 @@ from intertie.model.units import format_millis
 
 
 def lending_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
-    """Return why the terms exclude a class, or "" if they allow it."""
+    """Return why the terms exclude a scheduling class, or "" if they allow it."""
     if not terms.open:
         return "does not lend at this hour"
     if (

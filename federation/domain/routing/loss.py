@@ -26,7 +26,7 @@ def loss_probability(share: N, failures: N, hours: N, work_ms: float, attempts: 
 
 
 def class_loss_probability(reliability: Reliability, scheduling_class: SchedulingClass) -> float:
-    """Return P(lost) for a class at a region with the given reliability."""
+    """Return P(lost) for a scheduling class at a region with the given reliability."""
     stats = reliability.share, reliability.failures, reliability.hours
     return float(loss_probability(*stats, scheduling_class.work.ms, scheduling_class.attempts))
 

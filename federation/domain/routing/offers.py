@@ -3,8 +3,8 @@
 A region's summary is already stale when it arrives. A fresh offer, which reserves resources for a
 short time, prevents tasks from piling up in a region that only appeared to be free.
 
-A class with preferred regions asks those first. It asks the others once the preferred ones have
-offered nothing for `spill_after`.
+If a scheduling class has preferred regions, they are asked first. The others are asked once the
+preferred ones have offered nothing for `spill_after`.
 """
 
 import random
@@ -36,7 +36,7 @@ MAX_OUTSTANDING_OFFERS = 32
 """A region with this many open requests is not asked again, so a slow region is not flooded."""
 _BACKOFF_MS, _MAX_BACKOFF_MS = 200, 10_000
 _WAKE_DIVISOR, _MAX_WAKE_DELAY_MS = 4, 1_000
-"""A class can be woken after a quarter of its backoff, and after one second at the latest."""
+"""An update from a region can shorten a backoff to a quarter, or to one second if that is less."""
 
 
 class OfferRounds:

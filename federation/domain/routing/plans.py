@@ -182,7 +182,7 @@ def _with_offer(pending: _PendingPlan, v: Verdict) -> Verdict:
 
 
 def _assumed_offer(v: Verdict) -> Offer:
-    """Return a stand-in offer for a region that was not asked."""
+    """Return a placeholder offer for a region that was not asked."""
     return Offer(
         id="",
         units=1,

@@ -1,4 +1,4 @@
-"""Quote the cost of a task at a region, in exact nanos of the currency.
+"""Quote the cost of a task at a region, in whole nanos (billionths of a currency unit).
 
 A quote prices the requested resources for the expected run time. The bill uses the actual run time.
 """

@@ -29,7 +29,7 @@ class Rejections:
         regions[region] = (1.0 + _decayed(regions.get(region), now_ns), now_ns)
 
     def clear(self, scheduling_class: SchedulingClass, region: str) -> None:
-        """Clear the penalty of a region that has accepted a task of the class."""
+        """Clear the penalty of a region that has accepted a task of the scheduling class."""
         regions = self._by_class.get(scheduling_class)
         if regions is not None:
             regions.pop(region, None)

@@ -102,7 +102,7 @@ class Router:
     def explain_no_match(
         self, scheduling_class: SchedulingClass, now: Now
     ) -> tuple[WaitReason, str]:
-        """Return why no region takes a class, as a reason and a message.
+        """Return why no region takes a scheduling class, as a reason and a message.
 
         To stay fast in a large federation, this evaluates only the regions that fail the fewest
         filters.
@@ -115,7 +115,7 @@ class Router:
         return why_waiting([verdict(scheduling_class, member, facts) for member in closest])
 
     def candidate_set(self, scheduling_class: SchedulingClass, now: Now) -> CandidateSet:
-        """Return the up-to-date candidate set of a class."""
+        """Return the up-to-date candidate set of a scheduling class."""
         modified, loaded = self._fleet.take_changes()
         if modified:
             self._columns.update(self._fleet.members, modified)
@@ -145,7 +145,7 @@ class Router:
         return ref if ruling.allowed else None
 
     def could_ever(self, scheduling_class: SchedulingClass, now: Now) -> bool:
-        """Return whether any region could run the class if it were reachable and empty."""
+        """Return whether any region, if reachable and empty, could run the scheduling class."""
         return bool(
             ((self.candidate_set(scheduling_class, now).fails & ~BIT["reachable"]) == 0).any()
         )
@@ -168,7 +168,7 @@ class Router:
             now: The current time.
             preferred: Sample only preferred regions, if any of them is feasible.
             busy: Regions that have too many open offer requests.
-            waited_ms: How long the oldest task of the class has waited.
+            waited_ms: How long the oldest task of the scheduling class has waited.
         """
         candidates, index = self.candidate_set(scheduling_class, now), self._columns.index
         rows, ends = candidates.rows, candidates.ends
@@ -211,7 +211,7 @@ class Router:
         return accepted
 
     def has_preference(self, scheduling_class: SchedulingClass) -> bool:
-        """Return whether a class tries some regions before the others."""
+        """Return whether a scheduling class tries some regions before the others."""
         return bool(scheduling_class.prefer) or scheduling_class.objective is Objective.COST
 
     def _preferred(

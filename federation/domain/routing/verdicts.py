@@ -1,4 +1,4 @@
-"""Evaluate one region for one class: all filters, weight factors and estimates.
+"""Evaluate one region for one scheduling class: all filters, weight factors and estimates.
 
 `plan` and `explain` print these verdicts. The vectorized candidate sets must agree with them.
 """
@@ -25,7 +25,7 @@ from intertie.model.task import Verdict, Weight
 
 
 def verdict(scheduling_class: SchedulingClass, member: Member, facts: RoutingInputs) -> Verdict:
-    """Return the verdict of one region for one class."""
+    """Return the verdict of one region for one scheduling class."""
     summary = member.summary
     classes = summary.classes if summary is not None else ()
     variant, node = fitting.choose_variant(scheduling_class.requests, classes)

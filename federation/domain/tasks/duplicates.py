@@ -17,7 +17,10 @@ from intertie.values import changed
 
 
 def duplicate_class(task: Task, router: Router, now: Now) -> SchedulingClass:
-    """Return the class of the second run: another region, and the budget that the first leaves."""
+    """Return the scheduling class of a task's second run.
+
+    It excludes the region of the first run, and subtracts that run's cost from the budget.
+    """
     spec, run = spec_of(task), task.run
     assert run is not None, "a duplicate needs a first run"
     if spec.budget is not None:

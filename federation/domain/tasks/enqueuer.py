@@ -1,4 +1,4 @@
-"""Keep the queue in line with the tasks: decide which tasks wait for a region, and from when.
+"""Decide which tasks are in the routing queue, and when routing may start for each of them.
 
 A PENDING task is queued at once, after a backoff if it came back from a region, or after the resync
 if the store was restored. A task with `on_disconnect: duplicate` is also queued while its only run
@@ -68,12 +68,12 @@ class Enqueuer:
         self.review_blocked(record.id)
 
     def review_blocked(self, region: str) -> None:
-        """Requeue the tasks that a resync blocks, after a change of a region that it waits for."""
+        """Recheck the tasks that wait for a resync, because the state of `region` has changed."""
         for task_id in self._resync.tasks_to_review(region, self._queue):
             self.requeue(task_id)
 
     def requeue(self, task_id: str) -> None:
-        """Decide again from when a queued task is routed. Do nothing if it is not queued."""
+        """Recompute when routing may start for a task. Do nothing if it is not queued."""
         if task_id in self._queue:
             self._enqueue(self._tasks.live[task_id], self._queue.pop(task_id))
 
@@ -119,7 +119,10 @@ class Enqueuer:
         return DelayedTask(scheduling_class, now.boot_ns + delay_ms * NS_PER_MS, wait)
 
     def _reclassify(self, region: str) -> None:
-        """Requeue tasks with data at a region, whose jurisdiction is part of their class."""
+        """Requeue the tasks that have data in a region after its jurisdiction has changed.
+
+        The jurisdiction of a task's data is part of its scheduling class.
+        """
         for task in list(self._tasks.live.values()):
             items = items_of(lifecycle.spec_of(task))
             if task.id in self._queue and any(region in item.at for _, item in items):

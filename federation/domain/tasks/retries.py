@@ -1,7 +1,8 @@
 """Retry a task at a user's request.
 
-A failed or held task gets all its attempts again and keeps its exclusions. A pending task loses
-its exclusions, which may have left it no region. All keep their name, checkpoint and history.
+Retrying a failed or held task resets its attempts and keeps its excluded regions and nodes.
+Retrying a pending task clears those exclusions, because they may rule out every region. In both
+cases the task keeps its name, checkpoint and history.
 """
 
 from federation.domain.events import RetryTask

@@ -64,7 +64,8 @@ def remove_node(
 ) -> None:
     """Remove a dead node, so that its runs can be rescheduled.
 
-    If a task is still running on the node, it will run twice. Only its effects are fenced.
+    If a task is still running on the node, it will run twice. Intertie ignores the
+    results of the old run, but cannot prevent its side effects, such as writes to other systems.
     """
     if not dead:
         raise invalid(
@@ -137,8 +138,9 @@ def fence(
 ) -> None:
     """Force-fence a run on an unreachable node, so that it can be rescheduled.
 
-    Your attestation is stored with the run. If the run is still alive, the task runs twice. Only
-    its effects are fenced.
+    Your attestation is stored with the run. If the run is still alive, the task runs twice.
+    Intertie ignores the results of the old run, but cannot prevent its side effects, such as writes
+    to other systems.
     """
 
     async def call() -> PoolRun:

@@ -72,7 +72,8 @@ def fence(
     """Force-fence a run in an unreachable region, so that the task can be rescheduled.
 
     For administrators. Your attestation is stored with the run. If the run is still alive, the task
-    runs twice. Only its effects are fenced.
+    runs twice. Intertie ignores the results of the old run, but cannot prevent its side effects,
+    such as writes to other systems.
     """
 
     async def call() -> Task:

@@ -34,7 +34,10 @@ class PolicyVersion(Value, frozen=True, kw_only=True):
 
 
 class PolicyChange(Value, frozen=True, kw_only=True):
-    """A verdict that a proposed policy would change. `assigned`: the task is in that region."""
+    """A verdict that a proposed policy would change.
+
+    `assigned` is true if the task is currently assigned to `region`.
+    """
 
     task: str
     region: str

@@ -134,7 +134,7 @@ class Disk:
             last_seqs[commit.shard] = seq + len(commit.events)
 
     def _check_claims(self, commit: ShardCommit, new_claims: dict[tuple[str, str], Claim]) -> None:
-        """`new_claims` has the earlier claims of the same batch."""
+        """Check that the claimed names are free. `new_claims` has earlier claims of this batch."""
         for change in commit.changes:
             if type(change) is Claim:
                 name = (change.space, change.name)

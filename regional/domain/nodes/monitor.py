@@ -1,8 +1,8 @@
 """Watch unreachable nodes, and reschedule their runs when that is safe (docs/safety.md).
 
-A node stops its `move` runs when its lease expires, and only then may they start elsewhere. All
-other runs wait until the node reconnects, until a reboot or a supervisor restart proves them dead,
-or until an operator attests that they are dead.
+When a node's lease expires, the node stops its runs that have `on_disconnect: move`. Only then may
+they start elsewhere. All other runs wait until the node reconnects, until a reboot or a supervisor
+restart proves them dead, or until an operator attests that they are dead.
 """
 
 from collections.abc import Callable
@@ -26,7 +26,7 @@ _UNTIL_CONFIRMED = "until the node reconnects or an operator attests that it is 
 
 @dataclass(eq=False)
 class NodeMonitor:
-    """Acts on two timers per unreachable node: when it becomes UNKNOWN, and its lease expiry."""
+    """Marks unreachable nodes as UNKNOWN, and reschedules their runs when their leases expire."""
 
     timing: Timing
     effects: EffectBuffer

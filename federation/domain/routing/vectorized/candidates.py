@@ -36,7 +36,10 @@ _NO_FLAGS: Flags = np.zeros(0, bool)
 
 
 class CandidateSet:
-    """The results for one class, one row per region. `fails` has one bit per failed filter."""
+    """The results for one scheduling class, with one row per region.
+
+    `fails` has one bit per failed filter.
+    """
 
     def __init__(self, scheduling_class: SchedulingClass) -> None:
         self.scheduling_class = scheduling_class
@@ -88,7 +91,7 @@ class Candidates:
         return len(self._sets)
 
     def of(self, scheduling_class: SchedulingClass, facts: RoutingInputs) -> CandidateSet:
-        """Return the up-to-date candidate set of a class."""
+        """Return the up-to-date candidate set of a scheduling class."""
         columns = self._columns
         columns.advance(facts.now)
         self.lookups += 1

@@ -32,7 +32,7 @@ class Ratings:
     def loss_probabilities(
         self, scheduling_class: SchedulingClass, facts: RoutingInputs
     ) -> Floats | None:
-        """Return P(lost) of a class at every region, or None if it is nearly equal everywhere."""
+        """Return P(lost) of a scheduling class per region, or None if all are nearly equal."""
         cached = self._reliability(scheduling_class.kind, facts)
         key = (scheduling_class.kind, scheduling_class.work.ms, scheduling_class.attempts)
         if key not in self._lost:

@@ -19,7 +19,10 @@ _RETRYABLE_STATES = ("08", "25006", "40", "57P01", "57P02")
 
 
 class ClaimTakenError(Exception):
-    """A claim already exists. Roll back, then query which one it is."""
+    """A commit tried to reserve a unique name (a `Claim`) that is already in use.
+
+    The caller must roll back, and can then query which name it was.
+    """
 
 
 class RetryableError(StoreUnavailableError):

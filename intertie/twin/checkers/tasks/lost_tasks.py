@@ -10,7 +10,7 @@ from intertie.twin.engine.history import Committed, StoreRestored, TaskAcknowled
 
 
 class LostTaskChecker(Checker):
-    """Compares client acknowledgements with the task store, whose name is `federation`."""
+    """Compares client acknowledgements with the tasks in the store named `federation`."""
 
     invariants = ("I1", "I3")
     row_types = frozenset({Task, NoneType})
