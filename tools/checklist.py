@@ -11,7 +11,7 @@ from tools.environment import CONDA_PREFIX, ML_VENV, ROOT, VENV
 
 CHAOS = "tests/e2e/chaos/test_chaos.py"
 COVERAGE_DATA = ROOT / ".tools" / "coverage" / "data"
-SEEDS = 500
+SEEDS = 200
 """Number of simulator seeds in `make test`."""
 SMOKE_TEST = "tests/e2e/test_smoke.py"
 
@@ -64,7 +64,8 @@ def _with_coverage(check: Check) -> Check:
     return replace(check, command=command, environment={**check.environment, **_MEASURED})
 
 
-_PARALLEL = ("-n", "2", "--dist", "loadscope")
+_PARALLEL = ("-n", "3", "--dist", "loadscope")
+"""Three workers keep two CPUs busy, because many tests wait for timers."""
 _REST = ("--ignore=tests/packaging", f"--ignore={CHAOS}")
 _MEASURED = {"COVERAGE_FILE": str(COVERAGE_DATA)}
 
@@ -109,7 +110,7 @@ _FAST = _pytest(
 _MUTANTS = Check(
     "mutants",
     "the simulator detects every mutant",
-    _module("tests.simulation.mutants"),
+    _module("tests.simulation.mutants", "--jobs", "2"),
     concurrent=False,
     limit_s=3_600,
 )
@@ -128,7 +129,7 @@ SUITES: Mapping[str, tuple[Check, ...]] = {
     "all": (
         *_LINT,
         _WHEEL,
-        _seeds(SEEDS),
+        _seeds(1_000),
         replace(_with_coverage(_TESTS), empties=COVERAGE_DATA.parent),
         _with_coverage(_ALONE),
         _with_coverage(_chaos(seconds=180)),

@@ -69,7 +69,7 @@ class World:
 
 
 def load(seed: int = 1) -> World:
-    """Read the measured data and generate the rest. Raises MissingDataError if files are missing."""
+    """Read the measured data and generate the rest. Raises MissingDataError."""
     needed = ("regions/rtt_ms.csv.gz", "traces/philly_jobs.csv.gz")
     missing = [name for name in needed if not (DATA / name).is_file()]
     if missing:

@@ -22,7 +22,8 @@ SECRET = """
     for directory in "$INTERTIE_WORK_DIR" "$INTERTIE_OUTPUT_DIR" "$INTERTIE_SCRATCH" \
         "$INTERTIE_CHECKPOINT_DIR"
     do
-        echo secret > "$directory/secret"; chmod 777 "$directory"; chmod 666 "$directory/secret"; done
+        echo secret > "$directory/secret"; chmod 777 "$directory"; chmod 666 "$directory/secret"
+    done
     echo "$INTERTIE_WORK_DIR"; sleep 1000
 """
 

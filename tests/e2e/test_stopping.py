@@ -5,6 +5,8 @@ import pytest
 from intertie.clock import SystemClock
 from tests.support.cluster import RealCluster, User
 
+pytestmark = pytest.mark.alone
+
 MAX_STOP_NS = 1_500_000_000
 """A stop takes tens of milliseconds; the rest is margin for a busy machine."""
 

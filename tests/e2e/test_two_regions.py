@@ -336,6 +336,7 @@ async def test_a_task_is_stopped_when_its_deadline_passes(client: Client) -> Non
     assert ended.attempts == 1, "a missed deadline is not retried"
 
 
+@pytest.mark.heavy
 async def test_duplicate_task_uses_the_first_result_and_bills_both_runs(
     cluster: Cluster, client: Client
 ) -> None:

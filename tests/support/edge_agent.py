@@ -205,7 +205,7 @@ class CoreHarness:
         return next(u for u in self.updates(command) if u.state is RunState.ENDED)
 
     def samples(self, command: StartRun) -> Sequence[UsageSample]:
-        """Return a run's distinct samples, checking that they have no gaps and that resends match."""
+        """Return a run's distinct samples. Assert that there are no gaps and resends match."""
         by_interval: dict[int, UsageSample] = {}
         for message in self.sent:
             if isinstance(message, UsageSample) and message.token == command.token:

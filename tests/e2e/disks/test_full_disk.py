@@ -73,6 +73,7 @@ async def test_full_federation_disk_stops_only_acknowledgements(disks: SmallDisk
         assert (await user.wait_running(task)).token == run.token
 
 
+@pytest.mark.heavy
 async def test_full_region_disk_starts_nothing_and_loses_nothing(disks: SmallDisks) -> None:
     async with connect(disks.cluster) as user:
         task = await user.submit("sleep 1000")

@@ -57,6 +57,7 @@ def cluster() -> Iterator[Cluster]:
     shutil.rmtree(root, ignore_errors=True)
 
 
+@pytest.mark.heavy
 async def test_dev_up_continues_after_failure_and_keeps_etcd_data(
     cluster: Cluster,
 ) -> None:

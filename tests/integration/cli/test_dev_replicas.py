@@ -55,6 +55,7 @@ def submit(cluster: Cluster, task: Path) -> None:
     assert completed.exit_code == 0, completed.output + completed.stderr
 
 
+@pytest.mark.heavy
 def test_three_replica_cluster_survives_leader_failure(cluster: Cluster, tmp_path: Path) -> None:
     task = tmp_path / "task.yaml"
     task.write_text(TASK, encoding="utf-8")

@@ -111,6 +111,7 @@ async def test_clients_recover_when_the_leader_is_frozen(
     assert statuses == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
 
 
+@pytest.mark.heavy
 async def test_fifty_sessions_survive_the_loss_of_the_leader(
     three_etcds: EtcdServers, connect: Connect, root: str
 ) -> None:

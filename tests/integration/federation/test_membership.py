@@ -180,6 +180,7 @@ async def test_restored_tasks_wait_for_regions_that_joined_after_the_backup(
     assert task.wait.detail.endswith("it may have run since at back, late")
 
 
+@pytest.mark.heavy
 async def test_circuit_breaker_opens_during_an_etcd_outage(
     harness: FederationHarness, etcd: EtcdServers
 ) -> None:

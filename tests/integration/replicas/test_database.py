@@ -67,6 +67,7 @@ async def test_federation_survives_a_database_failover(replicas: Replicas) -> No
             standby.stop()
 
 
+@pytest.mark.heavy
 async def test_federation_acknowledges_nothing_while_connections_are_exhausted(
     replicas: Replicas,
 ) -> None:

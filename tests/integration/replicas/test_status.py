@@ -3,6 +3,8 @@
 import signal
 from collections.abc import Mapping
 
+import pytest
+
 from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
 from intertie.model.condition import Condition
@@ -43,6 +45,7 @@ async def test_status_reports_replicas_shards_and_dependencies(
     await eventually(is_alone, every_s=0.2, what="the owner alone")
 
 
+@pytest.mark.heavy
 async def test_status_names_an_unreachable_etcd_member(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
@@ -57,6 +60,7 @@ async def test_status_names_an_unreachable_etcd_member(
         replicas.etcd.start_node(node)
 
 
+@pytest.mark.heavy
 async def test_new_leader_serves_while_a_frozen_leader_holds_the_join_port(
     replicas: Replicas,
 ) -> None:

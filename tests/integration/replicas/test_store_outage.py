@@ -33,6 +33,7 @@ def _gave_up(replicas: Replicas, name: str) -> bool:
 
 
 @pytest.mark.parametrize("is_silent", [True, False], ids=["silent", "refused"])
+@pytest.mark.heavy
 async def test_leader_that_cannot_reach_the_database_is_replaced(
     replicas: Replicas, postgres: PostgresServer, proxy: FaultProxy, is_silent: bool
 ) -> None:
@@ -54,6 +55,7 @@ async def test_leader_that_cannot_reach_the_database_is_replaced(
     assert set(load.acked) <= set(await replicas.names("r2"))
 
 
+@pytest.mark.heavy
 async def test_federation_recovers_after_a_total_database_outage(
     replicas: Replicas, proxy: FaultProxy
 ) -> None:

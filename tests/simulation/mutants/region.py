@@ -71,7 +71,8 @@ MUTANTS = (
         (
             Cut(
                 "regional.domain.nodes.leases:NodeLeases.expiry_ns",
-                "max(granted_ns + self.timing.agent_lease_over_ms * NS_PER_MS, self._old_expiry_ns)",
+                "max(granted_ns + self.timing.agent_lease_over_ms * NS_PER_MS, "
+                "self._old_expiry_ns)",
                 "granted_ns + self.timing.agent_lease_over_ms * NS_PER_MS // 2",
             ),
         ),

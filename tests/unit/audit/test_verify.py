@@ -1,7 +1,10 @@
 """The verifier detects any change to a chained log and reports the first invalid entry."""
 
+import asyncio
+from functools import cache
+
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from intertie.audit.entry import AUDIT, Head
@@ -24,20 +27,25 @@ async def test_unmodified_logs_verify(history: LogHistory) -> None:
     assert (report.logs, report.entries, report.unchained) == (3, 9 + 9 + 9, 0)
 
 
-@settings(
-    max_examples=300,
-    deadline=None,
-    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
-)
-@given(what=_CHANGES, place=st.floats(0, 1, exclude_max=True), is_cut=st.booleans())
-async def test_any_single_change_is_detected(what: str, place: float, is_cut: bool) -> None:
-    history = LogHistory()
-    for _ in range(4):
-        await history.simulate_day(2)
-    if is_cut:
-        assert await history.purge(keep_days=2, keep_audit_days=3) > 0
-    export = await history.export()
+@cache
+def _valid_export(*, is_cut: bool) -> Export:
+    async def build() -> Export:
+        history = LogHistory()
+        for _ in range(4):
+            await history.simulate_day(2)
+        if is_cut:
+            assert await history.purge(keep_days=2, keep_audit_days=3) > 0
+        return await history.export()
+
+    export = asyncio.run(build())
     assert export.verify().findings == []
+    return export
+
+
+@settings(max_examples=300)
+@given(what=_CHANGES, place=st.floats(0, 1, exclude_max=True), is_cut=st.booleans())
+def test_any_single_change_is_detected(what: str, place: float, is_cut: bool) -> None:
+    export = _valid_export(is_cut=is_cut)
     index = int(place * len(export.events))
     if what == "swap" and index + 1 == len(export.events):
         index -= 1

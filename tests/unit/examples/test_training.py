@@ -64,6 +64,7 @@ def test_killed_training_resumes_to_identical_result(
     ).read_text()
 
 
+@pytest.mark.heavy
 def test_sigterm_checkpoints_and_training_resumes(
     copy_example: CopyExample,
 ) -> None:
@@ -84,6 +85,7 @@ def test_sigterm_checkpoints_and_training_resumes(
     assert_same_weights(whole.outputs, stopped.outputs)
 
 
+@pytest.mark.heavy
 def test_classifier_reaches_target_accuracy(copy_example: CopyExample) -> None:
     task = copy_example("digits-training", "good")
     assert task.run("--epochs", "12", "--copies", "12").returncode == 0

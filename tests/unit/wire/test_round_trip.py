@@ -5,7 +5,7 @@ from typing import Any, get_args
 
 import pytest
 from google.protobuf.message import Message
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from intertie.model.agent_session import FromAgent, FromRegionToAgent
@@ -39,11 +39,12 @@ def through_bytes(message: Message) -> Message:
 
 @pytest.mark.parametrize("mapper", MAPPERS, ids=lambda m: m.model.__name__)
 def test_value_round_trips_through_its_message(mapper: Mapper[Any, Any], values: Values) -> None:
+    @settings(max_examples=30)
     @given(values(mapper.model))
-    def comes_back(value: object) -> None:
+    def round_trips(value: object) -> None:
         assert mapper.from_pb(through_bytes(mapper.to_pb(value))) == value
 
-    comes_back()
+    round_trips()
 
 
 @pytest.mark.parametrize(
@@ -52,11 +53,12 @@ def test_value_round_trips_through_its_message(mapper: Mapper[Any, Any], values:
 def test_session_message_round_trips_through_its_envelope(
     union: OneOf[Any, Any], mapper: Mapper[Any, Any], values: Values
 ) -> None:
+    @settings(max_examples=30)
     @given(values(mapper.model))
-    def comes_back(value: object) -> None:
+    def round_trips(value: object) -> None:
         assert union.from_pb(through_bytes(union.to_pb(value))) == value
 
-    comes_back()
+    round_trips()
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 
+import grpc.aio
 import pytest
 
 from federation.app import Application
@@ -16,6 +17,7 @@ from intertie.etcd.port import Remove
 from intertie.residency import Policy, Zone
 from tests.support.etcd_server import EtcdServers, etcd_binary, running_etcd
 from tests.support.federation_harness import FederationHarness, make_request_id, refusal_of
+from tests.support.waiting import eventually
 
 EU = Policy(zones=(Zone("EU", ("DE", "FR")),))
 Start = Callable[[], Awaitable[tuple[Application, PolicyServiceStub]]]
@@ -90,5 +92,15 @@ async def test_etcd_outage_keeps_the_last_policy_and_rejects_changes(
     assert (held.revision, held.sha256) == (1, EU.sha256)
     etcd.start_node(etcd.nodes[0])
     etcd.wait_healthy(etcd.nodes[0])
-    created = await policies.SetPolicy(setting(ONLY_FR, make_request_id(3), first.etag))
-    assert created.revision == 2
+
+    async def is_accepted() -> bool:
+        """Retry as the SDK does, because the replica's etcd client needs time to reconnect."""
+        try:
+            created = await policies.SetPolicy(setting(ONLY_FR, make_request_id(3), first.etag))
+        except grpc.aio.AioRpcError as error:
+            if error.code() is not grpc.StatusCode.UNAVAILABLE:
+                raise
+            return False
+        return bool(created.revision == 2)
+
+    await eventually(is_accepted, what="revision 2")

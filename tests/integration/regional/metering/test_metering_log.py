@@ -168,7 +168,9 @@ async def test_mirror_with_different_entries_is_a_fork(
     shutil.rmtree(harness.state)
     shutil.copytree(backup, harness.state)
     entries = harness.witness.mirror[harness.origin]
-    entries[0] = entries[0].replace(b"1", b"2", 1)
+    # The region fetches only entries that its backup lacks, and the backup may have the first.
+    last = harness.witness.size(harness.origin) - 1
+    entries[last] = entries[last].replace(b"1", b"2", 1)
     application = await harness.start()
     await eventually(lambda: publisher_of(application).is_forked, what="the alarm")
 
