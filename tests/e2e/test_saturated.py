@@ -15,6 +15,7 @@ LEASES_S = 2 * 8.0
 BURN = 'n=0; while [ $n -lt "$1" ]; do (while :; do :; done) & n=$((n + 1)); done; wait'
 
 
+@pytest.mark.heavy
 async def test_cpu_saturation_does_not_expire_leases(user: User) -> None:
     moving = [await user.submit("exec sleep 600", move=True) for _ in range(2)]
     before = [await user.wait_running(task) for task in moving]

@@ -74,6 +74,7 @@ def restart(own_cluster: RealCluster, name: str) -> None:
     own_cluster.start(name)
 
 
+@pytest.mark.heavy
 async def test_rolling_restart_fails_no_call_and_stops_no_run(own_cluster: RealCluster) -> None:
     async with connect(own_cluster) as user:
         user.client.connection.timeouts = Timeouts(call_s=5.0, retry_s=60.0)

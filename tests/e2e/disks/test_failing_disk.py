@@ -37,7 +37,7 @@ def own_cluster(new_cluster: Callable[[], RealCluster], disk: FailingDisk) -> Re
     return cluster
 
 
-@pytest.mark.parametrize("fault", ["refuses", "hangs"])
+@pytest.mark.parametrize("fault", ["refuses", pytest.param("hangs", marks=pytest.mark.heavy)])
 @pytest.mark.parametrize("service", ["federation", "region"])
 async def test_failing_disk_loses_and_stops_no_task(
     own_cluster: RealCluster, disk: FailingDisk, service: str, fault: str
