@@ -388,7 +388,7 @@ class Application(BaseApplication):
             self._event_feed.on_commit(logged)
             dispatch(effects)
 
-        commit_loop = CommitLoop(
+        commit_loop: CommitLoop = CommitLoop(
             Runtime(
                 partial(self._make_core, keys.tokens), encode_body, hidden_kinds=UNCACHED_KINDS
             ),
