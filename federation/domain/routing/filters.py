@@ -69,14 +69,14 @@ def _state(s: FilterInput) -> tuple[str, str, bool]:
         return "an active region", ASSUMED_DOWN, False
     state = s.member.state
     if state is RegionState.ACTIVE:
-        return "an active region", "one that is active", True
+        return "an active region", "active", True
     why = f" ({s.member.state_reason})" if s.member.state_reason else ""
     return "an active region", f"one that is {state.lower()}{why}", False
 
 
 def _reachable(s: FilterInput) -> tuple[str, str, bool]:
     member, facts = s.member, s.facts
-    need = f"a summary younger than {facts.timing.summary_max_age_ms / 1000:g} s"
+    need = f"a capacity report within {facts.timing.summary_max_age_ms / 1000:g} s"
     if not member.session:
         unreachable_s = max(0, facts.now.boot_ns - member.last_seen_ns) // (1000 * NS_PER_MS)
         return "a connection", f"no connection for {format_millis(unreachable_s * 1000)}", False

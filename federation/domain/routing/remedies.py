@@ -69,7 +69,7 @@ def remedy_for(
     sentences = [
         _advice(failed[name], best, scheduling_class, member) for name in _ORDER if name in failed
     ]
-    return f"{best.region} is nearest. {' '.join(sentences)}"
+    return f"Closest match: {best.region}. {' '.join(sentences)}"
 
 
 def _difficulty(v: Verdict, member: Member) -> tuple[int, ...]:

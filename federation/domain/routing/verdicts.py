@@ -107,7 +107,7 @@ def _assumptions(factors: Sequence[Weight]) -> Iterator[str]:
     """Describe the assumed factors. Skip `lost`, which has the same basis as `success`."""
     for factor in factors:
         if factor.assumed and factor.name != "lost":
-            why = " (no runs of this kind have ended there)" if factor.name == "success" else ""
+            why = " (no history in this region)" if factor.name == "success" else ""
             yield f"{factor.name} {factor.value:.3g}{why}"
 
 

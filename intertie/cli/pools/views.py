@@ -165,7 +165,7 @@ NODES: View[Node] = View(
     "nodes",
     (
         Column("NODE", lambda node: node.id),
-        Column("REACHABLE", lambda node: node.reachability),
+        Column("STATUS", lambda node: node.reachability),
         Column("FREE CPU", _if_reachable(_cpu)),
         Column("FREE MEMORY", _if_reachable(_memory)),
         Column("FREE DISK", _if_reachable(_disk)),

@@ -43,8 +43,8 @@ def store(id_: str, commit_loop: CommitLoop) -> Source:
             Condition(
                 subject=id_,
                 name="store",
-                need="commits",
-                have="commits" if is_available else "unavailable; retrying",
+                need="writable",
+                have="writable" if is_available else "unavailable; retrying",
                 passed=is_available,
                 runbook="Store unavailable",
             )

@@ -91,7 +91,7 @@ _EVIDENCE_CAUSES: Mapping[str, Cause] = {
     "oom": Cause(
         Outcome.FAILED, FailureClass.OOM_HOST, "task", "it needed more memory than it requested"
     ),
-    "timeout": Cause(Outcome.TIMED_OUT, FailureClass.TIME_LIMIT, "task", "it ran into its timeout"),
+    "timeout": Cause(Outcome.TIMED_OUT, FailureClass.TIME_LIMIT, "task", "it exceeded run.timeout"),
     "disk": Cause(Outcome.FAILED, FailureClass.IO, "task", "it filled its disk quota"),
 }
 

@@ -27,7 +27,7 @@ def test_infeasible_plan_lists_failed_checks(harness: CliHarness) -> None:
     output = harness.ok("plan", harness.task_file("huge"), "--set", "resources.memory=900TiB")
     assert output.startswith("No region can run it.")
     assert "capability: needs 1 cpu, 900TiB memory" in output
-    assert "remedy: eu is nearest." in output
+    assert "remedy: Closest match: eu." in output
 
 
 def test_plan_applies_what_if_changes_and_rejects_invalid_ones(harness: CliHarness) -> None:

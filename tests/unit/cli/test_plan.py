@@ -57,7 +57,7 @@ def test_unknown_start_shows_duration_after_start() -> None:
 def test_probabilities_are_percent_in_tables_and_fractions_in_json(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assumption = "success 0.1 (no runs of this kind have ended there)"
+    assumption = "success 0.1 (no history in this region)"
     factors = (Weight("success", 0.1, True), Weight("lost", 0.001001, True), Weight("weight", 1.6))
     plan = Plan(
         verdicts=(Verdict(region="eu", feasible=True, weights=factors, assumed=(assumption,)),)

@@ -39,25 +39,25 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
         (
             {"resources": Resources(accelerators=Accelerators(count=2))},
             WhatIf(),
-            "eu is nearest. No node there has accelerators: remove `accelerators`, or wait for"
+            "Closest match: eu. No node there has accelerators: remove `accelerators`, or wait for"
             " such a node.",
         ),
-        ({}, DOWN, "eu is nearest. No other region can run the task while eu is down."),
+        ({}, DOWN, "Closest match: eu. No other region can run the task while eu is down."),
         (
             {"latency": Latency(origin="48.1,11.6", max_rtt=9, allow_estimated=True)},
             WhatIf(),
-            "eu is nearest. eu has not declared its position: name a nearby region as"
+            "Closest match: eu. eu has not declared its position: name a nearby region as"
             " `latency.origin`.",
         ),
         (
             {"latency": Latency(origin="eu", max_rtt=9)},
             WhatIf(),
-            "eu is nearest. eu has not been measured from there: allow probes of its beacon.",
+            "Closest match: eu. eu has not been measured from there: allow probes of its beacon.",
         ),
         (
             {"placement": Placement(only=("us",))},
             WhatIf(),
-            "eu is nearest. Add eu to `placement.only`.",
+            "Closest match: eu. Add eu to `placement.only`.",
         ),
     ],
 )
@@ -103,7 +103,7 @@ def test_remedy_mentions_guests_that_use_lending_limit(harness: CoreHarness) -> 
             "no node could ever run it",
             -1,
             False,
-            "eu is nearest. The region rejects the task: no node could",
+            "Closest match: eu. The region rejects the task: no node could",
         ),
     ],
 )
@@ -128,7 +128,7 @@ def test_offer_for_unknown_variant_counts_as_refusal(harness: CoreHarness, units
     )
     effects = harness.offer(request, region, units=units, units_now=units, variant=99)
     plan = reply(effects, Plan)
-    assert plan.remedy == "eu is nearest. The region rejects the task: no variant of the task."
+    assert plan.remedy == "Closest match: eu. The region rejects the task: no variant of the task."
 
 
 def test_plan_shows_cordon_reason(harness: CoreHarness) -> None:
@@ -141,7 +141,7 @@ def test_plan_shows_cordon_reason(harness: CoreHarness) -> None:
     plan = reply(harness.handle(PlanTask(correlation_id=9, spec=make_spec())), Plan)
     assert plan.verdicts[0].checks[0].have == "one that is cordoned (fan)"
     assert plan.remedy == (
-        "eu is nearest. Its operator or an administrator must make it active again."
+        "Closest match: eu. Its operator or an administrator must make it active again."
     )
 
 

@@ -89,7 +89,7 @@ def test_failed_plan_has_remedy(harness: CoreHarness) -> None:
     harness.connect()
     result = plan(harness, make_spec(resources=Resources(cpu=9_000)))
     assert result.chosen == ""
-    assert result.remedy.startswith("eu is nearest. Ask for `cpu: ")
+    assert result.remedy.startswith("Closest match: eu. Ask for `cpu: ")
 
 
 def test_plan_times_out_without_offer(harness: CoreHarness) -> None:
