@@ -67,5 +67,5 @@ def test_importing_the_installed_library_loads_no_grpc(installed: Installed) -> 
 
 def test_the_installed_command_prints_its_version(installed: Installed) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    said = installed.run(installed.directory / "bin" / "intertie", "version")
-    assert project["version"] in said
+    output = installed.run(installed.directory / "bin" / "intertie", "version")
+    assert project["version"] in output

@@ -301,13 +301,13 @@ class HistoryChecker:
 
     def violations(self, acknowledged: list[tuple[int, Entry]]) -> list[Violation]:
         """Return the violated invariants."""
-        judge = CheckerSet(all_checkers("federation", kill_ms=2_000))
+        checkers = CheckerSet(all_checkers("federation", kill_ms=2_000))
         history = self.history(acknowledged)
         print("checked:", dict(Counter(type(entry).__name__ for entry in history)))
         for entry in history:
-            judge.observe(entry)
-        judge.finish(history[-1].at_ms)
-        return judge.sorted_violations
+            checkers.observe(entry)
+        checkers.finish(history[-1].at_ms)
+        return checkers.sorted_violations
 
 
 def event_of(body: bytes) -> object:

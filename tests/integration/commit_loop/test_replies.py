@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from intertie.errors import IntertieError, Reason
-from intertie.runtime import commit_loop as pump_module
+from intertie.runtime import commit_loop as commit_loop_module
 from intertie.runtime.effects import Replayed
 from tests.support.bank import Move, Notice
 from tests.support.commit_loop import RunningBank
@@ -107,7 +107,7 @@ async def test_wait_for_backlog_blocks_until_the_queue_drains(bank: RunningBank)
 async def test_callers_beyond_the_limit_are_rate_limited(
     bank: RunningBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pump_module, "MAX_WAITING", 3)
+    monkeypatch.setattr(commit_loop_module, "MAX_WAITING", 3)
     gate = bank.store.delay()
     waiting = [bank.move(1) for _ in range(3)]
     with pytest.raises(IntertieError) as refused:

@@ -7,7 +7,7 @@ import pytest
 
 from intertie.clock import SystemClock
 from intertie.ports import NS_PER_MS
-from intertie.runtime import commit_loop as pump_module
+from intertie.runtime import commit_loop as commit_loop_module
 from tests.support.bank import DelayedTotal, Move
 from tests.support.clock import FakeClock
 from tests.support.commit_loop import RunningBank, StartBank
@@ -26,7 +26,7 @@ async def test_tick_arrives_at_the_deadline(bank: RunningBank) -> None:
 async def test_no_tick_arrives_while_the_clock_is_stopped(
     start_bank: StartBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pump_module, "MAX_SLEEP_S", 0.01)
+    monkeypatch.setattr(commit_loop_module, "MAX_SLEEP_S", 0.01)
     clock = FakeClock()
     bank = await start_bank(clock)
     due_ns = clock.now().boot_ns + 20 * NS_PER_MS
@@ -39,7 +39,7 @@ async def test_no_tick_arrives_while_the_clock_is_stopped(
 async def test_deadline_that_passed_during_a_suspend_fires(
     start_bank: StartBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pump_module, "MAX_SLEEP_S", 0.02)
+    monkeypatch.setattr(commit_loop_module, "MAX_SLEEP_S", 0.02)
     clock = FakeClock()
     bank = await start_bank(clock)
     reply = bank.loop.submit(

@@ -201,10 +201,10 @@ async def test_reads_show_only_committed_state(
     replica: Application, tasks: TaskServiceStub
 ) -> None:
     created = await tasks.CreateTask(make_create())
-    pump = replica._commit_loop
-    assert pump is not None
-    store = FaultyStore(pump.store)
-    pump.store = store
+    commit_loop = replica._commit_loop
+    assert commit_loop is not None
+    store = FaultyStore(commit_loop.store)
+    commit_loop.store = store
     gate = store.delay()
     cancel = pb.CancelTaskRequest(name=created.name, request_id=make_request_id(2))
     cancelled = asyncio.ensure_future(tasks.CancelTask(cancel))

@@ -106,7 +106,8 @@ async def test_tasks_end_once_with_complete_usage_across_repeated_kills(
         started = await _restart(harness, started)
     await eventually(end_some, every_s=0.05, what="all have ended on their nodes")
     await eventually(
-        lambda: all(harness.federation.updates[t].outcome for t in tasks), what="all told"
+        lambda: all(harness.federation.updates[t].outcome for t in tasks),
+        what="all results reported",
     )
     assert {harness.federation.updates[t].outcome for t in tasks} == {Outcome.SUCCEEDED}
     assert {harness.federation.updates[t].token.sub for t in tasks} == {1}

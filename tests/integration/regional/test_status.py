@@ -50,7 +50,7 @@ async def test_unreachable_node_fails_its_condition(harness: RegionHarness, spec
         found = await conditions(harness)
         return not found["nodes/n1", "node"].passed
 
-    await eventually(is_failing, what="the node is told to be away")
+    await eventually(is_failing, what="an unreachable node in the status")
 
 
 async def test_restored_region_fails_its_condition_until_it_has_resynced(
@@ -68,4 +68,4 @@ async def test_restored_region_fails_its_condition_until_it_has_resynced(
     async def is_known() -> bool:
         return bool((await conditions(harness))["eu", "runs"].passed)
 
-    await eventually(is_known, what="the federation has judged its runs")
+    await eventually(is_known, what="a finished resync")

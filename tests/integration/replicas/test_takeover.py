@@ -106,7 +106,7 @@ async def test_runs_survive_a_failover(replicas: Replicas, pair: tuple[str, str]
         current = await replicas.tasks(standby).GetTask(pb.GetTaskRequest(name=task.name))
         return bool(current.state == TASK_STATE_SUCCEEDED)
 
-    await eventually(has_ended, 10.0, what="the end, told to the next owner")
+    await eventually(has_ended, 10.0, what="the result at the new leader")
     # The assignment may be resent, but a second run would have a different epoch.
     epochs = {assign.assignment.epoch for assign in region.received_of(Assign)}
     assert len(epochs) == 1, "the run was given out again"

@@ -52,7 +52,7 @@ typedef struct {
 
 static int initialised;
 static int calls[MAX_GPUS];
-static int xids_told[MAX_GPUS];
+static int xids_reported[MAX_GPUS];
 static int watched[MAX_GPUS];
 
 /* Return the value of a key, or NULL. */
@@ -505,19 +505,19 @@ nvmlReturn_t nvmlEventSetWait_v2(void *set, nvmlEventData_t *out, unsigned int t
     for (int gpu = 0; gpu < MAX_GPUS; gpu++) {
         char value[TEXT], *rest = value, *end = value;
         unsigned long long xid = 0;
-        int told = 0;
+        int reported = 0;
         if (!watched[gpu])
             continue;
         nvmlReturn_t answer = device_text(&devices[gpu][0], __func__, "xids", value);
         if (answer != SUCCESS)
             return answer;
-        for (; told <= xids_told[gpu]; told++, rest = end) {
+        for (; reported <= xids_reported[gpu]; reported++, rest = end) {
             xid = strtoull(rest, &end, 10);
             if (end == rest)
                 break;
         }
-        if (told > xids_told[gpu]) {
-            xids_told[gpu] = told;
+        if (reported > xids_reported[gpu]) {
+            xids_reported[gpu] = reported;
             *out = (nvmlEventData_t){&devices[gpu][0], 8, xid, 0, 0};
             return SUCCESS;
         }

@@ -92,9 +92,9 @@ def test_empty_bytes_are_empty_policy_and_non_canonical_bytes_are_rejected() -> 
 
 def test_example_policy_passes_its_cases() -> None:
     cases = load_cases(EXAMPLES / "policy-cases.yaml")
-    judged = evaluate_cases(load_policy(EXAMPLES / "policy.yaml"), cases, "2026-12-01")
-    assert len(judged) > 20
-    assert [each.number for each in judged if not each.passed] == []
+    results = evaluate_cases(load_policy(EXAMPLES / "policy.yaml"), cases, "2026-12-01")
+    assert len(results) > 20
+    assert [each.number for each in results if not each.passed] == []
 
 
 def test_policy_with_5000_rules_is_parsed() -> None:

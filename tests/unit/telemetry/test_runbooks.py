@@ -26,8 +26,8 @@ def test_every_alarm_that_the_code_raises_has_a_runbook() -> None:
 def test_every_runbook_of_an_alarm_names_the_alarm() -> None:
     assert {*RUNBOOKS.values(), DEFAULT_RUNBOOK} <= HEADINGS
     sections = dict(re.findall(r"^#+ (.+)\n((?:(?!^#).*\n)*)", PAGE, re.MULTILINE))
-    silent = [kind for kind, heading in RUNBOOKS.items() if f"`{kind}`" not in sections[heading]]
-    assert silent == [], "each section must name its alarms"
+    missing = [kind for kind, heading in RUNBOOKS.items() if f"`{kind}`" not in sections[heading]]
+    assert missing == [], "each section must name its alarms"
 
 
 def test_every_alarm_log_message_is_quoted_on_the_page() -> None:
