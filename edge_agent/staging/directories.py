@@ -67,6 +67,11 @@ class RunDirectories:
         """The agent's private record of the checkpoint that the run started from."""
         return f"{self.root}/{LOGS}/restored.json"
 
+    @property
+    def prepared(self) -> str:
+        """The agent's private record of what the staging steps made."""
+        return f"{self.root}/{LOGS}/prepared.json"
+
     def log(self, stream: str) -> str:
         """Return the base path of a log stream's segment files."""
         return f"{self.root}/{LOGS}/{stream}"

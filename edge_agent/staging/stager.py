@@ -14,6 +14,7 @@ from edge_agent.staging.blobs import RegionBlobs
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Restored
 from edge_agent.staging.directories import Directories
+from edge_agent.staging.steps import Prepared, StagingContext, StagingStep
 from edge_agent.staging.tree_pool import TreePool
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
@@ -33,8 +34,14 @@ class Stager:
     """Handles `Stage` effects."""
 
     def __init__(
-        self, directories: Directories, trees: TreePool, cache: BlobCache, blobs: RegionBlobs
+        self,
+        directories: Directories,
+        trees: TreePool,
+        cache: BlobCache,
+        blobs: RegionBlobs,
+        steps: Sequence[StagingStep] = (),
     ) -> None:
+        self._steps = steps
         self._directories = directories
         self._trees = trees
         self._cache = cache
@@ -54,6 +61,17 @@ class Stager:
         uid = self._directories.uid(request.slot)
         start = request.command
         await self._fill(Path(directories.work), start.execution.files, uid)
+        context = StagingContext(
+            command=start,
+            directories=directories,
+            uid=uid,
+            progress=lambda text: _log.info("staging", task=start.task, activity=text),
+        )
+        prepared = Prepared()
+        for step in self._steps:
+            prepared = await step.prepare(context, prepared)
+        if prepared != Prepared():
+            await asyncio.to_thread(prepared.write, directories)
         if start.checkpoint is None:
             return Staged(key=request.key, resumed_step=0)
         restored = await self._restore(start, start.checkpoint, Path(directories.checkpoint), uid)

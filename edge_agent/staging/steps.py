@@ -1,0 +1,81 @@
+"""Staging steps: work that must be finished on the node before a run can start.
+
+A step pulls an image, builds a Python environment, downloads inputs or fetches secrets. It
+describes what it made in a `Prepared` value. The stager stores that value in the run's directory,
+so the task driver can read it even after a restart of the agent.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from edge_agent.staging.directories import RunDirectories
+from intertie.model.agent_session import StartRun
+from intertie.values import Value, field
+
+
+class Mount(Value, frozen=True, kw_only=True):
+    """A host file or directory that the run can use. `target` is its path inside the sandbox."""
+
+    source: str
+    target: str
+    writable: bool = False
+
+
+class Image(Value, frozen=True, kw_only=True):
+    """An unpacked image and its configuration (OCI Image Format Specification, config.md)."""
+
+    digest: str
+    rootfs: str
+    entrypoint: tuple[str, ...] = ()
+    command: tuple[str, ...] = ()
+    env: Mapping[str, str] = field(default_factory=dict)
+    user: str = ""
+    working_dir: str = ""
+
+
+class Prepared(Value, frozen=True, kw_only=True):
+    """What the staging steps add to a run. `path` has the directories that go first in PATH."""
+
+    image: Image | None = None
+    mounts: tuple[Mount, ...] = ()
+    env: Mapping[str, str] = field(default_factory=dict)
+    path: tuple[str, ...] = ()
+
+    def write(self, directories: RunDirectories) -> None:
+        """Store this value where the run's user cannot read or change it."""
+        Path(directories.prepared).write_bytes(msgspec.json.encode(self))
+
+    @classmethod
+    def read(cls, directories: RunDirectories) -> "Prepared":
+        """Return the stored value, or an empty one if the run needed no staging."""
+        try:
+            return msgspec.json.decode(Path(directories.prepared).read_bytes(), type=cls)
+        except FileNotFoundError:
+            return cls()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StagingContext:
+    """The run that is being staged. `uid` is None if runs use the agent's user."""
+
+    command: StartRun
+    directories: RunDirectories
+    uid: int | None
+    progress: Callable[[str], None]
+    """Reports the current activity to the user. It must not include any of the task's payload."""
+
+
+class StagingStep(Protocol):
+    """One kind of preparation. The steps run in order, after the run's own files are in place."""
+
+    async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
+        """Return `prepared` with this step's additions. It may be cancelled or repeated.
+
+        Raises:
+            IntertieError: The run cannot start. The user sees the message.
+        """
+        ...
