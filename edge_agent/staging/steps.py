@@ -7,6 +7,7 @@ so the task driver can read it even after a restart of the agent.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from dataclasses import field as dataclass_field
 from pathlib import Path
 from typing import Protocol
 
@@ -67,6 +68,9 @@ class StagingContext:
     uid: int | None
     progress: Callable[[str], None]
     """Reports the current activity to the user. It must not include any of the task's payload."""
+    secrets: Mapping[str, str] = dataclass_field(default_factory=dict, repr=False)
+    """The values of `run.secrets` by name. Keep them in memory: never put one in `Prepared`, a
+    file or a command line. The stager masks them in the messages of errors that a step raises."""
 
 
 class StagingStep(Protocol):
