@@ -124,6 +124,14 @@ class Variant(Value, frozen=True, kw_only=True):
     resources: Resources | None = None
 
 
+class PythonSpec(Value, frozen=True, kw_only=True):
+    """A Python environment that the node builds with uv (docs/environments.md)."""
+
+    requirements: tuple[str, ...] = ()
+    file: str = ""
+    version: str = ""
+
+
 class RunSpec(Value, frozen=True, kw_only=True):
     """The command to run, with its environment and files.
 
@@ -135,6 +143,10 @@ class RunSpec(Value, frozen=True, kw_only=True):
     command: tuple[str, ...] = ()
     shell: bool = False
     image: str = ""
+    entrypoint: tuple[str, ...] = ()
+    image_pull_secret: str = ""
+    python: PythonSpec | None = None
+    setup: str = ""
     function: str = ""
     variants: tuple[Variant, ...] = ()
     workdir: str = ""

@@ -37,7 +37,22 @@ FIELDS: Mapping[str, str] = {
         "Run command as a script with bash -e (sh -e on a node without bash). The script stops at "
         "the first failing command."
     ),
-    "RunSpec.image": "Container image.",
+    "RunSpec.image": (
+        "Container image. A tag is resolved once, and all attempts use that digest. Without "
+        "command, the image's own command runs."
+    ),
+    "RunSpec.entrypoint": 'Replaces the entrypoint of the image. [""] removes it.',
+    "RunSpec.image_pull_secret": (
+        "Name of a secret with the registry's credentials: USER:PASSWORD, or a Docker config.json."
+    ),
+    "RunSpec.python": (
+        "Python environment to build on the node. Short forms: a list of requirements, the path "
+        "of a file, or a version."
+    ),
+    "RunSpec.setup": "Shell script that runs before the command on every attempt.",
+    "PythonSpec.requirements": "Lines of a requirements file, for example [torch, numpy>=2].",
+    "PythonSpec.file": "A requirements file, pyproject.toml or uv.lock in the work directory.",
+    "PythonSpec.version": "Python version, such as 3.12. Defaults to the image's or the node's.",
     "RunSpec.function": "Digest of a pickled function call. Set only by the SDK.",
     "RunSpec.variants": "Alternatives for different hardware or software. The first match is used.",
     "RunSpec.workdir": (
@@ -48,7 +63,10 @@ FIELDS: Mapping[str, str] = {
         "Individual files, given by a path relative to this file or by the digest of a blob that "
         "your project uploaded."
     ),
-    "RunSpec.env": "Environment variables. Names that start with INTERTIE_ are reserved.",
+    "RunSpec.env": (
+        "Environment variables. ${NAME} in a value is replaced by that variable. Names that start "
+        "with INTERTIE_ are reserved."
+    ),
     "RunSpec.timeout": "Maximum run time. 0 means no limit.",
     "FileRef.path": "Path relative to the work directory.",
     "FileRef.sha256": "Digest of an uploaded blob. If omitted, the local file is uploaded.",

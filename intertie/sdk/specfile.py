@@ -10,6 +10,7 @@ import re
 import types
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from decimal import Decimal
 from enum import StrEnum
 from functools import cache
 from pathlib import Path
@@ -130,6 +131,7 @@ def _spec(root: Node, source: str) -> TaskSpec:
     violations = Violations()
     if isinstance(root.value, dict):
         _wrap_shell_command(root.value.get("run"))
+        _expand_python(root.value.get("run"))
     spec = _Converter(violations).value(TaskSpec, root, "")
     try:
         violations.raise_if_any()
@@ -147,6 +149,30 @@ def _wrap_shell_command(run: Node | None) -> None:
     command, shell = run.value.get("command"), run.value.get("shell")
     if command and shell and shell.value is True and isinstance(command.value, str):
         run.value["command"] = Node([command], command.line)
+
+
+def _expand_python(run: Node | None) -> None:
+    """Accept the short forms of `run.python`: a list of requirements, a version or a path."""
+    if run is None or not isinstance(run.value, dict):
+        return
+    python = run.value.get("python")
+    if python is None or python.value is None:
+        return
+    if isinstance(python.value, dict):
+        parts = dict(python.value)
+    elif isinstance(python.value, list):
+        parts = {"requirements": python}
+    else:
+        is_version = re.fullmatch(r"[0-9.]+|true|false", _describe(python))
+        parts = {"version" if is_version else "file": python}
+    requirements, version = parts.get("requirements"), parts.get("version")
+    if requirements and isinstance(requirements.value, str) and "file" not in parts:
+        parts["file"] = parts.pop("requirements")
+    if (file := parts.get("file")) and isinstance(file.value, str):
+        parts["file"] = Node(file.value.removeprefix("./"), file.line)
+    if version and isinstance(version.value, Decimal):  # A decimal keeps the zero of 3.10.
+        parts["version"] = Node(str(version.value), version.line)
+    run.value["python"] = Node(parts, python.line)
 
 
 def _with_override(root: Node, path: str, value: Node) -> Node:

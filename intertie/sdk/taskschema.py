@@ -111,6 +111,18 @@ def _object(model: Any, definitions: dict[str, Any]) -> dict[str, Any]:  # noqa:
             "description": command.pop("description"),
             "anyOf": [command, {"type": "string"}],
         }
+        properties["python"]["anyOf"] += [
+            {"type": "string"},
+            {"type": "number"},
+            {"type": "array", "items": {"type": "string"}},
+        ]
+    if model.__name__ == "PythonSpec":
+        for name, short_form in (("requirements", "string"), ("version", "number")):
+            long_form = properties[name]
+            properties[name] = {
+                "description": long_form.pop("description"),
+                "anyOf": [long_form, {"type": short_form}],
+            }
     body = {
         "description": inspect.getdoc(model),
         "type": "object",

@@ -66,6 +66,7 @@ or restarts with all ranks. `intertie task logs --rank 1` prints the logs of one
 _SECTIONS: Mapping[str, str] = {
     "TaskSpec": "",
     "RunSpec": "run",
+    "PythonSpec": "run.python",
     "FileRef": "run.files",
     "Variant": "run.variants",
     "When": "run.variants.when",
@@ -143,7 +144,7 @@ def _value(field: Mapping[str, Any]) -> str:
 
 def _choice(options: list[Mapping[str, Any]]) -> str:
     kinds = [option for option in options if option.get("type") != "null"]
-    if len(kinds) == 1:
+    if len(kinds) == 1 or {"type": "number"} in kinds:  # The rest are short forms.
         return _value(kinds[0])
     if any("pattern" in option for option in kinds):
         pattern = next(option["pattern"] for option in kinds if "pattern" in option)

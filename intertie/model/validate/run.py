@@ -7,6 +7,7 @@ from intertie.model.manifest import entry_errors
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.texts import path_conflicts, relative_path_error, text_error
 from intertie.model.validate import limits
+from intertie.model.validate.software import check_software
 from intertie.model.validate.task import check_duration
 from intertie.model.validate.violations import Violations
 
@@ -26,6 +27,7 @@ def check_run(spec: TaskSpec, violations: Violations, *, packed: bool) -> None:
     for i, variant in enumerate(run.variants):
         _check_command(f"run.variants[{i}].command", variant.command, run, violations)
     _check_env(run, violations)
+    check_software(run, violations, packed=packed)
     check_duration("run.timeout", run.timeout, violations)
     if packed and run.workdir:
         violations.add("run.workdir", "must be packed into run.files by the client")

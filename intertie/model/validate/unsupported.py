@@ -13,12 +13,7 @@ _NOT_SUPPORTED = "is not supported by this version"
 
 UNSUPPORTED: Mapping[str, tuple[Callable[[TaskSpec], object], str]] = {
     "kind": (lambda s: s.kind is Kind.SERVICE, "Use another kind."),
-    "run.image": (lambda s: s.run.image, "Use run.command."),
     "run.function": (lambda s: s.run.function, "Use run.command."),
-    "run.variants.image": (
-        lambda s: s.run.variants and any(v.image for v in s.run.variants),
-        "Set a command in each variant.",
-    ),
     "resources.shm": (lambda s: s.resources.shm, "Remove it."),
     "resources.accelerators.fraction": (
         lambda s: s.resources.accelerators.fraction,

@@ -39,6 +39,12 @@ def pack(spec: TaskSpec, base: Path) -> Packed:
     hashed: dict[str, tuple[FileRef, Path]] = {}
     if run.workdir:
         hashed = {ref.path: (ref, file) for ref, file in pack_workdir(base / run.workdir)}
+    for path in _python_files(run):
+        if path not in hashed or not hashed[path][0].is_file:
+            hashed[path] = (
+                _read("run.python.file", path, base / run.workdir),
+                base / run.workdir / path,
+            )
     listed = [_pack_file(i, ref, base) for i, ref in enumerate(run.files)]
     hashed |= {ref.path: (ref, file) for ref, file in listed if file is not None}
     remote = {ref.path: ref for ref, file in listed if file is None}
@@ -57,6 +63,16 @@ def pack(spec: TaskSpec, base: Path) -> Packed:
     )
     validate(packed)
     return Packed(packed, local)
+
+
+def _python_files(run: RunSpec) -> list[str]:
+    """Return the files of `run.python`, which are uploaded even if they are ignored."""
+    if run.python is None or not run.python.file:
+        return []
+    file = PurePosixPath(run.python.file)
+    paths = [file, file.with_name("pyproject.toml")] if file.name == "uv.lock" else [file]
+    listed = {ref.path for ref in run.files}
+    return [str(path) for path in paths if str(path) not in listed]
 
 
 def _pack_items(

@@ -326,9 +326,7 @@ def test_largest_command_and_environment_are_accepted() -> None:
 
 UNSUPPORTED_SPECS: Mapping[str, TaskSpec] = {
     "kind": spec(kind=Kind.SERVICE),
-    "run.image": with_run(image="docker.io/x", command=()),
     "run.function": with_run(function=SHA, command=()),
-    "run.variants.image": with_run(variants=(Variant(when=When(), image="x"),)),
     "resources.shm": with_resources(shm=1),
     "resources.accelerators.fraction": with_resources(
         accelerators=Accelerators(count=1, fraction=500)

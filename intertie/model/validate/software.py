@@ -1,0 +1,69 @@
+"""Validation of a task's image, Python environment and setup script."""
+
+import re
+
+from intertie.model.images import parse_image
+from intertie.model.spec import PythonSpec, RunSpec
+from intertie.model.texts import relative_path_error, text_error
+from intertie.model.validate import limits
+from intertie.model.validate.violations import Violations
+
+MAX_REQUIREMENTS = 1_000
+MAX_SETUP_BYTES = 64 << 10
+PYTHON_VERSION = re.compile(r"3\.[0-9]{1,2}(\.[0-9]{1,2})?")
+
+
+def check_software(run: RunSpec, violations: Violations, *, packed: bool) -> None:
+    """Check `run.image`, `run.entrypoint`, `run.python`, `run.setup` and variant images."""
+    images = {f"run.variants[{i}].image": each.image for i, each in enumerate(run.variants)}
+    images["run.image"] = run.image
+    for field, image in images.items():
+        if image and parse_image(image) is None:
+            violations.add(
+                field,
+                f"{image[:80]!r} is not an image reference; write [REGISTRY/]NAME[:TAG] or "
+                "NAME@sha256:DIGEST, with the name in lower case",
+            )
+    for field in ("entrypoint", "image_pull_secret"):
+        if getattr(run, field) and not any(images.values()):
+            violations.contradiction(f"run.{field}", "needs run.image")
+    secret = run.image_pull_secret
+    if secret and not (secret.isascii() and secret.isidentifier()):
+        violations.add("run.image_pull_secret", "must be the name of a secret, not its value")
+    texts = {"run.entrypoint": " ".join(run.entrypoint), "run.setup": run.setup}
+    for field, text in texts.items():
+        if problem := text_error(text):
+            violations.add(field, problem)
+        elif len(text.encode()) > MAX_SETUP_BYTES:
+            violations.too_large(
+                field, f"is longer than {MAX_SETUP_BYTES} bytes", remedy="Put it into a file."
+            )
+    if len(run.entrypoint) > limits.MAX_LIST:
+        violations.too_large("run.entrypoint", f"has more than {limits.MAX_LIST} arguments")
+    if run.python is not None:
+        _check_python(run.python, violations)
+        file = run.python.file
+        if packed and file and not any(ref.path == file and ref.is_file for ref in run.files):
+            violations.add("run.python.file", f"{file[:80]} is not a regular file of run.files")
+
+
+def _check_python(python: PythonSpec, violations: Violations) -> None:
+    if python.version and not PYTHON_VERSION.fullmatch(python.version):
+        violations.add("run.python.version", 'must be a version such as "3.12" or "3.12.4"')
+    if problem := python.file and relative_path_error(python.file):
+        violations.add("run.python.file", problem)
+    elif python.file.endswith((".yml", ".yaml", "poetry.lock", "Pipfile", "Pipfile.lock")):
+        violations.add(
+            "run.python.file",
+            "must be a requirements file, pyproject.toml or uv.lock; for Conda, use run.image",
+        )
+    if len(python.requirements) > MAX_REQUIREMENTS:
+        violations.too_large(
+            "run.python.requirements",
+            f"has more than {MAX_REQUIREMENTS} entries",
+            remedy="Use a requirements file.",
+        )
+        return
+    for i, line in enumerate(python.requirements):
+        if problem := text_error(line) or ("" if line.strip() else "must not be empty"):
+            violations.add(f"run.python.requirements[{i}]", problem)
