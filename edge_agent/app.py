@@ -29,6 +29,7 @@ from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Checkpoints
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.directories import Directories, RunDirectories
+from edge_agent.staging.directory_cache import DirectoryCache
 from edge_agent.staging.stager import Stager
 from edge_agent.staging.tree_pool import TreePool
 from intertie.clock import SystemClock, SystemIds
@@ -80,6 +81,9 @@ class Application:
         self.incarnation = ids.uuid7()
         self._boot_id = self._clock.now().boot_id
         self.directories = Directories(Path(settings.state_dir), settings.first_uid)
+        self.directory_cache = DirectoryCache(
+            self.directories, settings.directory_cache_bytes, self._boot_id
+        )
         self._store: JournalStore | None = None
         self._commit_loop: CommitLoop[Event, ExternalEffect] | None = None
         self._channels: Channels | None = None
@@ -142,6 +146,7 @@ class Application:
         settings, directories = self.settings, self.directories
         await asyncio.to_thread(directories.prepare)
         self._store = await asyncio.to_thread(JournalStore, directories.journal)
+        await asyncio.to_thread(self.directory_cache.load)
         if self._capability is None:
             self._capability = await asyncio.to_thread(probe, directories.state)
         self._capability = apply_limits(

@@ -181,6 +181,14 @@ class Config(Settings):
     cache: Bytes = Field(
         default=4 << 30, ge=0, description="Size of the blob cache in `state_dir`/cache."
     )
+    directory_cache: Bytes = Field(
+        default=0,
+        ge=0,
+        description=(
+            "Size of the cache of images, Python environments and remote inputs in "
+            "`state_dir`/trees. 0 means half of the file system."
+        ),
+    )
     capacity: Capacity = Capacity()
     timing: TimingSection = TimingSection()
     task: TaskSection = TaskSection()
@@ -215,6 +223,7 @@ class Config(Settings):
             uid_count=self.uid_count,
             first_uid=self.uid_base if self.uid_base and may_change_users else None,
             cache_bytes=self.cache,
+            directory_cache_bytes=self.directory_cache,
             cpu=self.capacity.cpu_millis,
             memory=self.capacity.memory,
             disk=self.capacity.disk,

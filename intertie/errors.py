@@ -55,6 +55,7 @@ class Reason(StrEnum):
     SHUTTING_DOWN = "SHUTTING_DOWN"
     UNREACHABLE = "UNREACHABLE"
     DEADLINE_EXCEEDED = "DEADLINE_EXCEEDED"
+    CACHE_FULL = "CACHE_FULL"
     NOT_COSIGNED = "NOT_COSIGNED"
     LOG_FORK = "LOG_FORK"
     LOG_CHANGED = "LOG_CHANGED"
@@ -185,6 +186,9 @@ CATALOGUE: Mapping[Reason, Entry] = {
     Reason.UNREACHABLE: Entry("UNAVAILABLE", Exit.UNAVAILABLE, _W, "The server is unreachable."),
     Reason.DEADLINE_EXCEEDED: Entry(
         "DEADLINE_EXCEEDED", Exit.UNAVAILABLE, _W, "The call timed out."
+    ),
+    Reason.CACHE_FULL: Entry(
+        "RESOURCE_EXHAUSTED", Exit.UNAVAILABLE, _W, "The node's cache has no space for an input."
     ),
     Reason.NOT_COSIGNED: Entry(
         _PRE, Exit.REFUSED, _W, "No cosigned log checkpoint covers the record yet."

@@ -109,7 +109,7 @@ class EffectDispatcher:
         await cancel_and_wait(*self._transfers.values())
 
     async def _stage(self, effect: Stage) -> None:
-        self._post(await self._stager.stage(effect))
+        self._post(await self._stager.stage(effect, self._post))
 
     async def _take_snapshot(self, effect: TakeSnapshot) -> None:
         saved = await self._checkpoints.for_run(effect.key, effect.slot).upload_next(effect)

@@ -100,7 +100,7 @@ class CommandHandler:
         """End a run whose files or checkpoint could not be staged."""
         run = self._lifecycle.finish_staging(event.key)
         if run is not None:
-            self._lifecycle.end_unstarted(run, {"staging": event.message})
+            self._lifecycle.end_unstarted(run, {event.evidence: event.message})
 
     def on_stop(self, command: StopRun) -> None:
         """Stop a run. A run that is being collected is reported when the collection finishes."""

@@ -22,6 +22,7 @@ from edge_agent.domain.events import (
     SnapshotTaken,
     Staged,
     StagingFailed,
+    StagingProgress,
     StartRejected,
     StopTargetMissing,
     SupervisorDown,
@@ -153,6 +154,8 @@ class AgentCore:
                 self._processes.on_usage(event)
             case Staged():
                 self._commands.on_staged(event)
+            case StagingProgress():
+                self.outbox.send_progress(event.key, event.message)
             case StagingFailed():
                 self._commands.on_staging_failed(event)
             case SnapshotTaken():

@@ -147,11 +147,23 @@ class Staged(Value, frozen=True, kw_only=True):
     resumed_step: int
 
 
-class StagingFailed(Value, frozen=True, kw_only=True):
-    """The run's files or checkpoint could not be staged."""
+class StagingProgress(Value, frozen=True, kw_only=True):
+    """What the staging of a run is doing, for the user."""
 
     key: RunKey
     message: str
+
+
+class StagingFailed(Value, frozen=True, kw_only=True):
+    """The run could not be staged.
+
+    `evidence` names the cause: `staging` for the node or its region, `staging_user` for an error in
+    the task, and `staging_transient` for a source that is down or a cache that is full.
+    """
+
+    key: RunKey
+    message: str
+    evidence: str = "staging"
 
 
 class SavedCheckpoint(Value, frozen=True, kw_only=True):
@@ -198,6 +210,7 @@ Event = (
     | StopTargetMissing
     | UsageMeasured
     | Staged
+    | StagingProgress
     | StagingFailed
     | SnapshotTaken
     | Collected

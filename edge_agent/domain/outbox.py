@@ -93,6 +93,12 @@ class Outbox:
             sent.unkillable = True
             self._send(changed(run_update(run), evidence={"unkillable": "1"}))
 
+    def send_progress(self, key: RunKey, message: str) -> None:
+        """Report what a staging run is doing. This is neither stored nor resent."""
+        run = self._runs.get(key)
+        if run is not None and run.phase is Phase.STAGING:
+            self._send(changed(run_update(run), message=message))
+
     def send_offer(self, run: NodeRun) -> None:
         """Send the run's checkpoint offer, and resend it until the verdict arrives."""
         assert run.offer is not None, f"{run.key} has no checkpoint offer"

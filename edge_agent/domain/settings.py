@@ -30,6 +30,7 @@ class Settings(Value, frozen=True, kw_only=True):
     uid_count: int
     first_uid: int | None
     cache_bytes: int
+    directory_cache_bytes: int
     cpu: int
     memory: int
     disk: int

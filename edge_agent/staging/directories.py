@@ -5,6 +5,7 @@
       journal/        0700   the agent's runs and usage samples
       supervisor/     0700   the supervisor's journal and socket
       cache/          0700   blob cache
+      trees/          0711   directory cache: images, environments, remote inputs
       spare/          0700   empty run directories, ready for reuse
       runs/NAME/      0710   owned by the agent, so a task cannot replace its entries
         work out checkpoint scratch control     0700, owned by the run's user
@@ -91,6 +92,7 @@ class Directories:
         self.journal = state / "journal"
         self.supervisor = state / "supervisor"
         self.cache = state / "cache"
+        self.trees = state / "trees"
         self.spare = state / "spare"
         self.runs = state / "runs"
 
@@ -111,6 +113,7 @@ class Directories:
             (self.journal, PRIVATE),
             (self.supervisor, PRIVATE),
             (self.cache, PRIVATE),
+            (self.trees, TRAVERSABLE),
             (self.spare, PRIVATE),
         ):
             directory.mkdir(mode=mode, parents=True, exist_ok=True)

@@ -5,18 +5,19 @@ the region is unreachable, because the run has already been accepted.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from edge_agent.domain.events import Stage, Staged, StagingFailed
+from edge_agent.domain.events import EventSink, Stage, Staged, StagingFailed, StagingProgress
 from edge_agent.staging.blobs import RegionBlobs
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Restored
 from edge_agent.staging.directories import Directories
+from edge_agent.staging.progress import ProgressReporter
 from edge_agent.staging.steps import Prepared, StagingContext, StagingStep
 from edge_agent.staging.tree_pool import TreePool
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
 from intertie.model.spec import FileRef
@@ -47,16 +48,21 @@ class Stager:
         self._cache = cache
         self._blobs = blobs
 
-    async def stage(self, request: Stage) -> Staged | StagingFailed:
-        """Stage a run and return the event that reports the result."""
+    async def stage(self, request: Stage, post: EventSink) -> Staged | StagingFailed:
+        """Stage a run and return the event that reports the result. `post` gets its progress."""
         try:
-            return await self._stage(request)
+            with ProgressReporter(
+                lambda text: post(StagingProgress(key=request.key, message=text))
+            ) as progress:
+                return await self._stage(request, progress)
         except IntertieError as exc:
             return StagingFailed(key=request.key, message=str(exc))
         except OSError as exc:
             return StagingFailed(key=request.key, message=f"the node's disk: {exc.strerror}")
 
-    async def _stage(self, request: Stage) -> Staged:
+    async def _stage(
+        self, request: Stage, progress: Callable[[str], None]
+    ) -> Staged | StagingFailed:
         directories = self._trees.create(request.key, request.slot)
         uid = self._directories.uid(request.slot)
         start = request.command
@@ -65,11 +71,15 @@ class Stager:
             command=start,
             directories=directories,
             uid=uid,
-            progress=lambda text: _log.info("staging", task=start.task, activity=text),
+            progress=progress,
         )
         prepared = Prepared()
-        for step in self._steps:
-            prepared = await step.prepare(context, prepared)
+        try:
+            for step in self._steps:
+                prepared = await step.prepare(context, prepared)
+        except IntertieError as exc:
+            evidence = "staging_user" if isinstance(exc, CallerError) else "staging_transient"
+            return StagingFailed(key=request.key, message=str(exc), evidence=evidence)
         if prepared != Prepared():
             await asyncio.to_thread(prepared.write, directories)
         if start.checkpoint is None:

@@ -67,7 +67,8 @@ class StagingContext:
     directories: RunDirectories
     uid: int | None
     progress: Callable[[str], None]
-    """Reports the current activity to the user. It must not include any of the task's payload."""
+    """Reports the current activity to the user. It is cheap and thread-safe, and only some calls
+    reach the user. The text must not include any of the task's payload."""
     secrets: Mapping[str, str] = dataclass_field(default_factory=dict, repr=False)
     """The values of `run.secrets` by name. Keep them in memory: never put one in `Prepared`, a
     file or a command line. The stager masks them in the messages of errors that a step raises."""
@@ -80,6 +81,9 @@ class StagingStep(Protocol):
         """Return `prepared` with this step's additions. It may be cancelled or repeated.
 
         Raises:
-            IntertieError: The run cannot start. The user sees the message.
+            IntertieError: The run cannot start, and the user sees the message. A `CallerError`
+                (NOT_FOUND, PERMISSION_DENIED, INVALID_FIELD) fails the task at once. Any other,
+                such as UNREACHABLE, causes another attempt. Neither counts against the node.
+            OSError: The node is broken. This causes another attempt and counts against the node.
         """
         ...

@@ -4,8 +4,7 @@ from datetime import UTC, datetime
 
 from intertie.clock import SystemClock
 from intertie.model.units import format_milli, format_millis
-
-_SIZES = ("PiB", "TiB", "GiB", "MiB", "KiB")
+from intertie.model.units import format_size as format_size  # noqa: PLC0414 - a re-export
 
 
 def format_time(ms: int) -> str:
@@ -50,14 +49,6 @@ def format_coarse_duration(ms: int) -> str:
 def format_duration(ms: int) -> str:
     """Format a duration exactly. Empty for 0."""
     return format_millis(ms) if ms else ""
-
-
-def format_size(n_bytes: int) -> str:
-    """Format a size in its largest binary unit, with one decimal."""
-    for power, unit in zip((50, 40, 30, 20, 10), _SIZES, strict=True):
-        if n_bytes >= 1 << power:
-            return f"{n_bytes / (1 << power):.1f}{unit}"
-    return f"{n_bytes}B"
 
 
 def format_cores(milli: int) -> str:

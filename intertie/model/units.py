@@ -89,6 +89,14 @@ def format_bytes(size: int) -> str:
     return f"{size}B"
 
 
+def format_size(n_bytes: int) -> str:
+    """Format a size in its largest binary unit, with one decimal."""
+    for unit in ("PiB", "TiB", "GiB", "MiB", "KiB"):
+        if n_bytes >= SIZES[unit]:
+            return f"{n_bytes / SIZES[unit]:.1f}{unit}"
+    return f"{n_bytes}B"
+
+
 def format_millis(ms: int) -> str:
     """Format a duration exactly, for example as `1h30m`."""
     assert ms >= 0, ms

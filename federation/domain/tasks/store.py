@@ -10,6 +10,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.rows import DONE, LIVE, PROJECT, SPEC
 from federation.domain.tasks.payers import ProjectRecord
 from intertie.model.names import order_of_id, shard_of_id
+from intertie.model.states import RunState
 from intertie.model.task import Task, TaskEvent
 from intertie.runtime.effects import Record
 from intertie.values import changed
@@ -156,4 +157,7 @@ class TaskStore:
 def _progress(task: Task) -> tuple[object, ...]:
     """Return the fields whose change is worth an event. A new checkpoint is not."""
     run = task.run
-    return () if run is None else (run.token, run.state, run.node, task.excluded)
+    if run is None:
+        return ()
+    staging_progress = run.message if run.state is RunState.STAGING else ""
+    return run.token, run.state, run.node, task.excluded, staging_progress

@@ -9,7 +9,7 @@ from intertie.cli.formatting import (
     with_due_time,
 )
 from intertie.cli.printing import Column, View
-from intertie.model.states import TaskState
+from intertie.model.states import RunState, TaskState
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.sdk.protojson import json_of
 from intertie.sdk.resources import TaskOutput
@@ -29,7 +29,7 @@ def state_reason(task: Task) -> str:
     if task.wait is not None:
         return f"{task.wait.reason}: {task.wait.detail}" if task.wait.detail else task.wait.reason
     if task.state in _ACTIVE_STATES:
-        return ""
+        return task.run.message if task.run and task.run.state is RunState.STAGING else ""
     if task.state is TaskState.CANCELLED:
         return task.cancel_reason
     if task.failure_class is not None:

@@ -6,7 +6,7 @@ from intertie.cli.printing import print_notice
 from intertie.cli.tasks.log_tail import show_stderr_tail
 from intertie.cli.tasks.views import display_name, state_reason
 from intertie.errors import Exit
-from intertie.model.states import FailureClass, TaskState
+from intertie.model.states import FailureClass, RunState, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 
@@ -62,6 +62,7 @@ class StatePrinter:
             run.n if run else 0,
             run.state if run else None,
             run and run.node_names,
+            run and run.state is RunState.STAGING and run.message,
         )
         if (
             self._quiet

@@ -16,6 +16,8 @@ from regional.domain.runs.lifecycle import placement_age_ms, transition
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
 
+MAX_PROGRESS_CHARS = 200
+
 
 @dataclass(eq=False)
 class RunReconciler:
@@ -93,7 +95,12 @@ class RunReconciler:
             state = run.state
         just_started = bool(update.started_ms) and not placement.started_ms
         unkillable = placement.unkillable or bool(update.evidence.get("unkillable"))
-        if state is run.state and not just_started and unkillable == placement.unkillable:
+        message = run.message
+        if run.state is RunState.STAGING:
+            is_staging = update.state is RunState.STAGING
+            message = (update.message[:MAX_PROGRESS_CHARS] or message) if is_staging else ""
+        is_same = (state, unkillable, message) == (run.state, placement.unkillable, run.message)
+        if is_same and not just_started:
             return
         placement = changed(
             placement,
@@ -104,7 +111,7 @@ class RunReconciler:
                 placement_age_ms(run, self.effects.now) if just_started else placement.staging_ms
             ),
         )
-        self.controller.update(run, transition(run, state, placement=placement))
+        self.controller.update(run, transition(run, state, placement=placement, message=message))
 
     def stop_orphan(self, node_id: str, task: str, token: Token, state: RunState) -> None:
         """Stop a placement that a node should not have, or acknowledge it if it has ended."""

@@ -64,10 +64,9 @@ def classify(
             errno, f"it could not be started ({errno})"
         )
         return Cause(Outcome.FAILED, FailureClass.USER, "task", text)
-    if evidence.get("staging"):
-        return Cause(Outcome.FAILED, FailureClass.ENVIRONMENT, "region", evidence["staging"])
-    if evidence.get("output"):
-        return Cause(Outcome.FAILED, FailureClass.USER, "task", evidence["output"])
+    for name, (failure_class, party) in _TRANSFER_FAILURES.items():
+        if evidence.get(name):
+            return Cause(Outcome.FAILED, failure_class, party, evidence[name])
     return _exit_cause(update)
 
 
@@ -85,6 +84,12 @@ def stop_cause(stop: StopRequest) -> Cause:
     return Cause(stop.outcome, failure, stop.cause, stop.reason)
 
 
+_TRANSFER_FAILURES: Mapping[str, tuple[FailureClass, str]] = {
+    "staging": (FailureClass.ENVIRONMENT, "region"),
+    "staging_user": (FailureClass.USER, "task"),
+    "staging_transient": (FailureClass.ENVIRONMENT, "task"),
+    "output": (FailureClass.USER, "task"),
+}
 _EVIDENCE_CAUSES: Mapping[str, Cause] = {
     "lost": Cause(Outcome.LOST, None, "region", "the node lost it"),
     "superseded": Cause(Outcome.SUPERSEDED, None, "federation", "a newer run replaced it"),

@@ -74,7 +74,9 @@ class RunCompletion:
         self.record_run_time(observed.placement.run_ms)
         if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
             failure = _failure(run, cause, update)
-            self.on_placement_end(observed, cause.outcome, failure)
+            # The task chooses its sources, so it must not be able to get a node quarantined.
+            if "staging_transient" not in update.evidence:
+                self.on_placement_end(observed, cause.outcome, failure)
             observed = _with_failure(observed, failure)
         self._complete(run, observed, with_output_warning(cause, update))
         if kill_failed(update):

@@ -1,0 +1,226 @@
+"""A bounded LRU cache of directories: unpacked images, Python environments and remote inputs.
+
+    ROOT/                 0711
+      KEY.RANDOM/         0711   the random part keeps other users from finding the entry
+        content/          what the builder made; runs get it read-only
+        entry.json        written when the build has finished
+        synced            written when the content is on disk
+
+A run pins an entry with a file in its own directory. The pin therefore survives a restart of the
+agent, and disappears with the run.
+"""
+
+import asyncio
+import ctypes
+import hashlib
+import os
+import secrets
+import shutil
+import threading
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from edge_agent.staging.directories import LOGS, TRAVERSABLE, Directories
+from edge_agent.staging.steps import StagingContext
+from edge_agent.staging.tree_pool import remove_tree
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.names import TaskName
+from intertie.model.units import format_size
+from intertie.values import Value, changed
+
+_PIN = "pin-"
+_MAX_TAGS = 4
+
+Build = Callable[[Path], Awaitable[None]]
+"""Fills a directory. It raises if the content is incomplete."""
+
+
+class _Record(Value, frozen=True, kw_only=True):
+    size: int
+    boot_id: str
+    tags: tuple[str, ...] = ()
+
+
+@dataclass(slots=True)
+class _Entry:
+    path: Path
+    size: int = 0
+    record: _Record | None = None
+    """None until the build has finished."""
+
+
+class DirectoryCache:
+    """The cache of one node. Call `load` before use. Not thread-safe.
+
+    Args:
+        directories: The agent's state directory.
+        max_bytes: The size limit. 0 means half of the file system.
+        boot_id: The current boot. Content that was not synced is valid only until a reboot.
+    """
+
+    def __init__(self, directories: Directories, max_bytes: int, boot_id: str) -> None:
+        self._root = directories.trees
+        self._runs = directories.runs
+        self._boot_id = boot_id
+        self.max_bytes = max_bytes
+        self._entries: dict[str, _Entry] = {}
+        """By key, least recently used first."""
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    def load(self) -> None:
+        """Index the entries on disk, and remove those that a crash may have damaged. Blocks."""
+        self.max_bytes = self.max_bytes or shutil.disk_usage(self._root).total // 2
+        for path in sorted(self._root.iterdir(), key=lambda path: path.stat().st_mtime_ns):
+            key, record = path.name.partition(".")[0], None
+            with suppress(OSError, msgspec.DecodeError):
+                record = msgspec.json.decode((path / "entry.json").read_bytes(), type=_Record)
+            is_damaged = record and record.boot_id != self._boot_id and not _is_synced(path)
+            if is_damaged or not key or key in self._entries:
+                remove_tree(str(path))
+            else:
+                self._entries[key] = _Entry(path, record.size if record else _usage(path), record)
+
+    def summary(self) -> Mapping[str, int]:
+        """Return the cached bytes for each cache key of a task spec (`TaskSpec.cache_keys`)."""
+        records = (entry.record for entry in self._entries.values() if entry.record)
+        return {tag: record.size for record in records for tag in record.tags}
+
+    async def get(
+        self,
+        run: StagingContext,
+        field: str,
+        identity: Sequence[str],
+        build: Build,
+        *,
+        shared: bool = False,
+        size: int = 0,
+        resume: bool = False,
+    ) -> Path:
+        """Return a directory that stays until the run is removed. Build it if it is not cached.
+
+        Concurrent calls share one build. The directory has the same path during and after it.
+
+        Args:
+            run: The run that uses the directory. It must get it read-only.
+            field: The spec field that asks for it: `run.image`, `run.python`, `data[0]`. It appears
+                in errors, and lets the scheduler prefer this node for similar tasks.
+            identity: Everything that determines the content, such as a digest.
+            build: Fills the directory. It should not write more than `max_bytes`.
+            shared: Let other projects use the entry. Only for public content that no tenant made.
+            size: The expected bytes, if known. That much space is freed before the build.
+            resume: After a failed or cancelled build, keep the content for the next `build`.
+
+        Raises:
+            IntertieError: CACHE_FULL, or the error of `build`.
+        """
+        project = "" if shared else TaskName.parse(run.command.task).project
+        key = hashlib.sha256(msgspec.json.encode([project, *identity])).hexdigest()[:40]
+        Path(run.directories.root, LOGS, _PIN + key).touch()
+        lock = self._locks.setdefault(key, asyncio.Lock())
+        if lock.locked():
+            run.progress(f"{field}: waiting for another run that prepares it")
+        async with lock:
+            new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
+            entry = self._entries[key] = self._entries.pop(key, new)
+            if entry.record is None:
+                await self._build(field, entry, build, size, resume=resume)
+            self._touch(entry, "")
+        return entry.path / "content"
+
+    async def _build(
+        self, field: str, entry: _Entry, build: Build, size: int, *, resume: bool
+    ) -> None:
+        content = entry.path / "content"
+        try:
+            if not resume:
+                await asyncio.to_thread(remove_tree, str(content))
+            missing, entry.size = max(0, size - entry.size), max(size, entry.size)
+            await self._make_space(field, entry, missing)
+            for path, mode in ((entry.path, TRAVERSABLE), (content, 0o755)):
+                path.mkdir(exist_ok=True)
+                path.chmod(mode)
+            await build(content)
+            entry.size = await asyncio.to_thread(_usage, content)
+            await self._make_space(field, entry, 0)
+        except BaseException as exc:
+            is_full = isinstance(exc, IntertieError) and exc.reason is Reason.CACHE_FULL
+            if is_full or not resume:
+                await asyncio.to_thread(remove_tree, str(entry.path))
+            entry.size = await asyncio.to_thread(_usage, entry.path)
+            if not entry.size:
+                await self._evict([entry.path.name.partition(".")[0]])
+            raise
+        entry.record = _Record(size=entry.size, boot_id=self._boot_id)
+        _write_record(entry)
+        threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
+
+    def _touch(self, entry: _Entry, tag: str) -> None:
+        assert entry.record is not None, "the entry is complete"
+        if tag and tag not in entry.record.tags:
+            entry.record = changed(entry.record, tags=(*entry.record.tags, tag)[-_MAX_TAGS:])
+            _write_record(entry)
+        os.utime(entry.path)
+
+    async def _make_space(self, field: str, entry: _Entry, missing: int) -> None:
+        """Evict entries until the cache is within its limit and the disk has `missing` bytes."""
+        used = sum(each.size for each in self._entries.values())
+        excess = max(used - self.max_bytes, missing - shutil.disk_usage(self._root).free)
+        if excess <= 0:
+            return
+        pinned = {pin.name.removeprefix(_PIN) for pin in self._runs.glob(f"*/{LOGS}/{_PIN}*")}
+        victims = []
+        for key, each in self._entries.items():
+            if excess > 0 and key not in pinned and key not in self._locks:
+                victims.append(key)
+                excess -= each.size
+        if excess > 0:
+            raise error(
+                Reason.CACHE_FULL,
+                f"{field}: needs {format_size(entry.size)}, but the node's cache has space for "
+                f"only {format_size(max(0, entry.size - excess))}.",
+                remedy="Try again later, or ask the operator to raise the agent's directory_cache.",
+            )
+        await self._evict(victims)
+
+    async def _evict(self, keys: Sequence[str]) -> None:
+        # Rename first, so that an interrupted removal cannot leave an entry that looks complete.
+        paths = [self._entries.pop(key).path for key in keys]
+        renamed = [path.rename(path.with_name(f".{path.name}")) for path in paths if path.exists()]
+        for path in renamed:
+            await asyncio.to_thread(remove_tree, str(path))
+
+
+def _write_record(entry: _Entry) -> None:
+    (entry.path / "entry.new").write_bytes(msgspec.json.encode(entry.record))
+    (entry.path / "entry.new").replace(entry.path / "entry.json")
+
+
+def _is_synced(path: Path) -> bool:
+    return (path / "synced").exists()
+
+
+def _sync(path: Path) -> None:
+    """Flush the file system with syncfs(2), which is much faster than an fsync of each file."""
+    with suppress(OSError), (path / "entry.json").open("rb") as file:
+        if ctypes.CDLL(None).syncfs(file.fileno()) == 0:
+            (path / "synced").touch()
+
+
+def _usage(root: Path) -> int:
+    """Return the bytes of all files below a directory, counting hard links once. Blocks."""
+    sizes: dict[int, int] = {}
+    pending = [str(root)]
+    while pending:
+        with suppress(OSError), os.scandir(pending.pop()) as entries:
+            for entry in entries:
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(entry.path)
+                else:
+                    status = entry.stat(follow_symlinks=False)
+                    sizes[status.st_ino] = max(status.st_size, status.st_blocks * 512)
+    return sum(sizes.values())

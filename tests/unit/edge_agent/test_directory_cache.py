@@ -1,0 +1,102 @@
+"""The directory cache: sharing, eviction, pins and restarts."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from edge_agent.domain.events import RunKey
+from edge_agent.staging.directories import Directories
+from edge_agent.staging.directory_cache import DirectoryCache
+from edge_agent.staging.steps import StagingContext
+from edge_agent.staging.tree_pool import TreePool, remove_tree
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.token import Epoch, Token
+from intertie.values import changed
+from tests.support.edge_agent import TASK, CoreHarness
+from tests.support.waiting import eventually
+
+MIB = 1 << 20
+
+
+class Node:
+    def __init__(self, state: Path) -> None:
+        self.directories = Directories(state, None)
+        self.directories.prepare()
+        self.builds = self._runs = 0
+        self.restart("boot-1")
+
+    def restart(self, boot_id: str) -> None:
+        self.cache = DirectoryCache(self.directories, 2 * MIB, boot_id)
+        self.cache.load()
+
+    def run(self, project: str = "a") -> StagingContext:
+        self._runs += 1
+        task = f"projects/{project}/tasks/{TASK.rpartition('/')[2]}"
+        key = RunKey(task, Token(Epoch(1, 1), self._runs))
+        return StagingContext(
+            command=changed(CoreHarness().command(), task=task),
+            directories=TreePool(self.directories).create(key, 0),
+            uid=None,
+            progress=lambda _: None,
+        )
+
+    async def get(self, run: StagingContext, name: str, *, shared: bool = False) -> Path:
+        async def build(directory: Path) -> None:
+            self.builds += 1
+            await asyncio.to_thread((directory / name).write_bytes, bytes(MIB))
+
+        return await self.cache.get(run, "data[0]", [name], build, shared=shared)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Node:
+    return Node(tmp_path / "state")
+
+
+async def test_runs_of_one_project_share_one_build(node: Node) -> None:
+    first, second = await asyncio.gather(node.get(node.run(), "x"), node.get(node.run(), "x"))
+    assert (first, node.builds) == (second, 1)
+    assert await node.get(node.run("b"), "x") != first
+
+
+async def test_shared_entry_serves_all_projects(node: Node) -> None:
+    paths = {await node.get(node.run(project), "x", shared=True) for project in "ab"}
+    assert len(paths) == 1
+
+
+async def test_only_unpinned_entries_are_evicted_even_after_a_restart(node: Node) -> None:
+    old, young = node.run(), node.run()
+    kept, evicted = await node.get(old, "x"), await node.get(young, "y")
+    node.restart("boot-1")
+    with pytest.raises(IntertieError, match=r"data\[0\]: needs 1.0MiB") as caught:
+        await node.get(node.run(), "z")
+    assert caught.value.reason is Reason.CACHE_FULL
+    assert len(list(node.directories.trees.iterdir())) == 2
+    remove_tree(young.directories.root)
+    await node.get(node.run(), "z")
+    assert (kept.exists(), evicted.exists()) == (True, False)
+
+
+async def test_reboot_keeps_only_synced_entries(node: Node) -> None:
+    paths = [await node.get(node.run(), name) for name in "xy"]
+    await eventually(lambda: all((p.parent / "synced").exists() for p in paths), "syncfs")
+    (paths[1].parent / "synced").unlink()
+    node.restart("boot-2")
+    assert [path.exists() for path in paths] == [True, False]
+
+
+@pytest.mark.parametrize("resume", [True, False])
+async def test_failed_build_is_kept_only_to_resume(node: Node, resume: bool) -> None:
+    found = []
+
+    async def build(directory: Path) -> None:
+        found.append((directory / "part").exists())
+        (directory / "part").write_text("begun")
+        raise error(Reason.UNREACHABLE, "lost")
+
+    for _ in range(2):
+        with pytest.raises(IntertieError, match="lost"):
+            await node.cache.get(node.run(), "data[0]", ["x"], build, resume=resume)
+    assert found == [False, resume]
+    assert any(node.directories.trees.iterdir()) == resume
