@@ -26,7 +26,9 @@ COMMANDS: Mapping[str, Entry] = {
         "Preview where a task could run, without submitting it.",
         _TASKS,
     ),
-    "submit": Entry("intertie.cli.tasks.submit", "submit", "Submit a task.", _TASKS),
+    "submit": Entry(
+        "intertie.cli.tasks.submit", "submit", "Submit a task.", _TASKS, takes_command=True
+    ),
     "task": Entry(
         "intertie.cli.tasks.task", "app", "List, inspect, watch and cancel tasks.", _TASKS
     ),

@@ -14,18 +14,42 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 from typer.main import get_command, get_group
 
+_COMMAND = "intertie.command"
+
+
+class _WithCommand(TyperCommand):
+    """A command whose arguments after `--` are a program to run. See `command_of`."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401 - as in typer
+        """Remove the program before the other arguments are parsed."""
+        if "--" in args:
+            at = args.index("--")
+            ctx.meta[_COMMAND], args = args[at + 1 :], args[:at]
+        return super().parse_args(ctx, args)
+
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:  # noqa: ANN401 - as in typer
+        """Add the program to the usage line."""
+        return [*super().collect_usage_pieces(ctx), "[-- COMMAND...]"]
+
+
+def command_of(ctx: typer.Context) -> list[str]:
+    """Return the arguments after `--`."""
+    return list(ctx.meta.get(_COMMAND, ()))
+
 
 @dataclass(frozen=True, slots=True)
 class Entry:
     """The location and help line of a command.
 
-    `attribute` names a `typer.Typer` (a group) or a function (a command) in `module`.
+    `attribute` names a `typer.Typer` (a group) or a function (a command) in `module`. A command
+    that `takes_command` receives a program and its arguments after `--`; see `command_of`.
     """
 
     module: str
     attribute: str
     help: str
     panel: str = ""
+    takes_command: bool = False
 
     def load(self, name: str) -> Any:  # noqa: ANN401 - typer's own copy of click has no public name
         """Import the command."""
@@ -35,7 +59,7 @@ class Entry:
             command: Any = get_group(target)
         else:
             single = typer.Typer(add_completion=False, rich_markup_mode=None)
-            single.command(name)(target)
+            single.command(name, cls=_WithCommand if self.takes_command else None)(target)
             command = get_command(single)
         command.name = name
         return command

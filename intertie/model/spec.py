@@ -152,6 +152,8 @@ class RunSpec(Value, frozen=True, kw_only=True):
     workdir: str = ""
     files: tuple[FileRef, ...] = ()
     env: Mapping[str, str] = field(default_factory=dict)
+    secrets: tuple[str, ...] = ()
+    secret_scope: str = ""
     timeout: Millis = 0
 
 

@@ -30,6 +30,8 @@ def without_payload(spec: TaskSpec) -> TaskSpec:
             for i, file in enumerate(spec.run.files)
         ),
         timeout=spec.run.timeout,
+        secrets=spec.run.secrets,
+        secret_scope=spec.run.secret_scope,
     )
     return changed(
         spec,

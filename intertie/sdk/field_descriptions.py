@@ -67,6 +67,11 @@ FIELDS: Mapping[str, str] = {
         "Environment variables. ${NAME} in a value is replaced by that variable. Names that start "
         "with INTERTIE_ are reserved."
     ),
+    "RunSpec.secrets": (
+        "Names of secrets that the task receives as environment variables. Store them with "
+        "`intertie secret set`, or pass them with `intertie submit --secret`."
+    ),
+    "RunSpec.secret_scope": "Identifies the values of `submit --secret`. Set only by the SDK.",
     "RunSpec.timeout": "Maximum run time. 0 means no limit.",
     "FileRef.path": "Path relative to the work directory.",
     "FileRef.sha256": "Digest of an uploaded blob. If omitted, the local file is uploaded.",

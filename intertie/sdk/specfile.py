@@ -6,6 +6,7 @@ and line. `intertie.model.validate` checks the rules that involve several fields
 """
 
 import difflib
+import logging
 import re
 import types
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -19,16 +20,15 @@ from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_typ
 from intertie.errors import CallerError, FieldViolation, Reason, error, invalid
 from intertie.model import money
 from intertie.model.retry import RetryLimits
-from intertie.model.spec import Budget, Bytes, Millis, TaskSpec, Unit
+from intertie.model.secrets import exposed_credentials
+from intertie.model.spec import Accelerators, Budget, Bytes, Millis, TaskSpec, Unit
 from intertie.model.units import parse_bytes, parse_milli, parse_millis
 from intertie.model.validate import validate
 from intertie.model.validate.violations import Violations
-from intertie.sdk.strictyaml import MAX_BYTES, Node, from_python, parse
+from intertie.sdk.strictyaml import MAX_BYTES, Node, Scalar, from_python, parse
 from intertie.values import fields, is_value
 
-RESERVED = frozenset(
-    {"run.secrets", "run.network", "data.credentials", "model_weights.credentials"}
-)
+RESERVED = frozenset({"run.network", "data.credentials", "model_weights.credentials"})
 """Field names reserved for features that are not supported yet."""
 
 _UNITS: Mapping[Unit, Callable[..., int]] = {
@@ -48,6 +48,8 @@ T = TypeVar("T")
 
 _INVALID = object()
 """Placeholder for a value whose error has been recorded."""
+
+_log = logging.getLogger("intertie.files")
 
 
 def load_spec(path: Path | str, changes: Mapping[str, str] | None = None) -> TaskSpec:
@@ -139,7 +141,27 @@ def _spec(root: Node, source: str) -> TaskSpec:
         validate(spec, packed=False)
     except CallerError as exc:
         raise with_line_numbers(exc, root, source) from None
+    for name in exposed_credentials(spec.run.env):
+        _log.warning(
+            "run.env.%s looks like a credential, but run.env is stored and shown in clear text. "
+            "Use `secrets: [%s]` with `intertie secret set %s`, or `submit --secret %s`.",
+            *[name] * 4,
+        )
     return spec
+
+
+def _long_accelerators(node: Node) -> Node:
+    """Expand the short forms `MODEL[,MODEL...][:COUNT]` and `COUNT`. Other nodes are unchanged."""
+    if node.value is None or isinstance(node.value, dict | list | bool):
+        return node
+    models, colon, count = str(node.value).partition(":")
+    if not colon:
+        models, count = ("", models) if re.fullmatch(r"[-+.0-9]*", models) else (models, "1")
+    count = count.strip()
+    number: Scalar = int(count) if re.fullmatch(r"-?[0-9]{1,18}", count) else count or None
+    amount = {"fraction" if re.fullmatch(r"0\.[0-9]+", count) else "count": Node(number, node.line)}
+    names = [Node(name.strip(), node.line) for name in models.split(",") if models]
+    return Node({**amount, "model": Node(names, node.line)}, node.line)
 
 
 def _wrap_shell_command(run: Node | None) -> None:
@@ -191,6 +213,8 @@ def _put(node: Node, steps: Sequence[tuple[str, str]], value: Node, path: str) -
     inside = {} if node.value is None else node.value
     if name and isinstance(inside, dict):
         below = inside.get(name, Node(None, node.line))
+        if name == "accelerators" and rest:
+            below = _long_accelerators(below)
         return Node({**inside, name: _put(below, rest, value, path)}, node.line)
     if index and isinstance(inside, list) and int(index) < len(inside):
         at = int(index)
@@ -270,7 +294,8 @@ class _Converter:
         if hint is money.Money and not isinstance(node.value, dict):
             return self._money(node, path)
         if is_value(hint):
-            return self._group(hint, node, path)
+            long_form = _long_accelerators(node) if hint is Accelerators else node
+            return self._group(hint, long_form, path)
         if isinstance(hint, type) and issubclass(hint, StrEnum):
             return self._enum(hint, node, path)
         return self._scalar(hint, node, path)

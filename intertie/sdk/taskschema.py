@@ -13,7 +13,7 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 from msgspec import NODEFAULT
 
 from intertie.model import money
-from intertie.model.spec import TaskSpec, Unit
+from intertie.model.spec import Accelerators, TaskSpec, Unit
 from intertie.model.units import SIZES, TIMES, format_bytes, format_milli, format_millis
 from intertie.sdk.field_descriptions import FIELDS
 from intertie.values import fields, is_value
@@ -74,6 +74,8 @@ def _schema(hint: Any, definitions: dict[str, Any]) -> dict[str, Any]:  # noqa: 
     if hint is money.Money:
         text = {"type": "string", "pattern": f"^{money.TEXT.pattern}$"}
         return {"anyOf": [text, _reference(hint, definitions)]}
+    if hint is Accelerators:  # The short forms are "H100:8" and 8.
+        return {"anyOf": [{"type": ["string", "number"]}, _reference(hint, definitions)]}
     if is_value(hint):
         return _reference(hint, definitions)
     if isinstance(hint, type) and issubclass(hint, StrEnum):

@@ -33,8 +33,10 @@ class LoadedTask:
 
 
 def read_task(file: str, changes: Sequence[str] | None) -> LoadedTask:
-    """Read and validate a task file, or stdin if `file` is `-`."""
+    """Read and validate a task file, or stdin if `file` is `-`, or only `changes` if empty."""
     pairs = parse_changes(changes)
+    if not file:
+        return LoadedTask(parse_spec(b"{}", "command line", pairs), Path())
     if file == "-":
         data = sys.stdin.buffer.read(MAX_BYTES + 1)
         return LoadedTask(parse_spec(data, "stdin", pairs), Path())

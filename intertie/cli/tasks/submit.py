@@ -22,6 +22,7 @@ from intertie.cli.options import (
     reject_options,
 )
 from intertie.cli.printing import print_lines, print_notice, print_structured, should_show_progress
+from intertie.cli.tasks import inline
 from intertie.cli.tasks.files import write_chunk
 from intertie.cli.tasks.log_tail import failed_rank, show_stderr_tail
 from intertie.cli.tasks.plan_view import warn_about
@@ -64,8 +65,16 @@ class Submission:
 
 def submit(
     ctx: typer.Context,
-    file: TaskFile,
+    file: TaskFile = "",
     changes: Changes = None,
+    gpus: inline.Gpus = "",
+    cpu: inline.Cpu = "",
+    memory: inline.Memory = "",
+    disk: inline.Disk = "",
+    nodes: inline.Nodes = "",
+    image: inline.Image = "",
+    env: inline.Env = None,
+    workdir: inline.Workdir = None,
     name: Annotated[str, typer.Option("--name", help="Override the display name.")] = "",
     resume_from: Annotated[
         str,
@@ -97,11 +106,16 @@ def submit(
     out). Ctrl-C leaves the task running.
 
     Example: intertie submit task.yaml --set resources.cpu=4 --follow
+
+    Example: intertie submit --gpus H100:1 --memory 32GiB -- python train.py
     """
     _check_options(ctx, validate_only=validate_only, wait=wait or follow)
     if quiet and output is not Format.NAME:
         reject_options(ctx, "--output", why="with --quiet")
-    loaded = read_task(file, [*(changes or ()), *([f"name={name}"] if name else ())])
+    fields = {"resources.accelerators": gpus, "resources.cpu": cpu, "resources.memory": memory}
+    fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
+    options = inline.inline_changes(ctx, file, fields, env or (), workdir)
+    loaded = read_task(file, [*options, *(changes or ())])
     if follow and (count > 1 or loaded.spec.array > 1):
         raise invalid(
             "--follow",

@@ -4,6 +4,7 @@ import re
 from collections.abc import Sequence
 
 from intertie.model.manifest import entry_errors
+from intertie.model.secrets import MAX_SECRETS_PER_TASK, NAME, OPAQUE_ID
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.texts import path_conflicts, relative_path_error, text_error
 from intertie.model.validate import limits
@@ -27,6 +28,8 @@ def check_run(spec: TaskSpec, violations: Violations, *, packed: bool) -> None:
     for i, variant in enumerate(run.variants):
         _check_command(f"run.variants[{i}].command", variant.command, run, violations)
     _check_env(run, violations)
+    if run.secrets or run.secret_scope:
+        _check_secrets(run, violations)
     check_software(run, violations, packed=packed)
     check_duration("run.timeout", run.timeout, violations)
     if packed and run.workdir:
@@ -141,6 +144,35 @@ def _check_env(run: RunSpec, violations: Violations) -> None:
             f"is {total} bytes long; the limit is {limits.MAX_ENV_BYTES}",
             remedy="Put long values into a file.",
         )
+
+
+def secret_name_error(name: str) -> str:
+    """Return why a name cannot be that of a secret, or "" if it can.
+
+    An invalid name is not quoted, because it may be a value that was given by mistake.
+    """
+    if not NAME.fullmatch(name):
+        return "must be the name of a variable: up to 128 letters, digits and _, such as HF_TOKEN"
+    if name.startswith(RESERVED_ENV) or name in DEVICE_ENV:
+        return f"{name} is set by the agent"
+    return ""
+
+
+def _check_secrets(run: RunSpec, violations: Violations) -> None:
+    if run.secret_scope and not OPAQUE_ID.fullmatch(run.secret_scope):
+        violations.add("run.secret_scope", "is set only by the SDK")
+    if len(run.secrets) > MAX_SECRETS_PER_TASK:
+        violations.too_large(
+            "run.secrets", f"{len(run.secrets)} secrets; the limit is {MAX_SECRETS_PER_TASK}"
+        )
+        return
+    for i, name in enumerate(run.secrets):
+        if problem := secret_name_error(name):
+            violations.add(f"run.secrets[{i}]", problem)
+        elif name in run.secrets[:i]:
+            violations.add(f"run.secrets[{i}]", f"{name} is listed twice")
+        elif name in run.env:
+            violations.contradiction(f"run.secrets[{i}]", f"{name} is also set in run.env")
 
 
 def _check_files(files: Sequence[FileRef], violations: Violations, *, packed: bool) -> None:

@@ -200,7 +200,7 @@ def test_invalid_value_is_rejected_with_field_path(text: str, field: str, expect
 
 def test_reserved_fields_are_rejected() -> None:
     text = (
-        "run: {command: [a], secrets: [x], network: none}\n"
+        "run: {command: [a], network: none}\n"
         "data: [{name: a, credentials: x}]\nmodel_weights: [{name: a, credentials: x}]"
     )
     found = field_errors(text)
