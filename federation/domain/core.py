@@ -49,8 +49,8 @@ from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.explain import Explainer
 from federation.domain.tasks.fence import FenceCheck
 from federation.domain.tasks.ledger import Ledger, Reservation, Spent
-from federation.domain.tasks.payers import ProjectRecord
 from federation.domain.tasks.price_changes import AnnouncedPrices, PriceAnnouncer
+from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.purge import purge_decisions, purge_tasks
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.requests import TaskRequests
@@ -60,13 +60,15 @@ from intertie.failure.circuit_breaker import CircuitBreaker
 from intertie.model import federation_session as protocol
 from intertie.model.inputs import FEDERATION
 from intertie.model.pool import Summary
-from intertie.model.spec import TaskSpec
+from intertie.model.project import Project
+from intertie.model.spec import Priority, TaskSpec
 from intertie.model.task import Task
 from intertie.ports import Now
 from intertie.residency import EMPTY_POLICY, Policy
 from intertie.runtime.effects import Tick
 from intertie.runtime.runtime import LoadedRow
 from intertie.runtime.timers import earliest
+from intertie.scheduling.order import DEFAULT_ORDER, OrderPolicy
 from intertie.values import changed
 
 
@@ -90,6 +92,8 @@ class FederationCore:
         is_shared: Whether another replica can take over the store while this one is running.
         mark_key: HMAC key for the store's high-water marks.
         is_clock_confirmed: Returns whether a peer has confirmed the wall clock since the start.
+        order: The settings of the queue order.
+        default_max_priority: The entitlement of projects that no administrator has configured.
     """
 
     def __init__(
@@ -111,17 +115,21 @@ class FederationCore:
         is_shared: bool = False,
         mark_key: bytes = b"",
         is_clock_confirmed: Callable[[], bool] = lambda: True,
+        order: OrderPolicy = DEFAULT_ORDER,
+        default_max_priority: Priority = Priority.NORMAL,
     ) -> None:
         # State that several components use.
         self.fleet = fleet = Fleet(now, timing)
         self.effects = effects = EffectBuffer(now, fleet.session_of, is_shared=is_shared)
         self.tasks = tasks = TaskStore(effects, replica)
         self.registry = registry = RegionRegistry(effects)
+        self.projects = Projects(effects, order, default_max_priority, registry.records)
         self.queue = TaskQueue()
         self.ledger = Ledger(effects, timing.grant_ahead_ms)
         self.blob_usage = BlobUsage()
         self.router = router = Router(fleet, timing, rng)
         router.prices, router.latencies, router.policy = prices or Prices(), latencies, policy
+        router.classes.order = order
         if place:
             router.places[FEDERATION] = place
 
@@ -161,6 +169,7 @@ class FederationCore:
             router,
             fleet,
             self.generations,
+            self.projects,
             is_resyncing=self._region_resync.is_active,
             spec_digest=spec_digest,
             default_price_version=price_version,
@@ -168,9 +177,20 @@ class FederationCore:
         )
         offer_ids = count(1)
         self._offers = OfferRounds(
-            effects, timing, rng, fleet, router, tasks, queue, offer_ids, assigner.assign
+            effects,
+            timing,
+            rng,
+            fleet,
+            router,
+            tasks,
+            queue,
+            self.projects,
+            offer_ids,
+            assigner.assign,
         )
-        self._planner = Planner(effects, timing, fleet, router, self.registry, tasks, offer_ids)
+        self._planner = Planner(
+            effects, timing, fleet, router, self.registry, tasks, self.projects, offer_ids
+        )
         self._history_writer = HistoryWriter(effects, router)
 
     def _init_regions(
@@ -186,7 +206,7 @@ class FederationCore:
             registry,
             generations,
             leader_epoch=leader_epoch,
-            is_project=tasks.is_project,
+            is_project=self.projects.exists,
             on_open=self._on_session_open,
             on_close=self._on_session_close,
         )
@@ -219,7 +239,7 @@ class FederationCore:
             registry,
             generations,
             replica=replica,
-            is_project=tasks.is_project,
+            is_project=self.projects.exists,
             end_session=self._sessions.close,
             wake_queue=self.queue.wake,
         )
@@ -229,7 +249,7 @@ class FederationCore:
         """Create the components that handle client requests."""
         effects, fleet, tasks = self.effects, self.fleet, self.tasks
         registry, router = self.registry, self.router
-        self.admission = Admission(effects, tasks, registry, router, max_open)
+        self.admission = Admission(effects, tasks, registry, router, self.projects, max_open)
         self.explainer = Explainer(effects, fleet, registry, tasks, self.queue, router)
         fence_check = FenceCheck(timing, fleet, self._inventory.is_missing)
         self._requests = TaskRequests(
@@ -241,6 +261,7 @@ class FederationCore:
     def _init_watches(self) -> None:
         """Subscribe the components to changes of tasks and regions. They run in this order."""
         tasks, registry, enqueuer = self.tasks, self.registry, self._enqueuer
+        tasks.watch(self.projects.on_task_change)
         tasks.watch(self.ledger.on_task_change)
         tasks.watch(self._unreachable.on_task_change)
         tasks.watch(self.blob_usage.on_task_change)
@@ -275,8 +296,8 @@ class FederationCore:
                     self.ledger.load(entry)
                 case AnnouncedPrices() as announced:
                     self._price_announcer.load(announced)
-                case ProjectRecord() as project:
-                    self.tasks.projects.add(project.id)
+                case Project() as project:
+                    self.projects.load(project)
         self.region_states.schedule_cordon_expiry()
         self._unreachable.on_start()
 
@@ -362,6 +383,8 @@ class FederationCore:
                 self.circuit_breaker.on_etcd_observed(event)
                 if event.mark is not None:
                     self.generations.check_mark(event.mark, "etcd")
+            case events.SetProject():
+                self.projects.set(event)
             case events.PlannedStop():
                 self._leases.extend_for_stop(event)
             case _:

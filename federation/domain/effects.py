@@ -9,6 +9,7 @@ from intertie.errors import IntertieError
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import Assignment, FromFederation, HighWater, LastSeenRun
 from intertie.model.names import shard_of_id
+from intertie.model.queueing import QueueInfo
 from intertie.model.task import Task
 from intertie.model.token import Epoch
 from intertie.ports import Now
@@ -46,6 +47,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
     last_seen: LastSeenRun | None = None
+    queue: QueueInfo = QueueInfo()
     session: int = 0
 
     def to_assignment(self, spec: bytes) -> Assignment:
@@ -74,6 +76,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             relays=task.relays,
             deadline_ms=self.deadline_ms,
             last_seen=self.last_seen,
+            queue=self.queue,
         )
 
 

@@ -7,7 +7,7 @@ They come from clients, administrators, region sessions and background jobs. An 
 from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
 from intertie.model.retry import RetryLimits
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
@@ -247,6 +247,16 @@ class EtcdObserved(Value, frozen=True, kw_only=True):
     mark: HighWater | None = None
 
 
+class SetProject(Value, frozen=True, kw_only=True):
+    """Create or update a project. Unset settings keep their value. The reply is the `Project`."""
+
+    correlation_id: int
+    id: str
+    create: bool
+    weight: int = 0
+    max_priority: Priority | None = None
+
+
 class PlannedStop(Value, frozen=True, kw_only=True):
     """The replica is about to stop. The reply is the number of leases that were extended."""
 
@@ -276,4 +286,5 @@ Event = (
     | PolicyChanged
     | EtcdObserved
     | PlannedStop
+    | SetProject
 )

@@ -11,7 +11,7 @@ GRANT = "grant"
 REGION = "region"
 """Region records, in the global shard."""
 PROJECT = "project"
-"""Project records, in the shard of the project's first task."""
+"""Project records, in the global shard."""
 
 REQUESTS = "request"
 """The namespace of request IDs. A name in it is `project/request_id`."""

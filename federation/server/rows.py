@@ -9,9 +9,9 @@ from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.rows import LIVE, PROJECT, REGION, SPEC
 from federation.domain.tasks.ledger import RESERVATION, SPENT, Reservation, Spent
-from federation.domain.tasks.payers import ProjectRecord
 from federation.domain.tasks.price_changes import ANNOUNCED, AnnouncedPrices
 from federation.server.task.reader import decode_spec, decode_task
+from intertie.model.project import Project
 from intertie.store.codec import decoder
 
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
@@ -19,7 +19,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     SPEC: decode_spec,
     REGION: decoder(RegionRecord),
     DRAIN: decoder(Drain),
-    PROJECT: decoder(ProjectRecord),
+    PROJECT: decoder(Project),
     HISTORY: decoder(HistoryRecord),
     GENERATION: decoder(Generation),
     RESERVATION: decoder(Reservation),

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 
 from intertie.model.failure import Attestation, Failure
 from intertie.model.pool import ResourceRequest, Summary
+from intertie.model.queueing import QueueInfo
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile, Wait
 from intertie.model.token import Epoch, Token
@@ -246,6 +247,7 @@ class OfferRequest(Value, frozen=True, kw_only=True):
     """Asks how many of `count` units the region can run, and to reserve them for `hold_ms`.
 
     `resource_requests` has one entry per variant, in order of preference. Plans set `hold_ms` to 0.
+    `queue` describes the first of the waiting tasks.
     """
 
     id: str
@@ -255,6 +257,7 @@ class OfferRequest(Value, frozen=True, kw_only=True):
     within: tuple[str, ...] = ()
     not_within: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
+    queue: QueueInfo = QueueInfo()
 
 
 class OfferRelease(Value, frozen=True, kw_only=True):
@@ -301,6 +304,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     deadline_ms: int = 0
     last_seen: LastSeenRun | None = None
     relays: tuple[str, ...] = ()
+    queue: QueueInfo = QueueInfo()
 
 
 class Assign(Value, frozen=True, kw_only=True):
@@ -329,7 +333,8 @@ class CancelRun(Value, frozen=True, kw_only=True):
     """Stops a run.
 
     `superseded` means that a newer run exists, and `evict` that the region is being drained. If
-    neither is set, the task was cancelled.
+    neither is set, the task was cancelled. With `if_queued`, the region ignores the request unless
+    the run is still waiting in its queue.
     """
 
     task: str
@@ -337,6 +342,7 @@ class CancelRun(Value, frozen=True, kw_only=True):
     reason: str
     superseded: bool = False
     evict: bool = False
+    if_queued: bool = False
 
 
 class RunClosed(Value, frozen=True, kw_only=True):

@@ -89,6 +89,8 @@ def _spec(assignment: Assignment) -> TaskSpec:
         raise _invalid(f"assign.local_retries: is not between 0 and {MAX_RETRIES}")
     if not 0 <= assignment.deadline_ms <= limits.MAX_DURATION_MS:
         raise _invalid(f"assign.deadline_ms: {assignment.deadline_ms} is out of range")
+    if assignment.queue.weight < 1:
+        raise _invalid("assign.queue.weight: must be at least 1")
     last_seen = assignment.last_seen
     if last_seen is not None and last_seen.token.epoch != assignment.epoch:
         raise _invalid(f"assign.last_seen: {last_seen.token} belongs to another run")

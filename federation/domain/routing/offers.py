@@ -19,6 +19,7 @@ from federation.domain.routing.quote import quote
 from federation.domain.routing.ranking import drop_long_waits, rank
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.queue import ClassQueue, OfferRound, TaskQueue
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
@@ -55,6 +56,7 @@ class OfferRounds:
         router: Router,
         tasks: TaskStore,
         queue: TaskQueue,
+        projects: Projects,
         request_ids: Iterator[int],
         assign: Callable[[Task, str, Offer, str], bool],
     ) -> None:
@@ -65,6 +67,7 @@ class OfferRounds:
         self._router = router
         self._tasks = tasks
         self._queue = queue
+        self._projects = projects
         self._request_ids = request_ids
         self._assign = assign
         self._by_round_id: dict[str, ClassQueue] = {}
@@ -133,6 +136,9 @@ class OfferRounds:
             within=scheduling_class.within,
             not_within=scheduling_class.not_within,
             excluded=scheduling_class.excluded,
+            queue=self._projects.queue_info(
+                self._tasks.live[next(iter(queue.tasks))], scheduling_class.work.ms
+            ),
         )
         for region in sample.regions:
             self._outstanding[region] += 1

@@ -20,6 +20,7 @@ from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.verdicts import verdict
 from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks.admission import origin_error
+from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.errors import IntertieError, invalid
@@ -55,6 +56,7 @@ class Planner:
         router: Router,
         registry: RegionRegistry,
         tasks: TaskStore,
+        projects: Projects,
         request_ids: Iterator[int],
     ) -> None:
         self._effects = effects
@@ -63,6 +65,7 @@ class Planner:
         self._router = router
         self._registry = registry
         self._tasks = tasks
+        self._projects = projects
         self._request_ids = request_ids
         self._pending: dict[str, _PendingPlan] = {}
 
@@ -99,6 +102,9 @@ class Planner:
             hold_ms=0,
             within=scheduling_class.within,
             not_within=scheduling_class.not_within,
+            queue=self._projects.queue_info_of_spec(
+                event.project, event.spec, scheduling_class.work.ms
+            ),
         )
         self._pending[request.id] = pending
         for region in sorted(pending.regions):
@@ -127,7 +133,9 @@ class Planner:
             return invalid("what_if", f"there is no region {', '.join(unknown)}")
         if idle := event.what_if.regions_without_devices(self._fleet.members):
             return invalid("what_if", f"{', '.join(idle)} has no devices: this changes nothing")
-        return origin_error(event.spec, self._registry.records)
+        return origin_error(event.spec, self._registry.records) or self._projects.entitlement_error(
+            event.project, event.spec
+        )
 
     def _reply(self, pending: _PendingPlan) -> None:
         verdicts = tuple(_with_offer(pending, v) for v in pending.verdicts)

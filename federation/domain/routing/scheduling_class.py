@@ -19,6 +19,7 @@ from intertie.model.spec import (
     Latency,
     Objective,
     Placement,
+    Priority,
     Resources,
     RunSpec,
     TaskSpec,
@@ -27,6 +28,7 @@ from intertie.model.spec import (
 from intertie.model.task import Task
 from intertie.model.validate import resource_requests
 from intertie.residency import Constraints, constraints_of
+from intertie.scheduling.order import OrderPolicy, attained_ms
 from intertie.values import Value, changed
 
 ASSUMED_WORK_MS = 600_000
@@ -74,7 +76,7 @@ class SchedulingClass:
     Instances are interned by `SchedulingClasses` and compared by identity. Durations are in ms, and
     0 means none. `requests` are the variants in order of preference. `checkpoint_ms` is the
     checkpoint interval and `write_ms` the time to write one. `barred` combines `never` and
-    `excluded`.
+    `excluded`. `level` is the feedback level in the queue order.
     """
 
     requests: tuple[ResourceRequest, ...]
@@ -99,6 +101,8 @@ class SchedulingClass:
     timeout_ms: int = 0
     attempts: int = 1
     project: str = ""
+    priority: Priority = Priority.NORMAL
+    level: int = 0
     barred: frozenset[str] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -130,6 +134,7 @@ class SchedulingClasses:
     """
 
     def __init__(self, history: History, places: Mapping[str, str] | None = None) -> None:
+        self.order = OrderPolicy()
         self._history = history
         self._places = places if places is not None else {}
         self._interned: dict[tuple[object, ...], SchedulingClass] = {}
@@ -145,7 +150,14 @@ class SchedulingClasses:
         if origin is not None and not spec.placement.prefer:
             # Resuming in the checkpoint's region needs no transfer.
             spec = changed(spec, placement=changed(spec.placement, prefer=(origin.region,)))
-        return self.of(spec, task.excluded, task.project, task.attempts, ran_ms)
+        level = self.order.level(attained_ms(task)) if ran_ms else 0
+        return self.of(spec, task.excluded, task.project, task.attempts, ran_ms, level)
+
+    def work_ms(self, task: Task) -> int:
+        """Return how long the whole work of a task is expected to take."""
+        assert task.spec is not None, "a live task has its spec"
+        work_ms = _work(task.spec, self._history, task.project).ms
+        return min(work_ms, task.spec.run.timeout or work_ms)
 
     def of(
         self,
@@ -154,6 +166,7 @@ class SchedulingClasses:
         project: str = "",
         used_attempts: int = 0,
         ran_ms: int = 0,
+        level: int = 0,
     ) -> SchedulingClass:
         """Return the class of a spec.
 
@@ -163,6 +176,7 @@ class SchedulingClasses:
             project: The task's project.
             used_attempts: The number of attempts already used.
             ran_ms: The duration of the longest earlier run.
+            level: The task's feedback level.
         """
         self.lookups += 1
         work = _work(spec, self._history, project)
@@ -179,6 +193,8 @@ class SchedulingClasses:
             excluded,
             project,
             spec.kind,
+            spec.priority,
+            level,
             work,
             inputs,
             residency,
@@ -200,7 +216,7 @@ class SchedulingClasses:
             if len(self._interned) >= MAX_CLASSES:
                 self._interned.clear()
             scheduling_class = self._interned[key] = _new_class(
-                spec, excluded, project, work, inputs, residency, attempts
+                spec, excluded, project, work, inputs, residency, attempts, level
             )
             self.created += 1
         self._last = key, scheduling_class
@@ -215,6 +231,7 @@ def _new_class(
     inputs: tuple[Input, ...],
     residency: Constraints,
     attempts: int,
+    level: int,
 ) -> SchedulingClass:
     placement: Placement = spec.placement
     budget, checkpoint = spec.budget, spec.checkpoint or _NO_CHECKPOINT
@@ -241,6 +258,8 @@ def _new_class(
         deadline_ms=spec.tolerance.deadline,
         timeout_ms=spec.run.timeout,
         attempts=attempts,
+        priority=spec.priority,
+        level=level,
     )
 
 

@@ -8,6 +8,7 @@ from federation.domain.routing.router import Router
 from federation.domain.tasks.deadlines import is_past_deadline
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.payers import project_name_error
+from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.store import TaskStore
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.inputs import items_of
@@ -27,12 +28,14 @@ class Admission:
         tasks: TaskStore,
         registry: RegionRegistry,
         router: Router,
+        projects: Projects,
         max_open: int,
     ) -> None:
         self._effects = effects
         self._tasks = tasks
         self._registry = registry
         self._router = router
+        self._projects = projects
         self._max_open = max_open
 
     def check(
@@ -47,7 +50,11 @@ class Admission:
             must_match: Whether to reject a spec that no current region could ever run.
         """
         records = self._registry.records
-        rejection = project_name_error(project, records) or origin_error(spec, records)
+        rejection = (
+            project_name_error(project, records)
+            or origin_error(spec, records)
+            or self._projects.entitlement_error(project, spec)
+        )
         if rejection is not None:
             return rejection
         live = self._tasks.live_counts.get(project, 0)

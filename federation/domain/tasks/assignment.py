@@ -16,6 +16,7 @@ from federation.domain.tasks import lifecycle
 from federation.domain.tasks.deadlines import remaining_ms
 from federation.domain.tasks.ledger import Ledger, Shortfall
 from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.queue import DelayedTask, TaskQueue
 from federation.domain.tasks.store import TaskStore
 from intertie.metering.grant import Grant, grant_sha256, resources_of
@@ -51,6 +52,7 @@ class Assigner:
         router: Router,
         fleet: Fleet,
         generations: Generations,
+        projects: Projects,
         *,
         is_resyncing: Callable[[str], bool],
         spec_digest: Callable[[TaskSpec], str],
@@ -64,6 +66,7 @@ class Assigner:
         self._router = router
         self._fleet = fleet
         self._generations = generations
+        self._projects = projects
         self._is_resyncing = is_resyncing
         self._spec_digest = spec_digest
         self._default_price_version = default_price_version
@@ -173,6 +176,7 @@ class Assigner:
                 places=self._router.places_of(task),
                 deadline_ms=remaining_ms(task, now.utc_ms),
                 last_seen=last_seen,
+                queue=self._projects.queue_info(task, self._router.classes.work_ms(task)),
                 session=self._fleet.session_of(task.region),
             )
         )

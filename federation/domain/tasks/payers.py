@@ -2,21 +2,12 @@
 
 Usage records identify the payer by name only, and a region's own work is recorded under its ID and
 is free (docs/billing.md). A project with the same name would run there for free and could read the
-region's records. So the second to use a name is rejected, and every project that has ever submitted
-a task is stored.
+region's records. So the second to use a name is rejected.
 """
 
 from collections.abc import Callable, Container
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.values import Value
-
-
-class ProjectRecord(Value, frozen=True, kw_only=True):
-    """A project that has submitted a task. `since_ms` is the time of the first one (UTC)."""
-
-    id: str
-    since_ms: int = 0
 
 
 def project_name_error(project: str, regions: Container[str]) -> IntertieError | None:

@@ -7,8 +7,7 @@ never existed, and a region that still reports a run of it may close that run.
 from collections.abc import Callable, Sequence
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.rows import DONE, LIVE, PROJECT, SPEC
-from federation.domain.tasks.payers import ProjectRecord
+from federation.domain.rows import DONE, LIVE, SPEC
 from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.states import RunState
 from intertie.model.task import Task, TaskEvent
@@ -30,14 +29,12 @@ class TaskStore:
         live: Tasks by ID. Callers only read it.
         at_region: IDs of the tasks that have a run at a region, by region. Callers only read it.
         live_counts: Number of live tasks by project.
-        projects: The projects that have ever submitted a task.
     """
 
     def __init__(self, effects: EffectBuffer, replica: str) -> None:
         self.live: dict[str, Task] = {}
         self.at_region: dict[str, set[str]] = {}
         self.live_counts: dict[str, int] = {}
-        self.projects: set[str] = set()
         self._effects = effects
         self._replica = replica
         self._watchers: list[TaskWatcher] = []
@@ -45,10 +42,6 @@ class TaskStore:
     def watch(self, watcher: TaskWatcher) -> None:
         """Call `watcher` after every change. Watchers are called in the order of registration."""
         self._watchers.append(watcher)
-
-    def is_project(self, name: str) -> bool:
-        """Return whether a project of this name has ever submitted a task."""
-        return name in self.projects or name in self.live_counts
 
     def ids_at(self, region: str) -> list[str]:
         """Return the sorted IDs of the tasks that have a run at a region."""
@@ -66,10 +59,6 @@ class TaskStore:
         first, effects = tasks[0], self._effects
         if first.spec_ref:
             effects.write_with_task(first.id, SPEC, first.spec_ref, first.spec, first.project)
-        if first.project not in self.projects:
-            self.projects.add(first.project)
-            record = ProjectRecord(id=first.project, since_ms=effects.now.utc_ms)
-            effects.write_with_task(first.id, PROJECT, first.project, record)
         for task in tasks:
             self.load(task)
             self._write(task)

@@ -52,8 +52,8 @@ class TaskReader:
 
     def check_project(self, project: str, caller: Identity, what: str = "project") -> None:
         """Raise NOT_FOUND unless a project is the caller's own or has ever submitted a task."""
-        if project != caller.project and project not in self.core.tasks.projects:
-            hint = suggestion(project, tuple(self.core.tasks.projects))
+        if project != caller.project and not self.core.projects.exists(project):
+            hint = suggestion(project, self.core.projects.names)
             raise error(
                 Reason.NOT_FOUND,
                 f"{what}: unknown {what} {project!r}{hint}.",

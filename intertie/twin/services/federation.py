@@ -36,7 +36,7 @@ from intertie.model.federation_session import (
     RegionHello,
 )
 from intertie.model.names import SHARDS
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import Priority, TaskSpec
 from intertie.ports import Now
 from intertie.runtime.runtime import Core, LoadedRow
 from intertie.twin.engine.history import BreakerEvent, MessageSent
@@ -103,6 +103,7 @@ class FederationService:
             price_version="prices-1",
             spec_digest=self._digest,
             max_open=100_000,
+            default_max_priority=Priority.GUARANTEED,
             replica=self.host.name,
             shard_epochs={head.shard: head.epoch for head in self.host.heads},
             mark_key=MARK_KEY,

@@ -14,7 +14,7 @@ from intertie.model.federation_session import (
     RunClosed,
 )
 from intertie.model.names import TaskName
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, RunState
 from intertie.model.token import Token
 from intertie.model.validate import resource_requests
 from regional.domain.admission.lending import Lender
@@ -106,6 +106,8 @@ class Assignments:
         if not self.runs.has_live_rank(run):
             self.session.report(run)
             return
+        if cancel.if_queued and not all(r.state is RunState.QUEUED for r in self.runs.ranks(run)):
+            return
         outcome, cause = Outcome.CANCELLED, "submitter"
         if cancel.superseded:
             outcome, cause = Outcome.SUPERSEDED, "federation"
@@ -162,6 +164,7 @@ class Assignments:
                 deadline_ms=now_ms + assignment.deadline_ms if assignment.deadline_ms else 0,
                 places=assignment.places,
                 relays=assignment.relays,
+                queue=assignment.queue,
             ),
             checkpoint=assignment.checkpoint,
             attempts=Attempts(retries_left=assignment.local_retries, excluded=assignment.excluded),

@@ -14,6 +14,7 @@ from intertie.model.agent_session import CheckpointOffer
 from intertie.model.failure import Attestation, Failure
 from intertie.model.names import order_of_id
 from intertie.model.pool import ResourceRequest
+from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile, Wait
@@ -55,6 +56,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     places: Mapping[str, str] = field(default_factory=dict)
     """The jurisdictions of the regions that the input data comes from."""
     relays: tuple[str, ...] = ()
+    queue: QueueInfo = QueueInfo()
+    """The inputs of the queue order, as of `queued_ms`."""
 
 
 class RunPlacement(Value, frozen=True, kw_only=True):

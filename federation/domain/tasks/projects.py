@@ -1,0 +1,177 @@
+"""Project records, priority entitlements and fair-share usage.
+
+A project is stored when an administrator creates it or when it submits its first task.
+"""
+
+from collections.abc import Container
+
+from federation.domain.effects import EffectBuffer
+from federation.domain.events import SetProject
+from federation.domain.rows import PROJECT
+from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.payers import project_name_error
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.project import Project
+from intertie.model.queueing import QueueInfo
+from intertie.model.spec import Priority, TaskSpec
+from intertie.model.states import RunState
+from intertie.model.tags import suggestion
+from intertie.model.task import Task
+from intertie.scheduling.order import (
+    PRIORITY_NUMBERS,
+    FairShare,
+    OrderKey,
+    OrderPolicy,
+    attained_ms,
+    run_rate,
+)
+from intertie.values import changed
+
+_SAVE_INTERVAL_MS = 60_000
+"""Usage is stored at most this often. It only orders the queue, so a restart may lose some."""
+_ON_NODE = frozenset({RunState.STAGING, RunState.STARTING, RunState.RUNNING, RunState.STOPPING})
+
+
+class Projects:
+    """Keeps the project records, and computes the place of a task in the queue order.
+
+    `default_max_priority` is the entitlement of a project that no administrator has configured.
+    `regions` has the IDs of all regions, which a project must not use as its name.
+    """
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        order: OrderPolicy,
+        default_max_priority: Priority,
+        regions: Container[str],
+    ) -> None:
+        self.order = order
+        self._effects = effects
+        self._regions = regions
+        self._default_max_priority = default_max_priority
+        self._records: dict[str, Project] = {}
+        self._usage = FairShare(order.usage_half_life_ms)
+        self._rates: dict[str, float] = {}
+        """The service rate of each task that is on a node, by task ID."""
+
+    @property
+    def names(self) -> list[str]:
+        """The IDs of the projects that have a record, sorted."""
+        return sorted(self._records)
+
+    def exists(self, name: str) -> bool:
+        """Return whether a project has a record."""
+        return name in self._records
+
+    def load(self, project: Project) -> None:
+        """Put a stored record into memory."""
+        self._records[project.id] = project
+        self._usage.restore(project.id, project.usage_ms, project.usage_at_ms)
+
+    def get(self, name: str) -> Project:
+        """Return a project's record, or the defaults if it has none yet."""
+        return self._records.get(name) or Project(
+            id=name, max_priority=self._default_max_priority, created_ms=self._effects.now.utc_ms
+        )
+
+    def with_usage(self, project: Project, now_ms: int) -> Project:
+        """Return a record with its usage brought up to date."""
+        usage_ms = round(self._usage.usage_ms(project.id, now_ms))
+        return changed(project, usage_ms=usage_ms, usage_at_ms=now_ms)
+
+    def set(self, event: SetProject) -> None:
+        """Create or update a project, and reply with its record."""
+        project = self.get(event.id)
+        after = changed(
+            project,
+            weight=event.weight or project.weight,
+            max_priority=event.max_priority or project.max_priority,
+        )
+        if rejection := project_name_error(event.id, self._regions):
+            self._effects.fail(event.correlation_id, rejection)
+        elif not event.create and not self.exists(event.id):
+            self._effects.fail(event.correlation_id, self.not_found(event.id))
+        elif event.create and self.exists(event.id) and after != project:  # Else: a retry.
+            message = f"The project {event.id} already exists."
+            remedy = f"Change it with: intertie project update {event.id}"
+            self._effects.fail(
+                event.correlation_id, error(Reason.ALREADY_EXISTS, message, remedy=remedy)
+            )
+        else:
+            self._effects.reply(event.correlation_id, self._save(after))
+
+    def not_found(self, name: str) -> IntertieError:
+        """Return the error for a project without a record."""
+        return error(
+            Reason.NOT_FOUND,
+            f"There is no project {name}{suggestion(name, self._records)}.",
+            remedy=f"An administrator can create it: intertie project create {name}",
+            metadata={"resource": f"projects/{name}"},
+        )
+
+    def entitlement_error(self, name: str, spec: TaskSpec) -> IntertieError | None:
+        """Return an error if the project may not use the priority class of a spec."""
+        allowed = self.priority(name, spec.priority)
+        if allowed is spec.priority:
+            return None
+        return error(
+            Reason.PERMISSION_DENIED,
+            f"priority: the project {name} is not entitled to {spec.priority}.",
+            remedy=f"Use priority: {allowed}, or ask an administrator to run: "
+            f"intertie project update {name} --max-priority {spec.priority}",
+            metadata={"field": "priority", "project": name},
+        )
+
+    def priority(self, name: str, requested: Priority) -> Priority:
+        """Limit a priority class to the entitlement, which may be lowered while tasks wait."""
+        return max(requested, self.get(name).max_priority, key=PRIORITY_NUMBERS.__getitem__)
+
+    def queue_info(self, task: Task, work_ms: int) -> QueueInfo:
+        """Return the current order inputs of a task whose whole work is expected to take `work_ms`."""
+        spec, age_ms = spec_of(task), self._effects.now.utc_ms - task.created_ms
+        slack_ms = None
+        if spec.tolerance.deadline:
+            saved_ms = sum(run.useful_ms for run in task.runs) if task.checkpoint else 0
+            slack_ms = spec.tolerance.deadline - age_ms - max(0, work_ms - saved_ms)
+        return QueueInfo(
+            project=task.project,
+            weight=self.get(task.project).weight,
+            priority=self.priority(task.project, spec.priority),
+            attained_ms=attained_ms(task),
+            waited_ms=max(0, age_ms - sum(run.ran_ms for run in task.runs)),
+            slack_ms=slack_ms,
+        )
+
+    def queue_info_of_spec(self, name: str, spec: TaskSpec, work_ms: int) -> QueueInfo:
+        """Return the order inputs that a spec would have if it were submitted now."""
+        task = Task(project=name, id="", spec=spec, created_ms=self._effects.now.utc_ms)
+        return self.queue_info(task, work_ms)
+
+    def order_key(self, info: QueueInfo) -> OrderKey:
+        """Return the current sort key for up-to-date order inputs."""
+        now_ms = self._effects.now.utc_ms
+        share = self._usage.key(info.project, info.weight, now_ms)
+        return PRIORITY_NUMBERS[info.priority], share, self.order.due_ms(info, now_ms)
+
+    def on_task_change(self, before: Task | None, after: Task) -> None:
+        """Store a new project, and count the time that its tasks spend on nodes as its usage."""
+        if not self.exists(after.project):
+            self._save(self.get(after.project))
+        run, now_ms = after.run, self._effects.now.utc_ms
+        is_on_node = run is not None and run.state in _ON_NODE and not after.is_final
+        if is_on_node == (after.id in self._rates):
+            return
+        if run is not None and is_on_node:
+            rate = self._rates[after.id] = run_rate(after, run)
+        else:
+            rate = -self._rates.pop(after.id)
+        self._usage.allocate(after.project, rate, now_ms)
+        project = self.get(after.project)
+        if before is not None and now_ms - project.usage_at_ms >= _SAVE_INTERVAL_MS:
+            self._save(project)
+
+    def _save(self, project: Project) -> Project:
+        project = self._records[project.id] = self.with_usage(project, self._effects.now.utc_ms)
+        self._effects.write_global(PROJECT, project.id, project)
+        return project

@@ -1,0 +1,1 @@
+"""Scheduling rules that the federation and the regions share (docs/scheduling.md)."""
