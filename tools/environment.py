@@ -77,12 +77,12 @@ def main(purpose: str) -> int:
 
 def install_heavy_software() -> None:
     """Install the third-party software of `make test-all` into `.tools/`."""
-    if not (CONDA_PREFIX / "bin" / "grpcurl").exists():
+    if not all((CONDA_PREFIX / "bin" / name).exists() for name in ("grpcurl", "weed")):
         if shutil.which("micromamba") is None:
             sys.exit("make test-all needs micromamba on PATH: see https://mamba.readthedocs.io")
-        progress("installing grpcurl into .tools/")
+        progress("installing grpcurl and SeaweedFS into .tools/")
         create = ["micromamba", "create", "-qy", "-p", str(CONDA_PREFIX), "-c", "conda-forge"]
-        subprocess.run([*create, "grpcurl"], check=True)
+        subprocess.run([*create, "grpcurl", "seaweedfs"], check=True)
     if not ML_VENV.exists():
         progress("installing PyTorch, Transformers and Lightning into .tools/")
         # Tasks run under their own user IDs, which cannot reach a Python in a home directory.

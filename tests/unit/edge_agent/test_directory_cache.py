@@ -30,7 +30,7 @@ class Node:
         self.cache = DirectoryCache(self.directories, 2 * MIB, boot_id)
         self.cache.load()
 
-    def run(self, project: str = "a") -> StagingContext:
+    def run(self, project: str = "vision") -> StagingContext:
         self._runs += 1
         task = f"projects/{project}/tasks/{TASK.rpartition('/')[2]}"
         key = RunKey(task, Token(Epoch(1, 1), self._runs))
@@ -57,11 +57,13 @@ def node(tmp_path: Path) -> Node:
 async def test_runs_of_one_project_share_one_build(node: Node) -> None:
     first, second = await asyncio.gather(node.get(node.run(), "x"), node.get(node.run(), "x"))
     assert (first, node.builds) == (second, 1)
-    assert await node.get(node.run("b"), "x") != first
+    assert await node.get(node.run("speech"), "x") != first
 
 
 async def test_shared_entry_serves_all_projects(node: Node) -> None:
-    paths = {await node.get(node.run(project), "x", shared=True) for project in "ab"}
+    paths = {
+        await node.get(node.run(project), "x", shared=True) for project in ("vision", "speech")
+    }
     assert len(paths) == 1
 
 
@@ -80,7 +82,7 @@ async def test_only_unpinned_entries_are_evicted_even_after_a_restart(node: Node
 
 async def test_reboot_keeps_only_synced_entries(node: Node) -> None:
     paths = [await node.get(node.run(), name) for name in "xy"]
-    await eventually(lambda: all((p.parent / "synced").exists() for p in paths), "syncfs")
+    await eventually(lambda: all((p.parent / "synced").exists() for p in paths), 120)
     (paths[1].parent / "synced").unlink()
     node.restart("boot-2")
     assert [path.exists() for path in paths] == [True, False]

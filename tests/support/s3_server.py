@@ -1,0 +1,129 @@
+"""A real S3 server for heavy tests: SeaweedFS on loopback ports, with one bucket.
+
+    with S3Server(tmp_path / "s3") as s3:
+        s3.put("corpus/a.txt", b"text")
+        spec = ...  # uri: s3.uri("corpus/"), run.env: s3.env
+
+Nodes reach it only if their egress policy allows `s3.address`. Start it on the main thread, because
+the kernel kills it when the thread that started it exits.
+"""
+
+import json
+import subprocess
+from contextlib import suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import Self
+
+import httpx
+from obstore.exceptions import BaseError
+from obstore.store import S3Store
+
+from intertie.devcluster.ports import free_ports
+from tests.support.waiting import eventually_sync
+
+WEED = Path(__file__).parents[2] / ".tools" / "conda" / "bin" / "weed"
+BUCKET, KEY_ID, SECRET = "bucket", "test-key-id", "test-secret-key"
+START_S = 120.0
+_PORT_FLAGS = [
+    f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")
+]
+
+
+class S3Server:
+    """One server. It keeps its objects and ports across `kill` and `start`."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._ports = dict(zip(_PORT_FLAGS, free_ports(len(_PORT_FLAGS)), strict=True))
+        self._process: subprocess.Popen[bytes] | None = None
+        self.address = f"127.0.0.1:{self._ports['s3.port']}"
+        self.env = {
+            "AWS_ACCESS_KEY_ID": KEY_ID,
+            "AWS_SECRET_ACCESS_KEY": SECRET,
+            "AWS_ENDPOINT_URL": f"http://{self.address}",
+        }
+        self.store = S3Store(
+            BUCKET,
+            endpoint=f"http://{self.address}",
+            access_key_id=KEY_ID,
+            secret_access_key=SECRET,
+            client_options={"allow_http": True},
+            retry_config={"max_retries": 0, "retry_timeout": timedelta(seconds=1)},
+        )
+
+    def __enter__(self) -> Self:
+        try:
+            self.start()
+        except BaseException:
+            self.kill()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def start(self) -> None:
+        """Start the server and wait until it stores objects."""
+        assert WEED.exists(), "SeaweedFS is not installed: run make test-all"
+        self._directory.mkdir(parents=True, exist_ok=True)
+        credentials = [{"accessKey": KEY_ID, "secretKey": SECRET}]
+        identity = {"name": "test", "credentials": credentials, "actions": ["Admin"]}
+        (self._directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        flags = {
+            "dir": self._directory,
+            "ip": "127.0.0.1",
+            "ip.bind": "127.0.0.1",
+            "master.peers": "none",
+            "master.volumeSizeLimitMB": 256,
+            "volume.max": 64,
+            "volume.minFreeSpace": "100MiB",
+            "s3.config": self._directory / "s3.json",
+            "s3.port.iceberg": 0,
+            **self._ports,
+        }
+        command = [str(WEED), "server", "-s3", *(f"-{k}={v}" for k, v in flags.items())]
+        with (self._directory / "weed.log").open("ab") as log:
+            self._process = subprocess.Popen(
+                ["setpriv", "--pdeathsig", "KILL", *command],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                cwd=self._directory,
+            )
+        eventually_sync(self._is_ready, START_S, 0.25, what="the S3 server")
+
+    def kill(self) -> None:
+        """Kill the server. It needs 30 s to stop on SIGTERM."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+            self._process = None
+
+    def uri(self, key: str = "") -> str:
+        """Return the s3:// URI of a key or prefix."""
+        return f"s3://{BUCKET}/{key}"
+
+    def put(self, key: str, data: bytes) -> None:
+        """Store an object."""
+        self.store.put(key, data)
+
+    def get(self, key: str) -> bytes:
+        """Return the content of an object."""
+        return bytes(self.store.get(key).bytes())
+
+    def keys(self, prefix: str = "") -> list[str]:
+        """Return the keys below a prefix, sorted."""
+        return sorted(meta["path"] for meta in self.store.list(prefix).collect())
+
+    def _is_ready(self) -> bool:
+        assert self._process is not None, "not started"
+        if self._process.poll() is not None:
+            raise RuntimeError(f"SeaweedFS has exited: see {self._directory}/weed.log")
+        with suppress(httpx.HTTPError, BaseError, OSError):
+            filer = f"http://127.0.0.1:{self._ports['filer.port']}"
+            httpx.post(f"{filer}/buckets/{BUCKET}/", trust_env=False)
+            self.put("ready", bytes(4096))
+            self.store.delete("ready")
+            return True
+        return False
