@@ -9,6 +9,10 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import assert_never
 
+from intertie.api.federation.v1.task_service_pb2_grpc import (
+    TaskServiceServicer,
+    add_TaskServiceServicer_to_server,
+)
 from intertie.audit.trail import AuditTrail
 from intertie.audit.wiring import Auditing
 from intertie.blobs.service import BlobServicer, SharedBlobs
@@ -79,6 +83,7 @@ from regional.metering.witness import WitnessClient
 from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
 from regional.server.enrollment import NodeEnrollment, Site, add_enrollment
+from regional.server.gateway.listener import GatewayListener
 from regional.server.pool.service import PoolServicer
 from regional.server.services import REGION_METHODS, add_services
 from regional.server.status import FederationState, add_status
@@ -110,6 +115,7 @@ class Application(BaseApplication):
         self._store: Store | None = None
         self._commit_loop: CommitLoop | None = None
         self._server: Server | None = None
+        self._gateway: GatewayListener | None = None
         self._telemetry: TelemetryServer | None = None
         self._channels: Channels | None = None
         self._source: BlobSource | None = None
@@ -146,6 +152,7 @@ class Application(BaseApplication):
         for client in self._clients:
             await client.stop()
         for part in (
+            self._gateway,
             self._network,
             self.publisher,
             self._sequencer,
@@ -196,6 +203,7 @@ class Application(BaseApplication):
         self.port = self._server.listen(config.listen)
         await self._add_enrollment(store, keys, identity)
         await self._server.start()
+        await self._start_gateway(identity, auditing.trail)
         await self._network.start(lambda: self._clients)
         self._make_clients(commit_loop, store, blobs, keys, channels, auditing.trail)
         if not replayer.is_pending:  # A restored region connects after it has replayed its log.
@@ -316,6 +324,19 @@ class Application(BaseApplication):
             self._server, config, commit_loop, self._clock, self.metrics, self._federation_state
         )
 
+    async def _start_gateway(self, identity: IdentityDirectory, trail: AuditTrail) -> None:
+        gateway = self._gateway = GatewayListener(
+            self.config,
+            identity,
+            self.bans,
+            clock=self._clock,
+            ids=self._ids,
+            metrics=self.metrics,
+            trail=trail,
+        )
+        add_TaskServiceServicer_to_server(TaskServiceServicer(), gateway.server)
+        await gateway.start()
+
     async def _add_enrollment(self, store: Store, keys: Keys, identity: IdentityDirectory) -> None:
         """Add EnrollmentService and its listener, and start renewing the server's certificate."""
         config, settings = self.config, self.config.enrollment
@@ -353,10 +374,12 @@ class Application(BaseApplication):
         channels: Channels,
         trail: AuditTrail,
     ) -> None:
-        config = self.config
+        config, gateway = self.config, self._gateway
+        assert gateway is not None, "gateway is not created"
 
         def hello() -> RegionHello:
-            return region_hello(config, self.incarnation, keys, self._network.address, commit_loop)
+            beacon, advertised = self._network.address, gateway.advertised
+            return region_hello(config, self.incarnation, keys, beacon, advertised, commit_loop)
 
         deps = ClientDeps(
             core=commit_loop,
@@ -375,6 +398,7 @@ class Application(BaseApplication):
             rng=self._rng,
             on_beacons=self._network.set_beacons,
             on_bans=audited_ban_handler(self._federation_bans, trail, self._clock),
+            on_regions_trust=gateway.trust_regions,
         )
         hello_timeout_s = config.timing.hello_timeout / 1000
         self._clients = [

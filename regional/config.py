@@ -12,6 +12,7 @@ from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from intertie.config import (
+    Bytes,
     Millis,
     RegionId,
     Section,
@@ -277,13 +278,50 @@ class BeaconSection(Section):
     def _check_addresses(self) -> Self:
         addresses = {"listen": self.listen, "advertise": self.advertise}
         addresses |= {f"via.{region}": address for region, address in self.via.items()}
-        for name, address in addresses.items():
-            host, _, port = address.rpartition(":")
-            if address and not (host and port.isascii() and port.isdigit() and int(port) < 65_536):
-                raise ValueError(f"{name}: {address[:80]!r} is not host:port")
+        _check_host_ports(addresses)
         if self.advertise and not self.listen:
             raise ValueError("listen is needed with advertise")
         return self
+
+
+class GatewaySection(Section):
+    """The inbound endpoint for clients and other regions (docs/operators.md)."""
+
+    listen: str = Field(
+        default="",
+        description=(
+            "host:port of the gateway. If empty, the region's data passes through the federation, "
+            "and it receives no task whose residency forbids that."
+        ),
+    )
+    advertise: str = Field(
+        default="",
+        description="host:port at which others reach the gateway. Default: `gateway.listen`.",
+    )
+    max_unclaimed: Bytes = Field(
+        default=256 << 30,
+        gt=0,
+        description=(
+            "Maximum size of one project's uploads that no task uses yet. They are deleted after "
+            "`blob.upload_timeout`."
+        ),
+    )
+
+    @model_validator(mode="after")
+    def _check_addresses(self) -> Self:
+        _check_host_ports({"listen": self.listen, "advertise": self.advertise})
+        if self.advertise and not self.listen:
+            raise ValueError("listen is needed with advertise")
+        if (self.advertise or self.listen).rpartition(":")[0] in ("0.0.0.0", "[::]"):  # noqa: S104 - compared, not bound
+            raise ValueError("advertise: set the host:port at which clients reach this machine")
+        return self
+
+
+def _check_host_ports(addresses: dict[str, str]) -> None:
+    for name, address in addresses.items():
+        host, _, port = address.rpartition(":")
+        if address and not (host and port.isascii() and port.isdigit() and int(port) < 65_536):
+            raise ValueError(f"{name}: {address[:80]!r} is not host:port")
 
 
 class Config(ServiceSettings):
@@ -335,6 +373,7 @@ class Config(ServiceSettings):
     retention: RetentionSection = RetentionSection()
     blob: BlobSection = BlobSection()
     beacon: BeaconSection = BeaconSection()
+    gateway: GatewaySection = GatewaySection()
 
     def as_site(self, incarnation: str, software: str) -> Site:
         """Describe this region and process for the domain."""

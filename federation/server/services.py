@@ -25,6 +25,7 @@ from federation.server.region.bans import BanPublisher
 from federation.server.region.latency import LatencyTracker
 from federation.server.region.session_service import FederationSessionServicer
 from federation.server.region.sessions import RegionSessions
+from federation.server.task.capabilities import Capabilities
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.event_feed import EventFeed
 from federation.server.task.files import FileReader, Relay
@@ -127,6 +128,7 @@ def add_services(server: Server, deps: ServiceDeps) -> None:
             bans=deps.bans,
             idle_timeout_s=deps.idle_timeout_s,
             grant_key=deps.signer.key,
+            regions_trust_pem=lambda: server.identity.current.region_trust_pem,
         ),
         server,
     )
@@ -167,6 +169,7 @@ def _task_servicer(deps: ServiceDeps, tasks: TaskReader) -> TaskServicer:
         ingress=deps.ingress,
         recovery=ManualRecovery(deps.commit_loop, tasks, deps.blob_access, checkpoints),
         checkpoints=checkpoints,
+        capabilities=Capabilities(tasks, deps.egress, deps.signer, deps.clock),
         lists=TaskLister(tasks, deps.commit_loop.store, deps.tokens),
         watches=TaskWatcher(deps.event_feed, tasks, deps.tokens, deps.clock),
         file_reader=FileReader(tasks, deps.event_feed, deps.relay, deps.egress),

@@ -128,6 +128,7 @@ def region(layout: Layout, description: Description, name: str) -> dict[str, Tab
         },
         "log": {"heartbeat": "10s"},
         "peer_blobs": {peer: str(layout.process(peer) / "blobs") for peer in region_info.reads},
+        "gateway": {"listen": f"127.0.0.1:{region_info.gateway}" if region_info.gateway else ""},
         **_beacon(region_info),
         **_region_enrollment(layout, region_info),
     }

@@ -63,6 +63,7 @@ class Region:
         beacon: Port that echoes latency probes. Multi-region clusters only.
         beacon_routes: Delay proxy port for each other region's beacon. Multi-region only.
         join: Enrollment port for nodes.
+        gateway: Port of the gateway. 0 disables it.
         joins: The region joins later with a token.
         is_pending: The region has not joined yet.
         reads: Regions whose blob stores it may read.
@@ -78,6 +79,7 @@ class Region:
     beacon: int = 0
     beacon_routes: Mapping[str, int] = field(default_factory=dict)
     join: int = 0
+    gateway: int = 0
     joins: bool = False
     is_pending: bool = False
     reads: tuple[str, ...] = ()
@@ -313,7 +315,14 @@ def describe(
             etcd=ports.take_etcd_ports(),
             federation=ports.pair(),
             regions={
-                "region": Region(REGION, JURISDICTION, ports.pair(), members, join=ports.take())
+                "region": Region(
+                    REGION,
+                    JURISDICTION,
+                    ports.pair(),
+                    members,
+                    join=ports.take(),
+                    gateway=ports.take(),
+                )
             },
             join=ports.take(),
             **_shared(ports, replicas, postgres=postgres),
@@ -394,6 +403,7 @@ def _planned(
         beacon=ports.take(udp=True),
         beacon_routes={to.id: ports.take(udp=True) for to in plan.region if to.id != region.id},
         join=ports.take(),
+        gateway=ports.take() if region.gateway else 0,
         joins=region.later,
         is_pending=region.later,
         reads=region.reads,
@@ -465,6 +475,7 @@ def _region(raw: Mapping[str, Any]) -> Region:
         beacon=raw.get("beacon", 0),
         beacon_routes=raw.get("beacon_routes", {}),
         join=raw.get("join", 0),
+        gateway=raw.get("gateway", 0),
         joins=raw.get("joins", False),
         is_pending=raw.get("is_pending", False),
         reads=tuple(raw.get("reads", ())),

@@ -14,6 +14,7 @@ coordinates = [53.55, 9.99]           # latitude, longitude in degrees
 agents = 2
 sites = ["DE/DE-HH/port/hall-1"]      # more specific jurisdictions for the first agents
 reads = ["south"]                     # regions whose blob stores it may read checkpoints from
+gateway = true                        # false: its data passes through the federation
 later = false                         # true: it joins the running cluster with a token
 prices = {device_hour = "1.20", core_hour = "0.04", gib_hour = "0.005"}
                                       # in EUR; defaults to the federation's prices
@@ -105,6 +106,7 @@ class RegionPlan(_Strict):
     agents: int = Field(default=2, ge=1, le=50)
     sites: tuple[Annotated[str, AfterValidator(_path)], ...] = ()
     reads: tuple[str, ...] = ()
+    gateway: bool = True
     later: bool = False
     prices: PricesPlan | None = None
 

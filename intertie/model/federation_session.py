@@ -7,6 +7,7 @@ maps them to protobuf, and proto/intertie/api/federation/v1/session.proto docume
 from collections.abc import Mapping
 
 from intertie.model.failure import Attestation, Failure
+from intertie.model.gateway import Gateway
 from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
 from intertie.model.states import FailureClass, Outcome, RunState
@@ -54,6 +55,7 @@ class RegionHello(Value, frozen=True, kw_only=True):
     beacon: str = ""
     high_water: HighWater | None = None
     coordinates: str = ""
+    gateway: Gateway | None = None
 
 
 class LeaseRenew(Value, frozen=True, kw_only=True):
@@ -220,7 +222,7 @@ class FederationHello(Value, frozen=True, kw_only=True):
     """Response to RegionHello.
 
     `shard_epoch` is the replica's leader epoch, or 0 if not reported. A region rejects an epoch
-    lower than one it has seen in the same generation.
+    lower than one it has seen in the same generation. `regions_trust_pem` certifies all regions.
     """
 
     replica: str
@@ -229,6 +231,7 @@ class FederationHello(Value, frozen=True, kw_only=True):
     generation: int
     features: tuple[str, ...] = ()
     shard_epoch: int = 0
+    regions_trust_pem: str = ""
 
 
 class LeaseGrant(Value, frozen=True, kw_only=True):

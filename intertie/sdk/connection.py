@@ -5,10 +5,12 @@ Only UNAVAILABLE is retried. The request is resent unchanged, so a mutation keep
 
 import asyncio
 import atexit
+import copy
 import gc
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -21,14 +23,17 @@ from tenacity import (
     wait_random_exponential,
 )
 
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
 from intertie.enrollment.expiry import expiry_error
 from intertie.errors import IntertieError, Reason
+from intertie.model.gateway import Scope
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock
 from intertie.sdk.membership.renewal import CertificateRenewer
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
+from intertie.transport.gateways import Gateways, Metadata, Target
 from intertie.transport.rpc_errors import preserve_status, shorten_connection_error
 
 M = TypeVar("M")
@@ -119,6 +124,9 @@ class Connection:
         )
         self._started = False
         self._on_retry = on_retry
+        issue = partial(self.unary, TaskServiceStub, "IssueCapability")
+        self._gateways = Gateways(self._channels, endpoint.trust_domain, issue, self.clock)
+        self._target: Target | None = None
         self._check_not_expired()
 
     def _check_not_expired(self) -> None:
@@ -126,6 +134,21 @@ class Connection:
         expired_error = expiry_error(self.identity, self.clock.now())
         if expired_error is not None:
             raise expired_error
+
+    def gateway(self, region: str, scope: Scope, name: str) -> "Connection":
+        """Return a connection to a region's gateway that shares this connection's channels.
+
+        Each call carries a capability from the federation, and TLS accepts only that region. Calls
+        raise NOT_FOUND if the region has no gateway. Close only the original connection.
+
+        Args:
+            region: ID of the region.
+            scope: What the calls may access.
+            name: Full name of a task for `Scope.TASK`, otherwise `projects/{project}`.
+        """
+        connection = copy.copy(self)
+        connection._target = Target(region, scope, name)  # noqa: SLF001 - a copy of this object
+        return connection
 
     async def unary(
         self, stub_class: StubFactory, method: str, request: object, timeout_s: float | None = None
@@ -162,8 +185,8 @@ class Connection:
         timeout_s: float | None,
     ) -> Any:  # noqa: ANN401 - the response message of the method
         """Call a client-streaming method, without retries."""
-        rpc = getattr(self._stub(stub_class), method)
-        call = rpc(requests, timeout=timeout_s, metadata=clock_metadata(self.clock))
+        stub, metadata = await self._open(stub_class)
+        call = getattr(stub, method)(requests, timeout=timeout_s, metadata=metadata)
         try:
             return await preserve_status(call)
         except grpc.aio.AioRpcError as failure:
@@ -173,7 +196,8 @@ class Connection:
         self, stub_class: StubFactory, method: str, request: object
     ) -> AsyncGenerator[Any, None]:
         """Call a server-streaming method, without retries. Closing the iterator cancels it."""
-        call = getattr(self._stub(stub_class), method)(request, metadata=clock_metadata(self.clock))
+        stub, metadata = await self._open(stub_class)
+        call = getattr(stub, method)(request, metadata=metadata)
         try:
             async for message in call:
                 yield message
@@ -234,22 +258,32 @@ class Connection:
     async def _call_once(
         self, stub_class: StubFactory, method: str, request: object, timeout_s: float | None
     ) -> Any:  # noqa: ANN401 - the response message of the method
+        stub, metadata = await self._open(stub_class)
         try:
-            return await getattr(self._stub(stub_class), method)(
-                request, timeout=timeout_s or self.timeouts.call_s
+            return await getattr(stub, method)(
+                request, timeout=timeout_s or self.timeouts.call_s, metadata=metadata
             )
         except grpc.aio.AioRpcError as failure:
             raise self._error(failure) from failure
 
     def _error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
-        return shorten_connection_error(self._channels.convert_error(failure), self.endpoint.target)
+        exc = self._channels.convert_error(failure)
+        if self._target is None:
+            return shorten_connection_error(exc, self.endpoint.target)
+        self._gateways.invalidate(self._target)
+        remedy = "Check that this machine can reach its address (intertie region list -o wide)."
+        return shorten_connection_error(exc, f"the gateway of {self._target.region}", remedy)
 
-    def _stub(self, stub_class: StubFactory) -> Any:  # noqa: ANN401 - a generated stub
+    async def _open(self, stub_class: StubFactory) -> tuple[Any, Metadata]:
+        """Return a stub and the metadata for one call."""
+        if self._target is not None:
+            return await self._gateways.open(self._target, stub_class)
         if not self._started:
             self._started = True
             self._channels.start()
             self._renewal.start()
-        return self._channels.stub(self.endpoint.target, self.endpoint.server_name, stub_class)
+        stub = self._channels.stub(self.endpoint.target, self.endpoint.server_name, stub_class)
+        return stub, clock_metadata(self.clock)
 
     def _before_retry(self, state: RetryCallState) -> None:
         exc = state.outcome.exception() if state.outcome is not None else None

@@ -49,6 +49,7 @@ class Region(Value, frozen=True, kw_only=True):
     state_actor: str = ""
     until_ms: int = 0
     beacon: str = ""
+    gateway: str = ""
     bandwidth: int = 0
     bandwidth_age_ms: int = -1
 

@@ -67,7 +67,7 @@ class Channels:
         self._options = options
         self._credentials = identity.current
         self._export_expiry()
-        self._open: dict[tuple[str, str], _Open] = {}
+        self._open: dict[tuple[str, str, bytes], _Open] = {}
         self._replaced: dict[grpc.aio.Channel, int] = {}
         """When to close each replaced channel, in UTC milliseconds."""
         self._poller: asyncio.Task[None] | None = None
@@ -81,9 +81,11 @@ class Channels:
         """Return the current channel. Call this for each RPC instead of keeping the result."""
         return self._entry(target, server_name).channel
 
-    def stub(self, target: str, server_name: str, stub_class: Callable[..., Stub]) -> Stub:
-        """Return a cached stub, such as `TaskServiceStub`, on the current channel."""
-        entry = self._entry(target, server_name)
+    def stub(
+        self, target: str, server_name: str, stub_class: Callable[..., Stub], trust_pem: bytes = b""
+    ) -> Stub:
+        """Return a cached stub on the current channel. `trust_pem` overrides the trust anchor."""
+        entry = self._entry(target, server_name, trust_pem)
         stub = entry.stubs.get(stub_class)
         if stub is None:
             stub = entry.stubs[stub_class] = stub_class(entry.channel)
@@ -91,7 +93,7 @@ class Channels:
 
     def convert_error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
         """Convert a failed call's error. Report an expired local certificate as such."""
-        exc = error_from_rpc(failure, [target for target, _ in self._open])
+        exc = error_from_rpc(failure, [target for target, *_ in self._open])
         if exc.reason not in (
             Reason.UNREACHABLE,
             Reason.CERTIFICATE_EXPIRED,
@@ -140,15 +142,15 @@ class Channels:
             with suppress(IntertieError):  # the periodic check logs it
                 self.refresh()
 
-    def _entry(self, target: str, server_name: str) -> _Open:
+    def _entry(self, target: str, server_name: str, trust_pem: bytes = b"") -> _Open:
         self._refresh_if_expired()
-        key = (target, server_name)
+        key = (target, server_name, trust_pem)
         entry = self._open.get(key)
         if entry is None:
             channel = open_channel(
                 target,
                 server_name,
-                channel_credentials(self._credentials, server_name),
+                channel_credentials(self._credentials, server_name, trust_pem),
                 self._clock,
                 self._options,
             )

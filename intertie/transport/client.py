@@ -46,7 +46,7 @@ class ClientDefaults(_Interceptor):
         """Add the defaults and make the call."""
         details = client_call_details
         metadata = details.metadata or grpc.aio.Metadata()
-        metadata.add(CLOCK_KEY, str(self._clock.now().utc_ms))
+        metadata[CLOCK_KEY] = str(self._clock.now().utc_ms)
         completed = grpc.aio.ClientCallDetails(
             details.method,
             self._deadline_s if details.timeout is None else details.timeout,

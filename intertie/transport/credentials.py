@@ -4,6 +4,7 @@ A server picks up a rotated certificate at the next handshake. A channel cannot,
 creates new ones.
 """
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import grpc
@@ -20,7 +21,11 @@ _log = logger(__name__)
 
 
 def server_credentials(
-    identity: IdentityDirectory, metrics: "Metrics", *, anonymous: bool = False
+    identity: IdentityDirectory,
+    metrics: "Metrics",
+    *,
+    anonymous: bool = False,
+    client_roots: Callable[[], bytes] = bytes,
 ) -> grpc.ServerCredentials:
     """Return server credentials that reload the certificate when its files change.
 
@@ -28,44 +33,50 @@ def server_credentials(
         identity: The server's identity directory.
         metrics: Counts certificate rotations.
         anonymous: Do not request a client certificate. Used for the join port.
+        client_roots: Returns further trust anchors for client certificates, as PEM.
     """
-    offered = identity.current
+    offered, roots = identity.current, client_roots()
     metrics.gauge(CERTIFICATE_EXPIRY).set(offered.identity.not_after_ms / 1000)
 
     def fetch() -> grpc.ServerCertificateConfiguration | None:
         # gRPC calls this from its own thread at each handshake. None means unchanged.
-        nonlocal offered
+        nonlocal offered, roots
         try:
             identity.refresh()
         except IntertieError as exc:
             metrics.counter(CERTIFICATE_ROTATIONS, "failed").inc()
             _log.warning("failed to reload the certificate", error=str(exc))
-        if identity.current is offered:
+        if identity.current is not offered:
+            metrics.counter(CERTIFICATE_ROTATIONS, "ok").inc()
+        elif client_roots() == roots:
             return None
-        offered = identity.current
-        metrics.counter(CERTIFICATE_ROTATIONS, "ok").inc()
+        offered, roots = identity.current, client_roots()
         metrics.gauge(CERTIFICATE_EXPIRY).set(offered.identity.not_after_ms / 1000)
-        return _configuration(offered, anonymous=anonymous)
+        return _configuration(offered, roots, anonymous=anonymous)
 
     return grpc.dynamic_ssl_server_credentials(
-        _configuration(offered, anonymous=anonymous),
+        _configuration(offered, roots, anonymous=anonymous),
         fetch,  # type: ignore[arg-type]  # the type stubs do not allow None
         require_client_authentication=not anonymous,
     )
 
 
-def channel_credentials(credentials: Credentials, server_name: str = "") -> grpc.ChannelCredentials:
+def channel_credentials(
+    credentials: Credentials, server_name: str = "", trust_pem: bytes = b""
+) -> grpc.ChannelCredentials:
     """Return client credentials for mutual TLS, with exactly one trust anchor.
 
     Args:
         credentials: The client's identity.
         server_name: The name to verify. The scheduler of the client's own region is verified
             against that region's CA, any other server against the federation root.
+        trust_pem: The anchor to use instead. A gateway is verified against its region's CA.
     """
     own = credentials.identity.spiffe_id
     is_own_region = own and own.region and server_name == f"scheduler.{own.trust_domain}"
+    default = credentials.region_trust_pem if is_own_region else credentials.trust_pem
     return grpc.ssl_channel_credentials(
-        root_certificates=credentials.region_trust_pem if is_own_region else credentials.trust_pem,
+        root_certificates=trust_pem or default,
         private_key=credentials.key_pem,
         certificate_chain=credentials.cert_pem,
     )
@@ -77,13 +88,13 @@ def anonymous_credentials(trust_pem: bytes) -> grpc.ChannelCredentials:
 
 
 def _configuration(
-    credentials: Credentials, *, anonymous: bool
+    credentials: Credentials, more_roots: bytes, *, anonymous: bool
 ) -> grpc.ServerCertificateConfiguration:
     chain_pem = credentials.cert_pem
     if anonymous:  # a joining client has only the root's pin, so send the root
         is_region = credentials.identity.region is not None
         chain_pem += credentials.region_trust_pem if is_region else credentials.trust_pem
-    client_roots = credentials.trust_pem + credentials.region_trust_pem
+    client_roots = credentials.trust_pem + credentials.region_trust_pem + more_roots
     return grpc.ssl_server_certificate_configuration(
         [(credentials.key_pem, chain_pem)],
         root_certificates=None if anonymous else client_roots,

@@ -44,6 +44,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "TaskService/ListTaskOutputs": _PEOPLE,
     _FEDERATION + "TaskService/ReadTaskOutput": _PEOPLE,
     _FEDERATION + "TaskService/ReadTaskCheckpoint": _PEOPLE | _SCHEDULER,
+    _FEDERATION + "TaskService/IssueCapability": _PEOPLE | _SCHEDULER,
     _FEDERATION + "BlobService/UploadBlob": _PROJECT,
     _FEDERATION + "BlobService/StatBlobs": _PROJECT | _SCHEDULER,
     _FEDERATION + "BlobService/ReadBlob": _PROJECT | _SCHEDULER,

@@ -7,7 +7,7 @@ the process after starting it.
 
 import errno
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import grpc
@@ -25,6 +25,7 @@ from intertie.ports import Clock, IdSource
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channel import MAX_RESPONSE_BYTES
 from intertie.transport.credentials import server_credentials
+from intertie.transport.layers import Layer
 from intertie.transport.layers.authorization import AuthorizationLayer
 from intertie.transport.layers.chain import Chain, Handler
 from intertie.transport.layers.errors import ErrorMapper
@@ -71,6 +72,7 @@ class Server:
         options: Size limits and timeouts.
         home_region: The region that this server belongs to, or None for the federation.
         trail: The audit trail, if any. The caller starts and stops it.
+        layers: Further checks, which run after authorization.
     """
 
     def __init__(
@@ -85,6 +87,7 @@ class Server:
         options: ServerOptions = ServerOptions(),
         home_region: str | None = None,
         trail: AuditTrail | None = None,
+        layers: Sequence[Layer] = (),
     ) -> None:
         self._identity = identity
         self._metrics = metrics
@@ -100,6 +103,7 @@ class Server:
                 LoggingLayer(),
                 RateLimitLayer(options.limits),
                 self._authorization,
+                *layers,
             ],
             ErrorMapper(ids, metrics, trail),
             self.streams,
@@ -132,17 +136,22 @@ class Server:
         """Return whether a peer has confirmed the wall clock. See `ClockTrust`."""
         return self.clock_trust.is_trusted(self._clock.now())
 
-    def listen(self, address: str, *, anonymous: bool = False) -> int:
+    def listen(
+        self, address: str, *, anonymous: bool = False, client_roots: Callable[[], bytes] = bytes
+    ) -> int:
         """Bind an address and return the port.
 
         Args:
             address: `host:port`. Port 0 picks a free port.
             anonymous: Accept peers without a certificate, for joining.
+            client_roots: Returns further trust anchors for client certificates, as PEM.
 
         Raises:
             IntertieError: PORT_IN_USE, or CONFIG_INVALID for an address that cannot be bound.
         """
-        credentials = server_credentials(self._identity, self._metrics, anonymous=anonymous)
+        credentials = server_credentials(
+            self._identity, self._metrics, anonymous=anonymous, client_roots=client_roots
+        )
         try:
             return self._server.add_secure_port(address, credentials)
         except RuntimeError as exc:

@@ -85,6 +85,7 @@ class ClientDeps:
     rng: random.Random
     on_beacons: Callable[[Beacons], None]
     on_bans: Callable[[BanList], None]
+    on_regions_trust: Callable[[str], None]
 
 
 def jittered_s(backoff_s: float, rng: random.Random) -> float:
@@ -208,6 +209,7 @@ class FederationClient:
             raise error(Reason.VERSION_UNSUPPORTED, f"{self._target} did not send a hello.")
         negotiate(self._target, hello.protocol, hello.protocol)
         self._features = hello.features
+        self._deps.on_regions_trust(hello.regions_trust_pem)
         _log.info("attached to the federation", target=self._target, replica=hello.replica)
         return hello
 

@@ -1,6 +1,7 @@
 """Build the first message of a federation session."""
 
 from intertie.model.federation_session import RESTORES, RegionHello
+from intertie.model.gateway import Gateway
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from regional.adapters.bans import FEATURE as BANS
@@ -13,7 +14,12 @@ FEATURES = ("read_bytes", "run_inventory", "policy", BEACONS, BANS, RESTORES)
 
 
 def region_hello(
-    config: Config, incarnation: str, keys: Keys, beacon: str, commit_loop: CommitLoop
+    config: Config,
+    incarnation: str,
+    keys: Keys,
+    beacon: str,
+    gateway: Gateway | None,
+    commit_loop: CommitLoop,
 ) -> RegionHello:
     """Return the region's hello. `beacon` is the beacon's address, or empty if it is disabled."""
     return RegionHello(
@@ -26,6 +32,7 @@ def region_hello(
         features=FEATURES,
         log_vkey=keys.log.key.vkey,
         beacon=beacon,
+        gateway=gateway,
         high_water=high_water(commit_loop),
         coordinates=config.coordinates,
     )

@@ -10,6 +10,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.rows import REGION
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RegionHello
+from intertie.model.gateway import Gateway
 from intertie.model.states import RegionState
 from intertie.model.tags import suggestion
 from intertie.values import Value, changed
@@ -26,6 +27,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
         resynced_generation: The newest store generation in which it has completed a resync.
         admitted_generation: The store generation in which it was admitted.
         restricted_by: The administrator whose cordon or drain is in force, if any.
+        gateway: The gateway that it last advertised. It stays usable while the session is down.
     """
 
     id: str
@@ -43,6 +45,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     resynced_generation: int = 1
     admitted_generation: int = 1
     restricted_by: str = ""
+    gateway: Gateway | None = None
 
 
 RegionWatcher = Callable[[RegionRecord | None, RegionRecord], None]
@@ -140,6 +143,7 @@ def record_after_hello(
         software=hello.software,
         log_vkeys=keys,
         seen_ms=now_ms,
+        gateway=hello.gateway,
     )
 
 

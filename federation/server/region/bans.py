@@ -1,15 +1,15 @@
 """Send the federation's ban list to regions, which have no access to etcd.
 
-A region receives only the banned identities of its own trust domain. It receives all banned serial
-numbers, because a serial number does not identify its region. Each message replaces the region's
-list, so nothing is sent until the complete list is loaded.
+A region receives the banned identities of its own trust domain, or all of them if it has a gateway.
+It receives all banned serial numbers, because a serial number does not identify its region. Each
+message replaces the region's list, so nothing is sent until the complete list is loaded.
 """
 
 from collections.abc import Callable
 
 from federation.server.region.sessions import RegionSession, RegionSessions
 from federation.server.region.validation import BANS
-from intertie.model.federation_session import BanList
+from intertie.model.federation_session import BanList, RegionHello
 from intertie.pki.bans import Bans
 from intertie.pki.spiffe import region_trust_domain
 
@@ -40,12 +40,14 @@ class BanPublisher:
     def send(self, session: RegionSession) -> None:
         """Send the current list to one region, if it supports bans."""
         if BANS in session.hello.features and self._is_loaded():
-            session.send(self._list_for(session.hello.region))
+            session.send(self._list_for(session.hello))
 
-    def _list_for(self, region: str) -> BanList:
-        own = f"spiffe://{region_trust_domain(region, self._trust_domain)}/"
+    def _list_for(self, hello: RegionHello) -> BanList:
+        own = f"spiffe://{region_trust_domain(hello.region, self._trust_domain)}/"
         return BanList(
-            ids=tuple(sorted(id_ for id_ in self._bans.ids if id_.startswith(own))),
+            ids=tuple(
+                sorted(id_ for id_ in self._bans.ids if hello.gateway or id_.startswith(own))
+            ),
             serials=tuple(sorted(self._bans.serials)),
         )
 

@@ -159,4 +159,6 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
         fill_timestamp(seen_ms, message.seen_time)
         if record.until_ms:
             fill_timestamp(record.until_ms, message.until_time)
+        if record.gateway is not None:
+            message.gateway = record.gateway.address
         return message

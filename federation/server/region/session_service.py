@@ -62,6 +62,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         bans: Sends the ban list to each new session.
         idle_timeout_s: Time without messages after which a session is closed.
         grant_key: Verifies the grants that regions return during a resync.
+        regions_trust_pem: Returns the root that certifies all regions.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         bans: BanPublisher,
         idle_timeout_s: float,
         grant_key: StatementKey,
+        regions_trust_pem: Callable[[], bytes],
     ) -> None:
         self._commit_loop = commit_loop
         self._sessions = sessions
@@ -90,6 +92,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         self._bans = bans
         self._idle_timeout_s = idle_timeout_s
         self._grant_key = grant_key
+        self._regions_trust_pem = regions_trust_pem
 
     async def Attach(
         self, request_iterator: AsyncIterator[pb.AttachRequest], context: Context
@@ -149,6 +152,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             protocol=protocol,
             generation=self._generation,
             features=tuple(feature for feature in FEATURES if feature in hello.features),
+            regions_trust_pem=self._regions_trust_pem().decode() if hello.gateway else "",
         )
 
     def _handle_batch(

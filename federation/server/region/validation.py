@@ -44,6 +44,7 @@ FEATURES = ("read_bytes", "run_inventory", POLICY, BEACONS, BANS, RESTORES)
 """Optional protocol features that this version supports."""
 
 MAX_INCARNATION = 64
+MAX_TRUST_PEM = 16_384
 MAX_CLASSES = 1_000
 MAX_BLOCK = 1_024
 """Maximum devices per block. The router keeps a column for every block size that it has seen."""
@@ -80,6 +81,11 @@ def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
     Jurisdiction.parse(hello.jurisdiction, "hello.jurisdiction")
     if hello.beacon and not _is_address(hello.beacon):
         raise invalid("hello.beacon", f"{hello.beacon[:80]!r} is not host:port")
+    if (gateway := hello.gateway) is not None:
+        if not _is_address(gateway.address):
+            raise invalid("hello.gateway.address", f"{gateway.address[:80]!r} is not host:port")
+        if not 0 < len(gateway.trust_pem) <= MAX_TRUST_PEM:
+            raise invalid("hello.gateway.trust_pem", f"must have 1 to {MAX_TRUST_PEM} characters")
     if hello.coordinates and parse_position(hello.coordinates) is None:
         problem = f"{hello.coordinates[:60]!r} is not latitude,longitude"
         raise invalid("hello.coordinates", problem)

@@ -12,6 +12,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
+from intertie.pki.spiffe import Role
 from intertie.ports import Clock, Row
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import commit_unconfirmed_error
@@ -47,6 +48,20 @@ class TaskReader:
             # The task may have ended, or been retried, between the two reads.
             task = self._with_spec(decode_task(body)) if body is not None else self._live(name.id)
         if task is None or task.project != name.project:
+            raise not_found(name)
+        return task
+
+    async def get_for(self, name: TaskName, caller: Identity, consumer: str = "") -> Task:
+        """Return a task whose data the caller wants to read. Raises NOT_FOUND.
+
+        A region may read a task that it runs, or a task that one of its tasks (`consumer`) takes
+        as input.
+        """
+        task = await self.get(name)
+        if caller.role is not Role.SCHEDULER:
+            return task
+        running = await self.get(TaskName.parse(consumer, "consumer")) if consumer else task
+        if running.is_final or caller.region not in running.regions or running.id != task.id:
             raise not_found(name)
         return task
 

@@ -6,6 +6,7 @@ from federation.domain.events import PlanTask
 from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks.admission import unknown_region_warnings
 from federation.server.policy.ingress import Ingress
+from federation.server.task.capabilities import Capabilities
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.files import FileReader
 from federation.server.task.lists import TaskLister
@@ -13,7 +14,7 @@ from federation.server.task.reader import TaskReader, parse_project
 from federation.server.task.recovery import ManualRecovery
 from federation.server.task.submit import Submissions, check_spec_project
 from federation.server.task.watch import TaskWatcher
-from intertie.api.federation.v1 import task_pb2
+from intertie.api.federation.v1 import gateway_pb2, task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1 import task_service_pb2_grpc as pb_grpc
 from intertie.errors import IntertieError, Reason, invalid
@@ -49,6 +50,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         ingress: Ingress,
         recovery: ManualRecovery,
         checkpoints: Checkpoints,
+        capabilities: Capabilities,
         lists: TaskLister,
         watches: TaskWatcher,
         file_reader: FileReader,
@@ -61,6 +63,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self._ingress = ingress
         self._recovery = recovery
         self._checkpoints = checkpoints
+        self._capabilities = capabilities
         self._lists = lists
         self._watches = watches
         self._file_reader = file_reader
@@ -184,6 +187,11 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self, request: pb.ReadTaskCheckpointRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskCheckpointResponse]:
         return self._checkpoints.read(request)
+
+    async def IssueCapability(
+        self, request: pb.IssueCapabilityRequest, context: Context
+    ) -> gateway_pb2.GatewayAccess:
+        return await self._capabilities.issue(request, caller())
 
 
 def what_if_from_pb(message: pb.WhatIf) -> WhatIf:

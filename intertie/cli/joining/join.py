@@ -57,6 +57,14 @@ JoinListen = Annotated[
         "--join-listen", metavar="HOST:PORT", help="The region's listen address for joining nodes."
     ),
 ]
+GatewayListen = Annotated[
+    str,
+    typer.Option(
+        "--gateway-listen",
+        metavar="HOST:PORT",
+        help="Open a gateway for users and other regions, advertised under the first --host.",
+    ),
+]
 NodeId = Annotated[str, typer.Option("--node", help="Node ID. Default: this host's name.")]
 
 
@@ -70,6 +78,7 @@ def join(
     hosts: Hosts = None,
     listen: Listen = "0.0.0.0:7171",
     join_listen: JoinListen = "0.0.0.0:7172",
+    gateway_listen: GatewayListen = "",
     node: NodeId = "",
     context: Annotated[str, typer.Option("--context", help="Name of the new context.")] = "",
     no_wait: Annotated[
@@ -115,6 +124,7 @@ def join(
                     hosts=host_names,
                     listen=listen,
                     join_listen=join_listen,
+                    gateway_listen=gateway_listen,
                     wait=not no_wait,
                 )
                 await join_region(joiner, plan, print_lines, print_notice)
@@ -128,7 +138,7 @@ def _check_options(ctx: typer.Context, purpose: Purpose) -> None:
     why = f"with a token for the role {purpose}"
     if purpose is not Purpose.REGION:
         options = ("--jurisdiction", "--host", "--listen", "--join-listen", "--no-wait")
-        reject_options(ctx, *options, why=why)
+        reject_options(ctx, *options, "--gateway-listen", why=why)
     if purpose is not Purpose.NODE:
         reject_options(ctx, "--node", why=why)
     if purpose in (Purpose.REGION, Purpose.NODE):

@@ -99,6 +99,7 @@ REGIONS: View[Region] = View(
         Column("BY", lambda region: region.state_actor, wide=True),
         Column("RUNS", _if_reachable(_queue), wide=True),
         Column("KINDS", _kinds, wide=True),
+        Column("GATEWAY", lambda region: region.gateway, wide=True),
         Column("BANDWIDTH", _bandwidth, wide=True),
         Column("SOFTWARE", lambda region: region.software, wide=True),
     ),

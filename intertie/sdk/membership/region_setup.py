@@ -48,6 +48,7 @@ class RegionSettings:
     join_listen: str
     wait: bool
     contexts: Path | None = None
+    gateway_listen: str = ""
 
     def advertised(self, listen: str) -> str:
         """Return the address at which other hosts reach the given listen address."""
@@ -221,7 +222,7 @@ def _write_context(plan: RegionSettings, region: str, access: FederationAccess) 
 
 
 def _config(plan: RegionSettings, region: str, access: FederationAccess) -> dict[str, object]:
-    base = plan.directory.absolute()
+    base, gateway = plan.directory.absolute(), plan.gateway_listen
     return {
         "region": region,
         "jurisdiction": plan.jurisdiction,
@@ -234,6 +235,7 @@ def _config(plan: RegionSettings, region: str, access: FederationAccess) -> dict
             "grant_keys": list(access.grant_keys),
             "witnesses": list(access.witnesses),
         },
+        "gateway": {"listen": gateway, "advertise": gateway and plan.advertised(gateway)},
         "enrollment": {
             "ca_dir": str(base / "ca"),
             "listen": plan.join_listen,

@@ -24,6 +24,7 @@ _sym_db = _symbol_database.Default()
 
 from intertie.api.federation.v1 import failure_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2
 from intertie.api.federation.v1 import files_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_files__pb2
+from intertie.api.federation.v1 import gateway_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2
 from intertie.api.federation.v1 import pool_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_pool__pb2
 from intertie.api.federation.v1 import states_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_states__pb2
 from intertie.api.federation.v1 import task_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__pb2
@@ -31,7 +32,7 @@ from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_fed
 from intertie.api.federation.v1 import token_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_token__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(intertie/api/federation/v1/session.proto\x12\x1aintertie.api.federation.v1\x1a(intertie/api/federation/v1/failure.proto\x1a&intertie/api/federation/v1/files.proto\x1a%intertie/api/federation/v1/pool.proto\x1a\'intertie/api/federation/v1/states.proto\x1a%intertie/api/federation/v1/task.proto\x1a*intertie/api/federation/v1/task_spec.proto\x1a&intertie/api/federation/v1/token.proto\"\x81\x06\n\rRegionMessage\x12\x38\n\x05hello\x18\x01 \x01(\x0b\x32\'.intertie.api.federation.v1.RegionHelloH\x00\x12=\n\x0blease_renew\x18\x02 \x01(\x0b\x32&.intertie.api.federation.v1.LeaseRenewH\x00\x12\x36\n\x07summary\x18\x03 \x01(\x0b\x32#.intertie.api.federation.v1.SummaryH\x00\x12\x32\n\x05offer\x18\x04 \x01(\x0b\x32!.intertie.api.federation.v1.OfferH\x00\x12;\n\nassign_ack\x18\x05 \x01(\x0b\x32%.intertie.api.federation.v1.AssignAckH\x00\x12;\n\nrun_update\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.RunUpdateH\x00\x12\x41\n\rrun_inventory\x18\x07 \x01(\x0b\x32(.intertie.api.federation.v1.RunInventoryH\x00\x12;\n\nbyte_chunk\x18\x08 \x01(\x0b\x32%.intertie.api.federation.v1.ByteChunkH\x00\x12;\n\nrtt_report\x18\t \x01(\x0b\x32%.intertie.api.federation.v1.RttReportH\x00\x12G\n\x10\x62\x61ndwidth_report\x18\n \x01(\x0b\x32+.intertie.api.federation.v1.BandwidthReportH\x00\x12=\n\x0bresync_page\x18\x0b \x01(\x0b\x32&.intertie.api.federation.v1.ResyncPageH\x00\x12\x41\n\rgrant_request\x18\x0c \x01(\x0b\x32(.intertie.api.federation.v1.GrantRequestH\x00\x42\t\n\x07message\"\xd4\x07\n\x11\x46\x65\x64\x65rationMessage\x12<\n\x05hello\x18\x01 \x01(\x0b\x32+.intertie.api.federation.v1.FederationHelloH\x00\x12=\n\x0blease_grant\x18\x02 \x01(\x0b\x32&.intertie.api.federation.v1.LeaseGrantH\x00\x12\x41\n\roffer_request\x18\x03 \x01(\x0b\x32(.intertie.api.federation.v1.OfferRequestH\x00\x12\x41\n\roffer_release\x18\x04 \x01(\x0b\x32(.intertie.api.federation.v1.OfferReleaseH\x00\x12\x34\n\x06\x61ssign\x18\x05 \x01(\x0b\x32\".intertie.api.federation.v1.AssignH\x00\x12;\n\ncancel_run\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.CancelRunH\x00\x12;\n\nrun_closed\x18\x07 \x01(\x0b\x32%.intertie.api.federation.v1.RunClosedH\x00\x12I\n\x11inventory_request\x18\x08 \x01(\x0b\x32,.intertie.api.federation.v1.InventoryRequestH\x00\x12;\n\nread_bytes\x18\t \x01(\x0b\x32%.intertie.api.federation.v1.ReadBytesH\x00\x12\x41\n\rpolicy_update\x18\n \x01(\x0b\x32(.intertie.api.federation.v1.PolicyUpdateH\x00\x12\x36\n\x07\x62\x65\x61\x63ons\x18\x0b \x01(\x0b\x32#.intertie.api.federation.v1.BeaconsH\x00\x12\x37\n\x08\x62\x61n_list\x18\x0c \x01(\x0b\x32#.intertie.api.federation.v1.BanListH\x00\x12\x43\n\x0eresync_request\x18\r \x01(\x0b\x32).intertie.api.federation.v1.ResyncRequestH\x00\x12=\n\x0bresync_done\x18\x0e \x01(\x0b\x32&.intertie.api.federation.v1.ResyncDoneH\x00\x12\x41\n\rgrant_renewal\x18\x0f \x01(\x0b\x32(.intertie.api.federation.v1.GrantRenewalH\x00\x42\t\n\x07message\"\x8a\x02\n\x0bRegionHello\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\t\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\x12\x10\n\x08software\x18\x04 \x01(\t\x12\x14\n\x0cprotocol_min\x18\x05 \x01(\x05\x12\x14\n\x0cprotocol_max\x18\x06 \x01(\x05\x12\x10\n\x08\x66\x65\x61tures\x18\x07 \x03(\t\x12\x10\n\x08log_vkey\x18\x08 \x01(\t\x12\x0e\n\x06\x62\x65\x61\x63on\x18\t \x01(\t\x12\x39\n\nhigh_water\x18\n \x01(\x0b\x32%.intertie.api.federation.v1.HighWater\x12\x13\n\x0b\x63oordinates\x18\x0b \x01(\t\"?\n\tHighWater\x12\x12\n\ngeneration\x18\x01 \x01(\x03\x12\x0f\n\x07mark_ms\x18\x02 \x01(\x03\x12\r\n\x05proof\x18\x03 \x01(\t\"\x19\n\nLeaseRenew\x12\x0b\n\x03seq\x18\x01 \x01(\x03\"\x97\x01\n\x05Offer\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05units\x18\x02 \x01(\x05\x12\x11\n\tunits_now\x18\x03 \x01(\x05\x12\x18\n\x10\x65xpected_wait_ms\x18\x04 \x01(\x03\x12\x0f\n\x07hold_ms\x18\x05 \x01(\x03\x12\x13\n\x0bincarnation\x18\x06 \x01(\t\x12\x0f\n\x07variant\x18\x07 \x01(\x05\x12\x0f\n\x07refusal\x18\x08 \x01(\t\"~\n\tAssignAck\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x03 \x01(\x08\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x0f\n\x07message\x18\x05 \x01(\t\"\xfb\x06\n\tRunUpdate\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x33\n\x05state\x18\x04 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x34\n\x07outcome\x18\x05 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12\x0c\n\x04node\x18\x06 \x01(\t\x12\x12\n\nplacements\x18\x07 \x01(\x05\x12\x12\n\nstarted_ms\x18\x08 \x01(\x03\x12\x10\n\x08\x65nded_ms\x18\t \x01(\x03\x12\x16\n\texit_code\x18\n \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06signal\x18\x0b \x01(\x05\x12?\n\rfailure_class\x18\x0c \x01(\x0e\x32(.intertie.api.federation.v1.FailureClass\x12\r\n\x05\x63\x61use\x18\r \x01(\t\x12\x0f\n\x07message\x18\x0e \x01(\t\x12\x11\n\tuseful_ms\x18\x0f \x01(\x03\x12\x0f\n\x07lost_ms\x18\x10 \x01(\x03\x12\x14\n\x0creclaimed_ms\x18\x11 \x01(\x03\x12\x14\n\x0cresumed_step\x18\x12 \x01(\x03\x12=\n\ncheckpoint\x18\x13 \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x37\n\x07outputs\x18\x14 \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x34\n\x04logs\x18\x15 \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x10\n\x08\x65xcluded\x18\x16 \x03(\t\x12\x35\n\x08\x66\x61ilures\x18\x17 \x03(\x0b\x32#.intertie.api.federation.v1.Failure\x12<\n\x0b\x61ttestation\x18\x18 \x01(\x0b\x32\'.intertie.api.federation.v1.Attestation\x12.\n\x04wait\x18\x19 \x01(\x0b\x32 .intertie.api.federation.v1.Wait\x12\r\n\x05nodes\x18\x1a \x03(\t\x12\x0e\n\x06run_ms\x18\x1b \x01(\x03\x42\x0c\n\n_exit_code\"\x97\x01\n\x0eInventoryEntry\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x33\n\x05state\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x10\n\x08revision\x18\x04 \x01(\x03\"w\n\x0cRunInventory\x12\n\n\x02id\x18\x01 \x01(\x03\x12;\n\x07\x65ntries\x18\x02 \x03(\x0b\x32*.intertie.api.federation.v1.InventoryEntry\x12\x0c\n\x04last\x18\x03 \x01(\x08\x12\x10\n\x08restored\x18\x04 \x01(\x08\"\x7f\n\tByteChunk\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x13\n\x0bnext_offset\x18\x04 \x01(\x03\x12\r\n\x05\x66inal\x18\x05 \x01(\x08\x12\r\n\x05\x65rror\x18\x06 \x01(\t\x12\x15\n\rerror_message\x18\x07 \x01(\t\"\x81\x01\n\x0f\x46\x65\x64\x65rationHello\x12\x0f\n\x07replica\x18\x01 \x01(\t\x12\x10\n\x08software\x18\x02 \x01(\t\x12\x10\n\x08protocol\x18\x03 \x01(\x05\x12\x12\n\ngeneration\x18\x04 \x01(\x03\x12\x10\n\x08\x66\x65\x61tures\x18\x05 \x03(\t\x12\x13\n\x0bshard_epoch\x18\x06 \x01(\x03\"~\n\nLeaseGrant\x12\x0b\n\x03seq\x18\x01 \x01(\x03\x12\x10\n\x08lease_ms\x18\x02 \x01(\x03\x12\x39\n\nhigh_water\x18\x03 \x01(\x0b\x32%.intertie.api.federation.v1.HighWater\x12\x16\n\x0emin_generation\x18\x04 \x01(\x03\"\xef\x01\n\x0cOfferRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x46\n\x11resource_requests\x18\x02 \x03(\x0b\x32+.intertie.api.federation.v1.ResourceRequest\x12\r\n\x05\x63ount\x18\x03 \x01(\x05\x12\x0f\n\x07hold_ms\x18\x04 \x01(\x03\x12\x0e\n\x06within\x18\x05 \x03(\t\x12\x12\n\nnot_within\x18\x06 \x03(\t\x12\x10\n\x08\x65xcluded\x18\x07 \x03(\t\x12\x35\n\x05queue\x18\xb4\x01 \x01(\x0b\x32%.intertie.api.federation.v1.QueueInfo\"\xb0\x01\n\tQueueInfo\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12\x36\n\x08priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12\x13\n\x0b\x61ttained_ms\x18\x04 \x01(\x03\x12\x11\n\twaited_ms\x18\x05 \x01(\x03\x12\x15\n\x08slack_ms\x18\x06 \x01(\x03H\x00\x88\x01\x01\x42\x0b\n\t_slack_ms\"\x1a\n\x0cOfferRelease\x12\n\n\x02id\x18\x01 \x01(\t\"\xd9\x04\n\nAssignment\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\r\n\x05shard\x18\x03 \x01(\x05\x12\x13\n\x0bshard_epoch\x18\x04 \x01(\x03\x12\r\n\x05offer\x18\x05 \x01(\t\x12\x0f\n\x07variant\x18\x06 \x01(\x05\x12\x15\n\rlocal_retries\x18\x07 \x01(\x05\x12\x15\n\rattempts_left\x18\x08 \x01(\x05\x12\r\n\x05index\x18\t \x01(\x05\x12\x0c\n\x04spec\x18\n \x01(\x0c\x12\x11\n\tprincipal\x18\x0b \x01(\t\x12\r\n\x05payer\x18\x0c \x01(\t\x12\x10\n\x08\x65xcluded\x18\r \x03(\t\x12=\n\ncheckpoint\x18\x0e \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x42\n\x06places\x18\x0f \x03(\x0b\x32\x32.intertie.api.federation.v1.Assignment.PlacesEntry\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x10 \x01(\x03\x12:\n\tlast_seen\x18\x11 \x01(\x0b\x32\'.intertie.api.federation.v1.LastSeenRun\x12\x0e\n\x06relays\x18\x19 \x03(\t\x12\x35\n\x05queue\x18\xb4\x01 \x01(\x0b\x32%.intertie.api.federation.v1.QueueInfo\x1a-\n\x0bPlacesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x89\x01\n\x06\x41ssign\x12:\n\nassignment\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.Assignment\x12\r\n\x05grant\x18\x02 \x01(\x0c\x12\x13\n\x0bgrant_index\x18\x03 \x01(\x05\x12\r\n\x05proof\x18\x04 \x03(\x0c\x12\x10\n\x08\x65nvelope\x18\x05 \x01(\x0c\"\x92\x01\n\tCancelRun\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nsuperseded\x18\x04 \x01(\x08\x12\r\n\x05\x65vict\x18\x05 \x01(\x08\x12\x12\n\tif_queued\x18\xb4\x01 \x01(\x08\"K\n\tRunClosed\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\"\x1e\n\x10InventoryRequest\x12\n\n\x02id\x18\x01 \x01(\x03\"\xc6\x01\n\tReadBytes\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x0b\n\x03run\x18\x03 \x01(\x05\x12\x0c\n\x04rank\x18\x04 \x01(\x05\x12\x0e\n\x06stream\x18\x05 \x01(\t\x12\x0c\n\x04path\x18\x06 \x01(\t\x12\x0e\n\x06offset\x18\x07 \x01(\x03\x12\r\n\x05limit\x18\x08 \x01(\x05\x12\x0f\n\x07wait_ms\x18\t \x01(\x03\x12\r\n\x05relay\x18\n \x01(\t\x12\x0e\n\x06reader\x18\x0b \x01(\t\x12\x17\n\x0f\x63heckpoint_blob\x18\x0c \x01(\t\">\n\x0cPolicyUpdate\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\"G\n\tRttReport\x12:\n\x0bround_trips\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.RoundTrip\"j\n\tRoundTrip\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0e\n\x06p50_us\x18\x02 \x01(\x03\x12\x0e\n\x06p95_us\x18\x03 \x01(\x03\x12\x0f\n\x07samples\x18\x04 \x01(\x05\x12\x0c\n\x04lost\x18\x05 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x06 \x01(\x03\"I\n\x0f\x42\x61ndwidthReport\x12\x13\n\x0b\x62ytes_per_s\x18\x01 \x01(\x03\x12\x11\n\ttransfers\x18\x02 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x03 \x01(\x03\">\n\x07\x42\x65\x61\x63ons\x12\x33\n\x07\x62\x65\x61\x63ons\x18\x01 \x03(\x0b\x32\".intertie.api.federation.v1.Beacon\")\n\x06\x42\x65\x61\x63on\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\'\n\x07\x42\x61nList\x12\x0b\n\x03ids\x18\x01 \x03(\t\x12\x0f\n\x07serials\x18\x02 \x03(\t\"r\n\x0bLastSeenRun\x12\x30\n\x05token\x18\x01 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x02 \x01(\x08\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\x10\n\x08since_ms\x18\x04 \x01(\x03\"\"\n\nResyncDone\x12\x14\n\x0cinventory_id\x18\x01 \x01(\x03\"\x1d\n\rResyncRequest\x12\x0c\n\x04page\x18\x01 \x01(\t\"]\n\nResyncPage\x12\x0c\n\x04page\x18\x01 \x01(\t\x12\x33\n\x04runs\x18\x02 \x03(\x0b\x32%.intertie.api.federation.v1.ResyncRun\x12\x0c\n\x04next\x18\x03 \x01(\t\"\x98\x01\n\tResyncRun\x12\x35\n\x06update\x18\x01 \x01(\x0b\x32%.intertie.api.federation.v1.RunUpdate\x12\x0f\n\x07variant\x18\x02 \x01(\x05\x12\r\n\x05grant\x18\x03 \x01(\x0c\x12\x13\n\x0bgrant_index\x18\x04 \x01(\x05\x12\r\n\x05proof\x18\x05 \x03(\x0c\x12\x10\n\x08\x65nvelope\x18\x06 \x01(\x0c\"a\n\x0cGrantRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x11\n\tneeded_ms\x18\x03 \x01(\x03\"a\n\x0cGrantRenewal\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x11\n\tbudget_ms\x18\x03 \x01(\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(intertie/api/federation/v1/session.proto\x12\x1aintertie.api.federation.v1\x1a(intertie/api/federation/v1/failure.proto\x1a&intertie/api/federation/v1/files.proto\x1a(intertie/api/federation/v1/gateway.proto\x1a%intertie/api/federation/v1/pool.proto\x1a\'intertie/api/federation/v1/states.proto\x1a%intertie/api/federation/v1/task.proto\x1a*intertie/api/federation/v1/task_spec.proto\x1a&intertie/api/federation/v1/token.proto\"\x81\x06\n\rRegionMessage\x12\x38\n\x05hello\x18\x01 \x01(\x0b\x32\'.intertie.api.federation.v1.RegionHelloH\x00\x12=\n\x0blease_renew\x18\x02 \x01(\x0b\x32&.intertie.api.federation.v1.LeaseRenewH\x00\x12\x36\n\x07summary\x18\x03 \x01(\x0b\x32#.intertie.api.federation.v1.SummaryH\x00\x12\x32\n\x05offer\x18\x04 \x01(\x0b\x32!.intertie.api.federation.v1.OfferH\x00\x12;\n\nassign_ack\x18\x05 \x01(\x0b\x32%.intertie.api.federation.v1.AssignAckH\x00\x12;\n\nrun_update\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.RunUpdateH\x00\x12\x41\n\rrun_inventory\x18\x07 \x01(\x0b\x32(.intertie.api.federation.v1.RunInventoryH\x00\x12;\n\nbyte_chunk\x18\x08 \x01(\x0b\x32%.intertie.api.federation.v1.ByteChunkH\x00\x12;\n\nrtt_report\x18\t \x01(\x0b\x32%.intertie.api.federation.v1.RttReportH\x00\x12G\n\x10\x62\x61ndwidth_report\x18\n \x01(\x0b\x32+.intertie.api.federation.v1.BandwidthReportH\x00\x12=\n\x0bresync_page\x18\x0b \x01(\x0b\x32&.intertie.api.federation.v1.ResyncPageH\x00\x12\x41\n\rgrant_request\x18\x0c \x01(\x0b\x32(.intertie.api.federation.v1.GrantRequestH\x00\x42\t\n\x07message\"\xd4\x07\n\x11\x46\x65\x64\x65rationMessage\x12<\n\x05hello\x18\x01 \x01(\x0b\x32+.intertie.api.federation.v1.FederationHelloH\x00\x12=\n\x0blease_grant\x18\x02 \x01(\x0b\x32&.intertie.api.federation.v1.LeaseGrantH\x00\x12\x41\n\roffer_request\x18\x03 \x01(\x0b\x32(.intertie.api.federation.v1.OfferRequestH\x00\x12\x41\n\roffer_release\x18\x04 \x01(\x0b\x32(.intertie.api.federation.v1.OfferReleaseH\x00\x12\x34\n\x06\x61ssign\x18\x05 \x01(\x0b\x32\".intertie.api.federation.v1.AssignH\x00\x12;\n\ncancel_run\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.CancelRunH\x00\x12;\n\nrun_closed\x18\x07 \x01(\x0b\x32%.intertie.api.federation.v1.RunClosedH\x00\x12I\n\x11inventory_request\x18\x08 \x01(\x0b\x32,.intertie.api.federation.v1.InventoryRequestH\x00\x12;\n\nread_bytes\x18\t \x01(\x0b\x32%.intertie.api.federation.v1.ReadBytesH\x00\x12\x41\n\rpolicy_update\x18\n \x01(\x0b\x32(.intertie.api.federation.v1.PolicyUpdateH\x00\x12\x36\n\x07\x62\x65\x61\x63ons\x18\x0b \x01(\x0b\x32#.intertie.api.federation.v1.BeaconsH\x00\x12\x37\n\x08\x62\x61n_list\x18\x0c \x01(\x0b\x32#.intertie.api.federation.v1.BanListH\x00\x12\x43\n\x0eresync_request\x18\r \x01(\x0b\x32).intertie.api.federation.v1.ResyncRequestH\x00\x12=\n\x0bresync_done\x18\x0e \x01(\x0b\x32&.intertie.api.federation.v1.ResyncDoneH\x00\x12\x41\n\rgrant_renewal\x18\x0f \x01(\x0b\x32(.intertie.api.federation.v1.GrantRenewalH\x00\x42\t\n\x07message\"\xc1\x02\n\x0bRegionHello\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\t\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\x12\x10\n\x08software\x18\x04 \x01(\t\x12\x14\n\x0cprotocol_min\x18\x05 \x01(\x05\x12\x14\n\x0cprotocol_max\x18\x06 \x01(\x05\x12\x10\n\x08\x66\x65\x61tures\x18\x07 \x03(\t\x12\x10\n\x08log_vkey\x18\x08 \x01(\t\x12\x0e\n\x06\x62\x65\x61\x63on\x18\t \x01(\t\x12\x39\n\nhigh_water\x18\n \x01(\x0b\x32%.intertie.api.federation.v1.HighWater\x12\x13\n\x0b\x63oordinates\x18\x0b \x01(\t\x12\x35\n\x07gateway\x18\x82\x01 \x01(\x0b\x32#.intertie.api.federation.v1.Gateway\"?\n\tHighWater\x12\x12\n\ngeneration\x18\x01 \x01(\x03\x12\x0f\n\x07mark_ms\x18\x02 \x01(\x03\x12\r\n\x05proof\x18\x03 \x01(\t\"\x19\n\nLeaseRenew\x12\x0b\n\x03seq\x18\x01 \x01(\x03\"\x97\x01\n\x05Offer\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05units\x18\x02 \x01(\x05\x12\x11\n\tunits_now\x18\x03 \x01(\x05\x12\x18\n\x10\x65xpected_wait_ms\x18\x04 \x01(\x03\x12\x0f\n\x07hold_ms\x18\x05 \x01(\x03\x12\x13\n\x0bincarnation\x18\x06 \x01(\t\x12\x0f\n\x07variant\x18\x07 \x01(\x05\x12\x0f\n\x07refusal\x18\x08 \x01(\t\"~\n\tAssignAck\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x03 \x01(\x08\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x0f\n\x07message\x18\x05 \x01(\t\"\xfb\x06\n\tRunUpdate\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x33\n\x05state\x18\x04 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x34\n\x07outcome\x18\x05 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12\x0c\n\x04node\x18\x06 \x01(\t\x12\x12\n\nplacements\x18\x07 \x01(\x05\x12\x12\n\nstarted_ms\x18\x08 \x01(\x03\x12\x10\n\x08\x65nded_ms\x18\t \x01(\x03\x12\x16\n\texit_code\x18\n \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06signal\x18\x0b \x01(\x05\x12?\n\rfailure_class\x18\x0c \x01(\x0e\x32(.intertie.api.federation.v1.FailureClass\x12\r\n\x05\x63\x61use\x18\r \x01(\t\x12\x0f\n\x07message\x18\x0e \x01(\t\x12\x11\n\tuseful_ms\x18\x0f \x01(\x03\x12\x0f\n\x07lost_ms\x18\x10 \x01(\x03\x12\x14\n\x0creclaimed_ms\x18\x11 \x01(\x03\x12\x14\n\x0cresumed_step\x18\x12 \x01(\x03\x12=\n\ncheckpoint\x18\x13 \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x37\n\x07outputs\x18\x14 \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x34\n\x04logs\x18\x15 \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x10\n\x08\x65xcluded\x18\x16 \x03(\t\x12\x35\n\x08\x66\x61ilures\x18\x17 \x03(\x0b\x32#.intertie.api.federation.v1.Failure\x12<\n\x0b\x61ttestation\x18\x18 \x01(\x0b\x32\'.intertie.api.federation.v1.Attestation\x12.\n\x04wait\x18\x19 \x01(\x0b\x32 .intertie.api.federation.v1.Wait\x12\r\n\x05nodes\x18\x1a \x03(\t\x12\x0e\n\x06run_ms\x18\x1b \x01(\x03\x42\x0c\n\n_exit_code\"\x97\x01\n\x0eInventoryEntry\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x33\n\x05state\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x10\n\x08revision\x18\x04 \x01(\x03\"w\n\x0cRunInventory\x12\n\n\x02id\x18\x01 \x01(\x03\x12;\n\x07\x65ntries\x18\x02 \x03(\x0b\x32*.intertie.api.federation.v1.InventoryEntry\x12\x0c\n\x04last\x18\x03 \x01(\x08\x12\x10\n\x08restored\x18\x04 \x01(\x08\"\x7f\n\tByteChunk\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x13\n\x0bnext_offset\x18\x04 \x01(\x03\x12\r\n\x05\x66inal\x18\x05 \x01(\x08\x12\r\n\x05\x65rror\x18\x06 \x01(\t\x12\x15\n\rerror_message\x18\x07 \x01(\t\"\x9d\x01\n\x0f\x46\x65\x64\x65rationHello\x12\x0f\n\x07replica\x18\x01 \x01(\t\x12\x10\n\x08software\x18\x02 \x01(\t\x12\x10\n\x08protocol\x18\x03 \x01(\x05\x12\x12\n\ngeneration\x18\x04 \x01(\x03\x12\x10\n\x08\x66\x65\x61tures\x18\x05 \x03(\t\x12\x13\n\x0bshard_epoch\x18\x06 \x01(\x03\x12\x1a\n\x11regions_trust_pem\x18\x82\x01 \x01(\t\"~\n\nLeaseGrant\x12\x0b\n\x03seq\x18\x01 \x01(\x03\x12\x10\n\x08lease_ms\x18\x02 \x01(\x03\x12\x39\n\nhigh_water\x18\x03 \x01(\x0b\x32%.intertie.api.federation.v1.HighWater\x12\x16\n\x0emin_generation\x18\x04 \x01(\x03\"\xef\x01\n\x0cOfferRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x46\n\x11resource_requests\x18\x02 \x03(\x0b\x32+.intertie.api.federation.v1.ResourceRequest\x12\r\n\x05\x63ount\x18\x03 \x01(\x05\x12\x0f\n\x07hold_ms\x18\x04 \x01(\x03\x12\x0e\n\x06within\x18\x05 \x03(\t\x12\x12\n\nnot_within\x18\x06 \x03(\t\x12\x10\n\x08\x65xcluded\x18\x07 \x03(\t\x12\x35\n\x05queue\x18\xb4\x01 \x01(\x0b\x32%.intertie.api.federation.v1.QueueInfo\"\xb0\x01\n\tQueueInfo\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12\x36\n\x08priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12\x13\n\x0b\x61ttained_ms\x18\x04 \x01(\x03\x12\x11\n\twaited_ms\x18\x05 \x01(\x03\x12\x15\n\x08slack_ms\x18\x06 \x01(\x03H\x00\x88\x01\x01\x42\x0b\n\t_slack_ms\"\x1a\n\x0cOfferRelease\x12\n\n\x02id\x18\x01 \x01(\t\"\xd9\x04\n\nAssignment\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\r\n\x05shard\x18\x03 \x01(\x05\x12\x13\n\x0bshard_epoch\x18\x04 \x01(\x03\x12\r\n\x05offer\x18\x05 \x01(\t\x12\x0f\n\x07variant\x18\x06 \x01(\x05\x12\x15\n\rlocal_retries\x18\x07 \x01(\x05\x12\x15\n\rattempts_left\x18\x08 \x01(\x05\x12\r\n\x05index\x18\t \x01(\x05\x12\x0c\n\x04spec\x18\n \x01(\x0c\x12\x11\n\tprincipal\x18\x0b \x01(\t\x12\r\n\x05payer\x18\x0c \x01(\t\x12\x10\n\x08\x65xcluded\x18\r \x03(\t\x12=\n\ncheckpoint\x18\x0e \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x42\n\x06places\x18\x0f \x03(\x0b\x32\x32.intertie.api.federation.v1.Assignment.PlacesEntry\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x10 \x01(\x03\x12:\n\tlast_seen\x18\x11 \x01(\x0b\x32\'.intertie.api.federation.v1.LastSeenRun\x12\x0e\n\x06relays\x18\x19 \x03(\t\x12\x35\n\x05queue\x18\xb4\x01 \x01(\x0b\x32%.intertie.api.federation.v1.QueueInfo\x1a-\n\x0bPlacesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x89\x01\n\x06\x41ssign\x12:\n\nassignment\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.Assignment\x12\r\n\x05grant\x18\x02 \x01(\x0c\x12\x13\n\x0bgrant_index\x18\x03 \x01(\x05\x12\r\n\x05proof\x18\x04 \x03(\x0c\x12\x10\n\x08\x65nvelope\x18\x05 \x01(\x0c\"\x92\x01\n\tCancelRun\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nsuperseded\x18\x04 \x01(\x08\x12\r\n\x05\x65vict\x18\x05 \x01(\x08\x12\x12\n\tif_queued\x18\xb4\x01 \x01(\x08\"K\n\tRunClosed\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\"\x1e\n\x10InventoryRequest\x12\n\n\x02id\x18\x01 \x01(\x03\"\xc6\x01\n\tReadBytes\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x0b\n\x03run\x18\x03 \x01(\x05\x12\x0c\n\x04rank\x18\x04 \x01(\x05\x12\x0e\n\x06stream\x18\x05 \x01(\t\x12\x0c\n\x04path\x18\x06 \x01(\t\x12\x0e\n\x06offset\x18\x07 \x01(\x03\x12\r\n\x05limit\x18\x08 \x01(\x05\x12\x0f\n\x07wait_ms\x18\t \x01(\x03\x12\r\n\x05relay\x18\n \x01(\t\x12\x0e\n\x06reader\x18\x0b \x01(\t\x12\x17\n\x0f\x63heckpoint_blob\x18\x0c \x01(\t\">\n\x0cPolicyUpdate\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\"G\n\tRttReport\x12:\n\x0bround_trips\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.RoundTrip\"j\n\tRoundTrip\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0e\n\x06p50_us\x18\x02 \x01(\x03\x12\x0e\n\x06p95_us\x18\x03 \x01(\x03\x12\x0f\n\x07samples\x18\x04 \x01(\x05\x12\x0c\n\x04lost\x18\x05 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x06 \x01(\x03\"I\n\x0f\x42\x61ndwidthReport\x12\x13\n\x0b\x62ytes_per_s\x18\x01 \x01(\x03\x12\x11\n\ttransfers\x18\x02 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x03 \x01(\x03\">\n\x07\x42\x65\x61\x63ons\x12\x33\n\x07\x62\x65\x61\x63ons\x18\x01 \x03(\x0b\x32\".intertie.api.federation.v1.Beacon\")\n\x06\x42\x65\x61\x63on\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\'\n\x07\x42\x61nList\x12\x0b\n\x03ids\x18\x01 \x03(\t\x12\x0f\n\x07serials\x18\x02 \x03(\t\"r\n\x0bLastSeenRun\x12\x30\n\x05token\x18\x01 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x02 \x01(\x08\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\x10\n\x08since_ms\x18\x04 \x01(\x03\"\"\n\nResyncDone\x12\x14\n\x0cinventory_id\x18\x01 \x01(\x03\"\x1d\n\rResyncRequest\x12\x0c\n\x04page\x18\x01 \x01(\t\"]\n\nResyncPage\x12\x0c\n\x04page\x18\x01 \x01(\t\x12\x33\n\x04runs\x18\x02 \x03(\x0b\x32%.intertie.api.federation.v1.ResyncRun\x12\x0c\n\x04next\x18\x03 \x01(\t\"\x98\x01\n\tResyncRun\x12\x35\n\x06update\x18\x01 \x01(\x0b\x32%.intertie.api.federation.v1.RunUpdate\x12\x0f\n\x07variant\x18\x02 \x01(\x05\x12\r\n\x05grant\x18\x03 \x01(\x0c\x12\x13\n\x0bgrant_index\x18\x04 \x01(\x05\x12\r\n\x05proof\x18\x05 \x03(\x0c\x12\x10\n\x08\x65nvelope\x18\x06 \x01(\x0c\"a\n\x0cGrantRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x11\n\tneeded_ms\x18\x03 \x01(\x03\"a\n\x0cGrantRenewal\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x11\n\tbudget_ms\x18\x03 \x01(\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,78 +41,78 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ASSIGNMENT_PLACESENTRY']._loaded_options = None
   _globals['_ASSIGNMENT_PLACESENTRY']._serialized_options = b'8\001'
-  _globals['_REGIONMESSAGE']._serialized_start=358
-  _globals['_REGIONMESSAGE']._serialized_end=1127
-  _globals['_FEDERATIONMESSAGE']._serialized_start=1130
-  _globals['_FEDERATIONMESSAGE']._serialized_end=2110
-  _globals['_REGIONHELLO']._serialized_start=2113
-  _globals['_REGIONHELLO']._serialized_end=2379
-  _globals['_HIGHWATER']._serialized_start=2381
-  _globals['_HIGHWATER']._serialized_end=2444
-  _globals['_LEASERENEW']._serialized_start=2446
-  _globals['_LEASERENEW']._serialized_end=2471
-  _globals['_OFFER']._serialized_start=2474
-  _globals['_OFFER']._serialized_end=2625
-  _globals['_ASSIGNACK']._serialized_start=2627
-  _globals['_ASSIGNACK']._serialized_end=2753
-  _globals['_RUNUPDATE']._serialized_start=2756
-  _globals['_RUNUPDATE']._serialized_end=3647
-  _globals['_INVENTORYENTRY']._serialized_start=3650
-  _globals['_INVENTORYENTRY']._serialized_end=3801
-  _globals['_RUNINVENTORY']._serialized_start=3803
-  _globals['_RUNINVENTORY']._serialized_end=3922
-  _globals['_BYTECHUNK']._serialized_start=3924
-  _globals['_BYTECHUNK']._serialized_end=4051
-  _globals['_FEDERATIONHELLO']._serialized_start=4054
-  _globals['_FEDERATIONHELLO']._serialized_end=4183
-  _globals['_LEASEGRANT']._serialized_start=4185
-  _globals['_LEASEGRANT']._serialized_end=4311
-  _globals['_OFFERREQUEST']._serialized_start=4314
-  _globals['_OFFERREQUEST']._serialized_end=4553
-  _globals['_QUEUEINFO']._serialized_start=4556
-  _globals['_QUEUEINFO']._serialized_end=4732
-  _globals['_OFFERRELEASE']._serialized_start=4734
-  _globals['_OFFERRELEASE']._serialized_end=4760
-  _globals['_ASSIGNMENT']._serialized_start=4763
-  _globals['_ASSIGNMENT']._serialized_end=5364
-  _globals['_ASSIGNMENT_PLACESENTRY']._serialized_start=5319
-  _globals['_ASSIGNMENT_PLACESENTRY']._serialized_end=5364
-  _globals['_ASSIGN']._serialized_start=5367
-  _globals['_ASSIGN']._serialized_end=5504
-  _globals['_CANCELRUN']._serialized_start=5507
-  _globals['_CANCELRUN']._serialized_end=5653
-  _globals['_RUNCLOSED']._serialized_start=5655
-  _globals['_RUNCLOSED']._serialized_end=5730
-  _globals['_INVENTORYREQUEST']._serialized_start=5732
-  _globals['_INVENTORYREQUEST']._serialized_end=5762
-  _globals['_READBYTES']._serialized_start=5765
-  _globals['_READBYTES']._serialized_end=5963
-  _globals['_POLICYUPDATE']._serialized_start=5965
-  _globals['_POLICYUPDATE']._serialized_end=6027
-  _globals['_RTTREPORT']._serialized_start=6029
-  _globals['_RTTREPORT']._serialized_end=6100
-  _globals['_ROUNDTRIP']._serialized_start=6102
-  _globals['_ROUNDTRIP']._serialized_end=6208
-  _globals['_BANDWIDTHREPORT']._serialized_start=6210
-  _globals['_BANDWIDTHREPORT']._serialized_end=6283
-  _globals['_BEACONS']._serialized_start=6285
-  _globals['_BEACONS']._serialized_end=6347
-  _globals['_BEACON']._serialized_start=6349
-  _globals['_BEACON']._serialized_end=6390
-  _globals['_BANLIST']._serialized_start=6392
-  _globals['_BANLIST']._serialized_end=6431
-  _globals['_LASTSEENRUN']._serialized_start=6433
-  _globals['_LASTSEENRUN']._serialized_end=6547
-  _globals['_RESYNCDONE']._serialized_start=6549
-  _globals['_RESYNCDONE']._serialized_end=6583
-  _globals['_RESYNCREQUEST']._serialized_start=6585
-  _globals['_RESYNCREQUEST']._serialized_end=6614
-  _globals['_RESYNCPAGE']._serialized_start=6616
-  _globals['_RESYNCPAGE']._serialized_end=6709
-  _globals['_RESYNCRUN']._serialized_start=6712
-  _globals['_RESYNCRUN']._serialized_end=6864
-  _globals['_GRANTREQUEST']._serialized_start=6866
-  _globals['_GRANTREQUEST']._serialized_end=6963
-  _globals['_GRANTRENEWAL']._serialized_start=6965
-  _globals['_GRANTRENEWAL']._serialized_end=7062
+  _globals['_REGIONMESSAGE']._serialized_start=400
+  _globals['_REGIONMESSAGE']._serialized_end=1169
+  _globals['_FEDERATIONMESSAGE']._serialized_start=1172
+  _globals['_FEDERATIONMESSAGE']._serialized_end=2152
+  _globals['_REGIONHELLO']._serialized_start=2155
+  _globals['_REGIONHELLO']._serialized_end=2476
+  _globals['_HIGHWATER']._serialized_start=2478
+  _globals['_HIGHWATER']._serialized_end=2541
+  _globals['_LEASERENEW']._serialized_start=2543
+  _globals['_LEASERENEW']._serialized_end=2568
+  _globals['_OFFER']._serialized_start=2571
+  _globals['_OFFER']._serialized_end=2722
+  _globals['_ASSIGNACK']._serialized_start=2724
+  _globals['_ASSIGNACK']._serialized_end=2850
+  _globals['_RUNUPDATE']._serialized_start=2853
+  _globals['_RUNUPDATE']._serialized_end=3744
+  _globals['_INVENTORYENTRY']._serialized_start=3747
+  _globals['_INVENTORYENTRY']._serialized_end=3898
+  _globals['_RUNINVENTORY']._serialized_start=3900
+  _globals['_RUNINVENTORY']._serialized_end=4019
+  _globals['_BYTECHUNK']._serialized_start=4021
+  _globals['_BYTECHUNK']._serialized_end=4148
+  _globals['_FEDERATIONHELLO']._serialized_start=4151
+  _globals['_FEDERATIONHELLO']._serialized_end=4308
+  _globals['_LEASEGRANT']._serialized_start=4310
+  _globals['_LEASEGRANT']._serialized_end=4436
+  _globals['_OFFERREQUEST']._serialized_start=4439
+  _globals['_OFFERREQUEST']._serialized_end=4678
+  _globals['_QUEUEINFO']._serialized_start=4681
+  _globals['_QUEUEINFO']._serialized_end=4857
+  _globals['_OFFERRELEASE']._serialized_start=4859
+  _globals['_OFFERRELEASE']._serialized_end=4885
+  _globals['_ASSIGNMENT']._serialized_start=4888
+  _globals['_ASSIGNMENT']._serialized_end=5489
+  _globals['_ASSIGNMENT_PLACESENTRY']._serialized_start=5444
+  _globals['_ASSIGNMENT_PLACESENTRY']._serialized_end=5489
+  _globals['_ASSIGN']._serialized_start=5492
+  _globals['_ASSIGN']._serialized_end=5629
+  _globals['_CANCELRUN']._serialized_start=5632
+  _globals['_CANCELRUN']._serialized_end=5778
+  _globals['_RUNCLOSED']._serialized_start=5780
+  _globals['_RUNCLOSED']._serialized_end=5855
+  _globals['_INVENTORYREQUEST']._serialized_start=5857
+  _globals['_INVENTORYREQUEST']._serialized_end=5887
+  _globals['_READBYTES']._serialized_start=5890
+  _globals['_READBYTES']._serialized_end=6088
+  _globals['_POLICYUPDATE']._serialized_start=6090
+  _globals['_POLICYUPDATE']._serialized_end=6152
+  _globals['_RTTREPORT']._serialized_start=6154
+  _globals['_RTTREPORT']._serialized_end=6225
+  _globals['_ROUNDTRIP']._serialized_start=6227
+  _globals['_ROUNDTRIP']._serialized_end=6333
+  _globals['_BANDWIDTHREPORT']._serialized_start=6335
+  _globals['_BANDWIDTHREPORT']._serialized_end=6408
+  _globals['_BEACONS']._serialized_start=6410
+  _globals['_BEACONS']._serialized_end=6472
+  _globals['_BEACON']._serialized_start=6474
+  _globals['_BEACON']._serialized_end=6515
+  _globals['_BANLIST']._serialized_start=6517
+  _globals['_BANLIST']._serialized_end=6556
+  _globals['_LASTSEENRUN']._serialized_start=6558
+  _globals['_LASTSEENRUN']._serialized_end=6672
+  _globals['_RESYNCDONE']._serialized_start=6674
+  _globals['_RESYNCDONE']._serialized_end=6708
+  _globals['_RESYNCREQUEST']._serialized_start=6710
+  _globals['_RESYNCREQUEST']._serialized_end=6739
+  _globals['_RESYNCPAGE']._serialized_start=6741
+  _globals['_RESYNCPAGE']._serialized_end=6834
+  _globals['_RESYNCRUN']._serialized_start=6837
+  _globals['_RESYNCRUN']._serialized_end=6989
+  _globals['_GRANTREQUEST']._serialized_start=6991
+  _globals['_GRANTREQUEST']._serialized_end=7088
+  _globals['_GRANTRENEWAL']._serialized_start=7090
+  _globals['_GRANTRENEWAL']._serialized_end=7187
 # @@protoc_insertion_point(module_scope)

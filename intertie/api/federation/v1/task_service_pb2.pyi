@@ -1,4 +1,5 @@
 from google.rpc import status_pb2 as _status_pb2
+from intertie.api.federation.v1 import gateway_pb2 as _gateway_pb2
 from intertie.api.federation.v1 import task_pb2 as _task_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from google.protobuf.internal import containers as _containers
@@ -372,3 +373,15 @@ class ReadTaskOutputResponse(_message.Message):
     data: bytes
     offset: int
     def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ...) -> None: ...
+
+class IssueCapabilityRequest(_message.Message):
+    __slots__ = ("name", "region", "scope", "consumer")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    region: str
+    scope: str
+    consumer: str
+    def __init__(self, name: _Optional[str] = ..., region: _Optional[str] = ..., scope: _Optional[str] = ..., consumer: _Optional[str] = ...) -> None: ...

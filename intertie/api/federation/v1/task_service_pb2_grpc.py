@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from intertie.api.federation.v1 import gateway_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2
 from intertie.api.federation.v1 import task_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__pb2
 from intertie.api.federation.v1 import task_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2
 
@@ -125,6 +126,11 @@ class TaskServiceStub(object):
                 '/intertie.api.federation.v1.TaskService/ReadTaskCheckpoint',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointResponse.FromString,
+                _registered_method=True)
+        self.IssueCapability = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/IssueCapability',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.IssueCapabilityRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2.GatewayAccess.FromString,
                 _registered_method=True)
 
 
@@ -263,6 +269,14 @@ class TaskServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def IssueCapability(self, request, context):
+        """Returns a region's gateway and a short-lived capability for it. Fails with NOT_FOUND if the
+        region has no gateway. Callers: clients and regions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TaskServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -355,6 +369,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.ReadTaskCheckpoint,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointResponse.SerializeToString,
+            ),
+            'IssueCapability': grpc.unary_unary_rpc_method_handler(
+                    servicer.IssueCapability,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.IssueCapabilityRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2.GatewayAccess.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -844,6 +863,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/ReadTaskCheckpoint',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ReadTaskCheckpointResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def IssueCapability(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/IssueCapability',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.IssueCapabilityRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2.GatewayAccess.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,0 +1,74 @@
+"""Issue the capabilities with which clients and regions call gateways (ADR 19)."""
+
+from federation.server.policy.egress import Egress
+from federation.server.task.reader import TaskReader, parse_project
+from intertie.api.federation.v1 import gateway_pb2
+from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.errors import Reason, error, invalid
+from intertie.metering.dsse import StatementSigner
+from intertie.model.gateway import CAPABILITY_TTL_MS, Capability, Scope
+from intertie.model.names import TaskName
+from intertie.model.states import RegionState
+from intertie.pki.identity import Identity
+from intertie.pki.spiffe import Role
+from intertie.ports import Clock
+from intertie.transport.layers.authorization import denied
+from intertie.transport.layers.capability import sign_capability
+
+
+class Capabilities:
+    """Serves IssueCapability. The gateway checks residency, with the location in the capability."""
+
+    def __init__(
+        self, tasks: TaskReader, egress: Egress, signer: StatementSigner, clock: Clock
+    ) -> None:
+        self._tasks = tasks
+        self._egress = egress
+        self._signer = signer
+        self._clock = clock
+
+    async def issue(
+        self, request: pb.IssueCapabilityRequest, caller: Identity
+    ) -> gateway_pb2.GatewayAccess:
+        """Return a gateway and a capability. Raises NOT_FOUND if the region has no gateway."""
+        if request.scope not in list(Scope):
+            raise invalid("scope", f"{request.scope[:40]!r} is not one of {', '.join(Scope)}")
+        capability = Capability(
+            subject=str(caller),
+            region=request.region,
+            scope=Scope(request.scope),
+            resource=request.name,
+            expires_ms=self._clock.now().utc_ms + CAPABILITY_TTL_MS,
+            reader=self._egress.reader(caller),
+            consumer=request.consumer if caller.role is Role.SCHEDULER else "",
+        )
+        if capability.scope is Scope.TASK:
+            name = TaskName.parse(request.name)
+            await self._tasks.get_for(name, caller, request.consumer)
+        else:
+            await self._check_project(parse_project(request.name), capability, caller)
+        record = self._tasks.core.registry.records.get(request.region)
+        if record is None or record.gateway is None or record.state is RegionState.REMOVED:
+            raise error(
+                Reason.NOT_FOUND,
+                f"Region {request.region[:60]} has no gateway.",
+                remedy="Ask its operator to set `gateway.listen` (docs/operators.md).",
+                metadata={"region": request.region[:60]},
+            )
+        return gateway_pb2.GatewayAccess(
+            gateway=gateway_pb2.Gateway(
+                address=record.gateway.address, trust_pem=record.gateway.trust_pem
+            ),
+            capability=sign_capability(capability, self._signer),
+            ttl_ms=CAPABILITY_TTL_MS,
+        )
+
+    async def _check_project(self, project: str, capability: Capability, caller: Identity) -> None:
+        """Allow the project's members, and for secrets a region that runs one of its tasks."""
+        if caller.project == project:
+            return
+        if caller.role is Role.SCHEDULER and capability.scope is Scope.SECRETS:
+            consumer = TaskName.parse(capability.consumer, "consumer")
+            if (await self._tasks.get_for(consumer, caller)).project == project:
+                return
+        raise denied(f"{caller} may not access the {capability.scope} of project {project}.")

@@ -1,0 +1,24 @@
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class Gateway(_message.Message):
+    __slots__ = ("address", "trust_pem")
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    TRUST_PEM_FIELD_NUMBER: _ClassVar[int]
+    address: str
+    trust_pem: str
+    def __init__(self, address: _Optional[str] = ..., trust_pem: _Optional[str] = ...) -> None: ...
+
+class GatewayAccess(_message.Message):
+    __slots__ = ("gateway", "capability", "ttl_ms")
+    GATEWAY_FIELD_NUMBER: _ClassVar[int]
+    CAPABILITY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    gateway: Gateway
+    capability: bytes
+    ttl_ms: int
+    def __init__(self, gateway: _Optional[_Union[Gateway, _Mapping]] = ..., capability: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ...) -> None: ...

@@ -1,0 +1,93 @@
+"""The gateway's listener. It is a separate server, so it exposes no service of the pool.
+
+To add a service, add its methods to `GATEWAY_RULES` and register it on `GatewayListener.server`.
+A handler reads the verified capability with `intertie.transport.layers.capability.capability`.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from intertie.audit.trail import AuditTrail
+from intertie.model.gateway import Gateway, Scope
+from intertie.pki.bans import Bans
+from intertie.pki.check import PeerCheck
+from intertie.pki.load import IdentityDirectory
+from intertie.pki.spiffe import Role
+from intertie.ports import Clock, IdSource
+from intertie.telemetry.registry import Metrics
+from intertie.transport.layers.capability import CapabilityLayer
+from intertie.transport.methods import METHODS
+from intertie.transport.server import Server
+from regional.config import Config
+
+
+class GatewayRule(NamedTuple):
+    """The roles that may call a method of the gateway, and the capabilities that permit it."""
+
+    roles: frozenset[Role]
+    scopes: frozenset[Scope]
+
+
+_FEDERATION = "/intertie.api.federation.v1."
+_READ = GatewayRule(frozenset({Role.PROJECT, Role.ADMIN, Role.SCHEDULER}), frozenset({Scope.TASK}))
+
+GATEWAY_RULES: Mapping[str, GatewayRule] = {
+    _FEDERATION + "TaskService/ReadTaskLogs": _READ,
+    _FEDERATION + "TaskService/ReadTaskOutput": _READ,
+    _FEDERATION + "TaskService/ReadTaskCheckpoint": _READ,
+}
+"""The authorization table of a gateway. All other methods are refused."""
+
+
+class GatewayListener:
+    """Serves the gateway if `gateway.listen` is set. Add services to `server` before `start`."""
+
+    def __init__(
+        self,
+        config: Config,
+        identity: IdentityDirectory,
+        bans: Bans,
+        *,
+        clock: Clock,
+        ids: IdSource,
+        metrics: Metrics,
+        trail: AuditTrail,
+    ) -> None:
+        self._settings = config.gateway
+        self._address = ""
+        self._regions_trust_pem = b""
+        roles = {m: r if m.startswith("/grpc.") else frozenset[Role]() for m, r in METHODS.items()}
+        scopes = {method: rule.scopes for method, rule in GATEWAY_RULES.items()}
+        self.server = Server(
+            identity,
+            PeerCheck(config.trust_domain, bans),
+            clock=clock,
+            ids=ids,
+            metrics=metrics,
+            methods=roles | {method: rule.roles for method, rule in GATEWAY_RULES.items()},
+            trail=trail,
+            layers=[CapabilityLayer(config.region, config.statement_keys, scopes, clock)],
+        )
+
+    @property
+    def advertised(self) -> Gateway | None:
+        """What the region advertises to the federation, or None without a gateway."""
+        trust_pem = self.server.identity.current.region_trust_pem.decode()
+        return Gateway(address=self._address, trust_pem=trust_pem) if self._address else None
+
+    def trust_regions(self, pem: str) -> None:
+        """Accept other regions as clients. The federation sends their root with its hello."""
+        self._regions_trust_pem = pem.encode()
+
+    async def start(self) -> None:
+        """Start serving. Raises PORT_IN_USE or CONFIG_INVALID."""
+        if listen := self._settings.listen:
+            port = self.server.listen(listen, client_roots=lambda: self._regions_trust_pem)
+            await self.server.start()
+            self._address = self._settings.advertise or f"{listen.rpartition(':')[0]}:{port}"
+
+    async def stop(self) -> None:
+        """Stop serving. Clients resume their streams elsewhere or later."""
+        if self._address:
+            self._address = ""
+            await self.server.stop(0)
