@@ -4,9 +4,23 @@ from collections.abc import Mapping
 
 from intertie.values import Value, field
 
+WHOLE = 1_000
+"""One device, in thousandths."""
+LEVELS = ("nvlink", "rack", "block")
+"""The network domains that can span nodes, smallest first. Each is a field of `Location`."""
+
 
 class Device(Value, frozen=True, kw_only=True):
-    """An accelerator. `link` is its interconnect type (see `intertie.model.tags`)."""
+    """An accelerator, or a hardware partition of one. A position of -1 means none or unknown.
+
+    Attributes:
+        link: The type of its interconnect (see `intertie.model.tags`).
+        link_group: Equal for the devices of a node that NVLink, HCCS or the like connects.
+        link_bandwidth: GB/s to another device of that group, in both directions together.
+        pcie_group: Equal for the devices below one PCIe switch.
+        partition: The size of a MIG instance in thousandths of its device, otherwise 0.
+        parent: The UUID of the device that a partition belongs to.
+    """
 
     index: int
     uuid: str
@@ -17,13 +31,38 @@ class Device(Value, frozen=True, kw_only=True):
     numa: int = -1
     healthy: bool = True
     link: str = ""
+    link_group: int = -1
+    link_bandwidth: int = 0
+    pcie_group: int = -1
+    partition: int = 0
+    parent: str = ""
+
+
+class Location(Value, frozen=True, kw_only=True, order=True):
+    """The network domains of a node, as its operator declares them. Empty means none.
+
+    `nvlink` is an NVLink domain that spans nodes, and `fabric` is an RDMA network.
+    """
+
+    block: str = ""
+    rack: str = ""
+    nvlink: str = ""
+    fabric: str = ""
+
+
+class NodesAt(Value, frozen=True):
+    """The number of nodes of a class at one location."""
+
+    location: Location
+    nodes: int
 
 
 class NodeCapability(Value, frozen=True, kw_only=True):
     """Hardware and software of a node. Sizes are in bytes, `cpu` in thousandths of a core.
 
     `software` maps a package (`python`, `cuda`, `driver`) to its version. `probe_details` records
-    how each value was detected or why it is missing.
+    how each value was detected or why it is missing. The operator declares `location`,
+    `network_bandwidth` (Gbit/s) and `storage_bandwidth` (GB/s).
     """
 
     cpu: int
@@ -38,12 +77,21 @@ class NodeCapability(Value, frozen=True, kw_only=True):
     isolation: str = ""
     deployment: str = ""
     probe_details: Mapping[str, str] = field(default_factory=dict)
+    location: Location = Location()
+    network_bandwidth: float = 0.0
+    storage_bandwidth: float = 0.0
 
 
-class ResourceRequest(Value, frozen=True, kw_only=True):
+class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
     """Resources that a task needs on each of `nodes` distinct nodes, allocated all at once.
 
     Sizes are in bytes, `cpu` in thousandths of a core. An empty list allows all values.
+
+    Attributes:
+        sharing: Empty for whole devices. For a share of one device, the value of `Isolation`.
+        fraction: The share in thousandths, or 0 if `device_memory` determines it.
+        link_bandwidth: The minimum GB/s between the devices of a rank.
+        topology: The level of the domain that all ranks must share, if any.
     """
 
     cpu: int
@@ -57,6 +105,17 @@ class ResourceRequest(Value, frozen=True, kw_only=True):
     software: tuple[str, ...] = ()
     requires: tuple[str, ...] = ()
     nodes: int = 1
+    sharing: str = ""
+    fraction: int = 0
+    link_bandwidth: int = 0
+    topology: str = ""
+    preferred_topology: str = ""
+    rdma: bool = False
+
+    @property
+    def device_millis(self) -> int:
+        """The most thousandths of a device that one rank can hold, on any hardware."""
+        return self.fraction or self.devices * WHOLE
 
 
 class NodeClass(Value, frozen=True, kw_only=True):
@@ -65,6 +124,10 @@ class NodeClass(Value, frozen=True, kw_only=True):
     `free_blocks` maps a number of free devices to a number of nodes: {1: 3, 8: 1} means three nodes
     with one free device and one node with eight. All nodes share `tags`, and `declared` names the
     tags that an operator set.
+
+    `free_shares` maps free thousandths to a number of partly used devices. `max_linked` is the
+    largest `Device.link_group`. A node with several kinds of devices is in one class for each, and
+    all but one of those have `is_secondary`, so that its CPU and memory are counted once.
     """
 
     architecture: str
@@ -82,6 +145,12 @@ class NodeClass(Value, frozen=True, kw_only=True):
     software: Mapping[str, str] = field(default_factory=dict)
     tags: Mapping[str, str] = field(default_factory=dict)
     declared: tuple[str, ...] = ()
+    partition: int = 0
+    max_linked: int = 0
+    link_bandwidth: int = 0
+    free_shares: Mapping[int, int] = field(default_factory=dict)
+    locations: tuple[NodesAt, ...] = ()
+    is_secondary: bool = False
 
 
 class LendingTerms(Value, frozen=True, kw_only=True):

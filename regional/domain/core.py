@@ -81,7 +81,7 @@ from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.force_fence import ForceFence
 from regional.domain.nodes.leases import LeaseDuration, NodeLeases
 from regional.domain.nodes.monitor import NodeMonitor
-from regional.domain.nodes.pool import NodePool, NodeRecord, node_classes
+from regional.domain.nodes.pool import NodePool, NodeRecord
 from regional.domain.nodes.quarantine import Quarantine, Quarantined
 from regional.domain.nodes.reconciler import RunReconciler
 from regional.domain.nodes.removal import NodeRemoval, Removed
@@ -123,7 +123,7 @@ class RegionCore:
         self.site = site
         self.timing = timing
         effects = self._effects = EffectBuffer(site, now)
-        pool = self.pool = NodePool(effects, on_capacity_change=self._on_capacity_change)
+        pool = self.pool = NodePool(effects, self._on_capacity_change, site.placement)
         runs = self.runs = RunStore(effects, pool, self._on_run_change, self._on_run_release)
         self.queue = RunQueue()
         restore = self.restore = RestoreStatus()
@@ -443,6 +443,7 @@ class RegionCore:
 
     def _on_run_change(self, run: RegionRun) -> None:
         if self.queue.sync(self.runs.ranks(run)):
+            self.pool.mix.observe(run.resources)
             self._scheduling.request_pass()
         self._budgets.watch(run, self._effects.now)
         if run.state is RunState.QUEUED:
@@ -470,7 +471,7 @@ class RegionCore:
             incarnation=self.site.incarnation,
             revision=revision,
             jurisdiction=self.site.jurisdiction,
-            classes=node_classes(self.pool.nodes.values(), self.site.declared),
+            classes=self.pool.classes(self.site.declared),
             queued=len(self.queue),
             running=self.pool.placed_runs,
             lending=self.lender.terms(),

@@ -5,6 +5,16 @@ from collections.abc import Mapping
 from intertie.values import Value, field
 
 
+class PlacementPolicy(Value, frozen=True, kw_only=True):
+    """How nodes and devices are scored, and whether projects may share a device."""
+
+    policy: str = "fgd"
+    packing_weight: float = 1.0
+    topology_weight: float = 1.0
+    locality_weight: float = 1.0
+    share_across_projects: bool = False
+
+
 class Site(Value, frozen=True, kw_only=True):
     """The identity and limits of a region.
 
@@ -20,6 +30,7 @@ class Site(Value, frozen=True, kw_only=True):
     is_shared: bool = False
     max_queue: int = 10_000
     declared: Mapping[str, str] = field(default_factory=dict)
+    placement: PlacementPolicy = PlacementPolicy()
 
 
 class Timing(Value, frozen=True, kw_only=True):

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from intertie.capability.matching import common_models
 from intertie.model.inputs import items_of
 from intertie.model.lending import MINUTES_PER_DAY, Hours, Lending, Quantity
 from intertie.model.pool import ResourceRequest
@@ -105,8 +106,7 @@ def restrict_to_lent_models(policy: Lending, request: ResourceRequest) -> Resour
     """Limit a request to the device models that are lent, or return None if it accepts none."""
     if not policy.models or not request.devices:
         return request
-    accepted = request.device_models
-    models = tuple(model for model in policy.models if not accepted or model in accepted)
+    models = common_models(policy.models, request.device_models)
     return changed(request, device_models=models) if models else None
 
 

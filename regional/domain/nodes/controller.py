@@ -48,6 +48,7 @@ class NodeController:
         self.leases.store_duration()
         self.fencing.on_node_connect(hello)
         self.removal.on_node_connect(node)
+        self.pool.mark_changed(node.id)
         welcome = AgentWelcome(
             region=self.site.region,
             incarnation=self.site.incarnation,
@@ -85,6 +86,7 @@ class NodeController:
         node = self.pool.nodes.get(event.node)
         if node is not None and node.session_id == event.session_id:
             node.session_id = 0
+            self.pool.mark_changed(node.id)
             self.pool.unreachable.add(node.id)
             self.run_controller.update_stop_messages(node.id)
 

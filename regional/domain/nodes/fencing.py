@@ -33,6 +33,7 @@ class Fencing:
         current = allocation.runs.get(run.key)
         assert current is None or current.token > run.token, "the placement is still current"
         allocation.add_unfenced(run)
+        self.pool.mark_changed(run.node)
         self.effects.emit(Write(SHARD, UNFENCED, _row_key(run), run))
 
     def on_run_update(self, node_id: str, update: AgentRunUpdate) -> None:
@@ -98,6 +99,7 @@ class Fencing:
 
     def _release(self, run: RegionRun) -> None:
         self.pool.allocation(run.node).remove_unfenced(run.placement_id)
+        self.pool.mark_changed(run.node)
         self.effects.emit(Erase(SHARD, UNFENCED, _row_key(run)))
         self.pool.on_capacity_change()
 

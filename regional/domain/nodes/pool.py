@@ -1,6 +1,7 @@
 """The nodes of a region: their capacity, their allocated resources and their sessions.
 
-Allocations are not stored. They follow from the placed runs and are rebuilt at startup.
+Allocations are not stored. They follow from the placed runs and are rebuilt at startup. The
+scheduler's indexes and the summary are updated only for the nodes that have changed.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -8,15 +9,19 @@ from dataclasses import dataclass, field
 
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
-from intertie.model.pool import Device, NodeCapability, NodeClass
+from intertie.model.pool import WHOLE, Device, NodeClass
 from intertie.model.states import Reachability
 from intertie.model.token import Token
 from intertie.runtime.effects import Write
-from intertie.values import Value
+from intertie.values import Value, changed
 from regional.domain.effects import EffectBuffer, ToNode
+from regional.domain.nodes.classes import NodeClasses
 from regional.domain.rows import METERED, SHARD
 from regional.domain.runs.run import RegionRun
-from regional.domain.scheduler.resources import NodeResources
+from regional.domain.scheduler.fragmentation import TaskMix
+from regional.domain.scheduler.placement import Placer
+from regional.domain.scheduler.resources import Claim, Hardware, NodeResources
+from regional.domain.settings import PlacementPolicy
 
 
 class NodeRecord(Value, frozen=True, kw_only=True):
@@ -41,12 +46,6 @@ class NodeAllocation:
     runs: dict[str, RegionRun] = field(default_factory=dict)
     unfenced: dict[str, RegionRun] = field(default_factory=dict)
     """Abandoned placements that may still be alive, by placement ID. They use resources too."""
-    cpu: int = 0
-    memory: int = 0
-    disk: int = 0
-    devices: set[int] = field(default_factory=set)
-    unknown_devices: int = 0
-    """Devices of placements that were reconstructed after a restore. Their indices are unknown."""
 
     @property
     def is_in_use(self) -> bool:
@@ -58,7 +57,7 @@ class NodeAllocation:
         assert run.is_live, "an ended run has no allocation"
         before = self.runs.get(run.key)
         if before is None:
-            self._count(run, 1)
+            self._check_devices(run)
         else:
             assert before.resources == run.resources, "a placement keeps its resources"
             assert before.placement.devices == run.placement.devices, "and its devices"
@@ -67,34 +66,27 @@ class NodeAllocation:
 
     def remove(self, key: str) -> RegionRun | None:
         """Remove and return a rank, if it is on this node."""
-        run = self.runs.pop(key, None)
-        if run is not None:
-            self._count(run, -1)
-        return run
+        return self.runs.pop(key, None)
 
     def add_unfenced(self, run: RegionRun) -> None:
         """Keep the resources of an abandoned placement allocated."""
         assert run.node, "a queued run has no allocation"
         if run.placement_id not in self.unfenced:
-            self._count(run, 1)
+            self._check_devices(run)
         self.unfenced[run.placement_id] = run
 
     def remove_unfenced(self, placement: str) -> None:
         """Free the resources of an abandoned placement that is confirmed dead."""
-        self._count(self.unfenced.pop(placement), -1)
+        del self.unfenced[placement]
 
-    def _count(self, run: RegionRun, sign: int) -> None:
-        resources, devices = run.resources, run.placement.devices
-        if sign > 0:
-            assert self.devices.isdisjoint(devices), f"a device of {run.node} is allocated twice"
-            self.devices.update(devices)
-        else:
-            self.devices.difference_update(devices)
-        self.unknown_devices += sign * (resources.devices - len(devices))
-        self.cpu += sign * resources.cpu
-        self.memory += sign * resources.memory
-        self.disk += sign * resources.disk
-        assert min(self.cpu, self.memory, self.disk) >= 0, "more was released than allocated"
+    def holders(self) -> list[RegionRun]:
+        """Return all placements that use resources."""
+        return [*self.runs.values(), *self.unfenced.values()]
+
+    def _check_devices(self, run: RegionRun) -> None:
+        for index in run.placement.devices:
+            used = sum(r.placement.share for r in self.holders() if index in r.placement.devices)
+            assert used + run.placement.share <= WHOLE, f"a device of {run.node} is oversubscribed"
 
 
 @dataclass(slots=True)
@@ -121,11 +113,10 @@ class Node:
     """Whether it reported runs that the restored store does not have."""
     orphans: set[tuple[str, Token]] = field(default_factory=set)
     """Task and token of such runs that are still alive although the restore did not adopt them."""
-    class_key: tuple[str, ...] = field(init=False)
-    """Equal for the nodes of one `NodeClass`."""
+    hardware: Hardware = field(init=False)
 
     def __post_init__(self) -> None:
-        self.class_key = _class_key(self.hello.capability, self.tags)
+        self.hardware = Hardware.of(self.id, self.hello.capability, self.tags, self.hello.address)
 
     @property
     def id(self) -> str:
@@ -146,40 +137,24 @@ class Node:
             return Reachability.REACHABLE
         return Reachability.UNKNOWN if self.unknown else Reachability.UNREACHABLE
 
-    @property
-    def free_cpu(self) -> int:
-        """Unallocated CPU, in thousandths of a core."""
-        return self.hello.capability.cpu - self.allocation.cpu
-
-    @property
-    def free_memory(self) -> int:
-        """Unallocated memory, in bytes."""
-        return self.hello.capability.memory - self.allocation.memory
-
-    @property
-    def free_disk(self) -> int:
-        """Unallocated disk, in bytes."""
-        return self.hello.capability.disk - self.allocation.disk
+    def has_devices_of(self, run: RegionRun) -> bool:
+        """Return whether the device indices of a placement still mean the same devices."""
+        if not run.placement.device_uuids:
+            return True
+        uuids = {device.index: device.uuid for device in self.hello.capability.devices}
+        return tuple(map(uuids.get, run.placement.devices)) == run.placement.device_uuids
 
     def free_devices(self) -> list[Device]:
-        """Return the healthy devices that are not allocated."""
-        if self.allocation.unknown_devices:
-            return []
-        in_use = self.allocation.devices
-        return [d for d in self.hello.capability.devices if d.healthy and d.index not in in_use]
+        """Return the healthy devices that no run uses."""
+        return [device for free in self.available().devices.values() for device in free.whole]
 
     def available(self) -> NodeResources:
         """Return a snapshot of the unallocated resources."""
-        return NodeResources(
-            self.id,
-            self.free_cpu,
-            self.free_memory,
-            self.free_disk,
-            tuple(self.free_devices()),
-            self.hello.capability,
-            self.tags,
-            self.hello.address,
+        claims = (
+            Claim.of(run) if self.has_devices_of(run) else changed(Claim.of(run), devices=())
+            for run in self.allocation.holders()
         )
+        return NodeResources(self.hardware, claims)
 
 
 @dataclass(eq=False)
@@ -189,6 +164,7 @@ class NodePool:
     effects: EffectBuffer
     on_capacity_change: Callable[[], None]
     """Any component calls this when queued runs may have become schedulable."""
+    policy: PlacementPolicy = field(default_factory=PlacementPolicy)
 
     def __post_init__(self) -> None:
         self.started_ns = self.effects.now.boot_ns
@@ -198,6 +174,12 @@ class NodePool:
         self.unreachable: set[str] = set()
         """Nodes that have disconnected, or that have runs and have not connected yet."""
         self.placed_runs = 0
+        self.mix = TaskMix()
+        self._available = Placer(self.policy, self.mix)
+        self._capacity = Placer(self.policy, self.mix)
+        self._classes = NodeClasses()
+        self._counted: dict[str, NodeResources] = {}
+        self._changed: dict[str, None] = {}
 
     def load(self, row: NodeRecord) -> None:
         """Load a stored row."""
@@ -223,17 +205,38 @@ class NodePool:
         node = self.nodes.get(node_id)
         return node.last_seen_ns if node is not None else self.started_ns
 
-    def available(self) -> list[NodeResources]:
-        """Return the free resources of each schedulable node."""
-        return [node.available() for node in self.nodes.values() if node.is_schedulable]
+    def mark_changed(self, node_id: str) -> None:
+        """Note that a node's allocation, its hardware or `is_schedulable` may have changed."""
+        self._changed[node_id] = None
 
-    def capacity(self) -> list[NodeResources]:
-        """Return the total resources of each schedulable node."""
-        return [
-            NodeResources.of_empty_node(node.id, node.hello.capability, node.tags)
-            for node in self.nodes.values()
-            if node.is_schedulable
-        ]
+    def available(self) -> Placer:
+        """Return the free resources of the schedulable nodes. Call this again after a change."""
+        self._refresh()
+        return self._available
+
+    def capacity(self) -> Placer:
+        """Return the schedulable nodes as if they had no runs."""
+        self._refresh()
+        return self._capacity
+
+    def classes(self, declared: Iterable[str] = ()) -> tuple[NodeClass, ...]:
+        """Group the schedulable nodes for the summary. `declared` names the operator's own tags."""
+        self._refresh()
+        return self._classes.summary(declared)
+
+    def _refresh(self) -> None:
+        for node_id in self._changed:
+            node, old = self.nodes.get(node_id), self._counted.pop(node_id, None)
+            new = node.available() if node is not None and node.is_schedulable else None
+            self._available.put(node_id, new)
+            if old is not None:
+                self._classes.count(old, -1)
+            if new is not None:
+                self._classes.count(new, 1)
+                self._counted[node_id] = new
+            if new is None or old is None or new.hardware is not old.hardware:
+                self._capacity.put(node_id, new and NodeResources(new.hardware))
+        self._changed.clear()
 
     def allocation(self, node_id: str) -> NodeAllocation:
         """Return the allocation of a node, creating an empty one if necessary."""
@@ -255,7 +258,9 @@ class NodePool:
 
     def allocate(self, run: RegionRun) -> None:
         """Add or update a placed rank. Only `RunStore` calls this."""
-        self.placed_runs += self.allocation(run.node).put(run)
+        if self.allocation(run.node).put(run):
+            self.placed_runs += 1
+            self.mark_changed(run.node)
 
     def release(self, run: RegionRun) -> None:
         """Free the resources of a rank. Only `RunStore` calls this."""
@@ -264,6 +269,7 @@ class NodePool:
         if removed is None:
             return
         self.placed_runs -= 1
+        self.mark_changed(run.node)
         if removed.billing.metered_until_ms > allocation.metered_until_ms:
             allocation.metered_until_ms = removed.billing.metered_until_ms
             self._save_record(run.node, allocation)
@@ -283,53 +289,3 @@ def node_not_found_error(node_id: str) -> IntertieError:
     """Return the error for a request that names an unknown node."""
     message = f"There is no node {node_id[:63]}."
     return error(Reason.NOT_FOUND, message, remedy="List the nodes: intertie node list.")
-
-
-def node_classes(nodes: Iterable[Node], declared: Iterable[str] = ()) -> tuple[NodeClass, ...]:
-    """Group the schedulable nodes for the summary. `declared` names the operator's own tags."""
-    groups: dict[tuple[str, ...], list[Node]] = {}
-    for node in nodes:
-        if node.is_schedulable:
-            groups.setdefault(node.class_key, []).append(node)
-    declared_tags = frozenset(declared)
-    return tuple(_node_class(group, declared_tags) for _, group in sorted(groups.items()))
-
-
-def _class_key(capability: NodeCapability, tags: Mapping[str, str]) -> tuple[str, ...]:
-    """Return all attributes by which a task can select a node."""
-    device = capability.devices[0] if capability.devices else None
-    return (
-        capability.architecture,
-        device.vendor if device else "",
-        device.model if device else "",
-        *(f"{name}={version}" for name, version in sorted(capability.software.items())),
-        *(f"{name}:{value}" for name, value in sorted(tags.items())),
-    )
-
-
-def _node_class(group: list[Node], declared: frozenset[str]) -> NodeClass:
-    blocks: dict[int, int] = {}
-    for node in group:
-        free = len(node.free_devices())
-        if free:
-            blocks[free] = blocks.get(free, 0) + 1
-    capabilities = [node.hello.capability for node in group]
-    first = capabilities[0]
-    device = first.devices[0] if first.devices else None
-    return NodeClass(
-        architecture=first.architecture,
-        vendor=device.vendor if device else "",
-        model=device.model if device else "",
-        nodes=len(group),
-        max_cpu=max(c.cpu for c in capabilities),
-        max_memory=max(c.memory for c in capabilities),
-        max_disk=max(c.disk for c in capabilities),
-        max_devices=max(len(c.devices) for c in capabilities),
-        device_memory=max((d.memory for c in capabilities for d in c.devices), default=0),
-        free_cpu=sum(max(0, node.free_cpu) for node in group),
-        free_memory=sum(max(0, node.free_memory) for node in group),
-        free_blocks=blocks,
-        software=first.software,
-        tags=group[0].tags,
-        declared=tuple(sorted(declared & group[0].tags.keys())),
-    )

@@ -122,4 +122,5 @@ class Quarantine:
         node = self.pool.nodes.get(node_id)
         if node is not None:
             node.quarantined = node_id in self._rows
+            self.pool.mark_changed(node_id)
             assert not (node.quarantined and node.is_schedulable), "quarantine blocks work (I12)"

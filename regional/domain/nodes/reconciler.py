@@ -40,6 +40,7 @@ class RunReconciler:
             elif not self.restore.is_held(run):  # A held run may have ended since the backup.
                 self._handle_missing(run, node.hello)
         node.has_unknown_runs = self.restore.in_progress and bool(reported)
+        self.pool.mark_changed(node.id)
         for orphan in reported.values():
             self.stop_orphan(node.id, orphan.task, orphan.token, orphan.state)
         for run in self.pool.runs_on(node.id):

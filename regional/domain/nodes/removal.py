@@ -102,6 +102,7 @@ class NodeRemoval:
         if kill_failed(update):
             return False
         node.pending_ends.discard(placement)
+        self.pool.mark_changed(node.id)
         self._readmit_if_clean(node)
         return True
 
@@ -113,6 +114,7 @@ class NodeRemoval:
         self._audit(node_id, {"back": "before the restore"})
         if node_id in self.pool.nodes:
             self.pool.nodes[node_id].pending_ends.clear()
+            self.pool.mark_changed(node_id)
 
     def _save(self, request: RemoveNode, allocation: NodeAllocation) -> None:
         runs = [*allocation.unfenced.values(), *allocation.runs.values()]

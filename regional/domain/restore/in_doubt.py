@@ -67,6 +67,7 @@ class InDoubtRuns:
             run = self.runs.find_on_node(node.id, reported.task, reported.token)
             if run is None or not run.is_live:
                 node.orphans.add((reported.task, reported.token))
+                self.pool.mark_changed(node.id)
             elif run.restore.in_doubt and not run.is_move and run.resources.nodes == 1:
                 self._set_flags(run, in_doubt=False)  # A live `stay` run cannot have a successor.
         if not node.orphans:
@@ -80,6 +81,7 @@ class InDoubtRuns:
             node.hello = changed(node.hello, runs=(*others, run))
         if node.orphans and update.state is RunState.ENDED and not kill_failed(update):
             node.orphans.discard((update.task, update.token))
+            self.pool.mark_changed(node.id)
             if not node.orphans:
                 self.clear_node(node.id)
 

@@ -178,6 +178,7 @@ def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
             incarnation="",
             machine="",
             devices=(),
+            device_uuids=(),
             created_ms=logged.placement_ms,
             created_boot_time="",
             started_ms=logged.placement_ms,

@@ -24,7 +24,6 @@ from regional.domain.runs.gangs import blame_unreachable_rank, excluded_nodes, r
 from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.run import RegionRun, StopRequest
 from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.resources import can_place
 from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 
@@ -148,8 +147,7 @@ class RunCompletion:
         if repeated_signature(run.attempts.failures):
             return False  # The same failure on different nodes points to the task.
         excluded = set(excluded_nodes(ranks)) | ({run.node} if is_node_failure else set())
-        candidates = (node for node in self.pool.capacity() if node.id not in excluded)
-        return run.native or can_place(candidates, run.resources)
+        return run.native or self.pool.capacity().fits(run.resources, excluded=excluded)
 
     def _stop_other_ranks(self, run: RegionRun, cause: Cause, *, requeue: bool) -> None:
         """Make the other ranks end or requeue like this one, unless it succeeded."""

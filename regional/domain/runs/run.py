@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from intertie.model.agent_session import CheckpointOffer
 from intertie.model.failure import Attestation, Failure
 from intertie.model.names import order_of_id
-from intertie.model.pool import ResourceRequest
+from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
@@ -69,6 +69,12 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     machine: str = ""
     """The node's machine ID at placement, or empty if unknown."""
     devices: tuple[int, ...] = ()
+    device_uuids: tuple[str, ...] = ()
+    """The devices that had those indices at placement."""
+    share: int = WHOLE
+    """The thousandths of each device that the rank holds and is billed for."""
+    reason: str = ""
+    """Why the scheduler chose the node and the devices."""
     rendezvous: str = ""
     """The host:port at which the ranks of a gang connect to each other."""
     created_ms: int = 0

@@ -16,7 +16,8 @@ from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.rendezvous import rendezvous_address
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.interface import GangBlocked, PlaceRun, Plan, RankPlacement
+from regional.domain.scheduler.interface import GangBlocked, PlaceRun, Plan
+from regional.domain.scheduler.placement import RankPlacement
 from regional.domain.settings import Site
 
 
@@ -69,6 +70,12 @@ class PlanApplier:
                 machine=node.hello.machine,
                 metered_until_ms=node.allocation.metered_until_ms,
                 rendezvous=rendezvous,
+            )
+            uuids = {device.index: device.uuid for device in node.hello.capability.devices}
+            after = after.with_placement(
+                device_uuids=tuple(uuids[index] for index in targets[i].devices),
+                share=targets[i].share,
+                reason=targets[i].reason,
             )
             body = usage.placement_body(
                 after, self.site.region, sites[i], policy_sha256, verdicts[i]

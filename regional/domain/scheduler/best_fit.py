@@ -11,13 +11,12 @@ on its nodes end within that time, and a useless reservation wastes at most half
 """
 
 import heapq
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from intertie.model.pool import ResourceRequest
 from intertie.ports import NS_PER_MS
 from regional.domain.admission.lending_rules import Quota, restrict_to_lent_models
-from regional.domain.runs.rendezvous import is_loopback
 from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.interface import (
     ClusterState,
@@ -25,10 +24,8 @@ from regional.domain.scheduler.interface import (
     GangReservation,
     PlaceRun,
     Plan,
-    RankPlacement,
 )
 from regional.domain.scheduler.queue import QueueEntry, SchedulingClass
-from regional.domain.scheduler.resources import NodeResources, best_fit
 
 
 @dataclass(frozen=True)
@@ -39,9 +36,13 @@ class BestFitScheduler:
 
     def schedule(self, state: ClusterState) -> Plan:
         """Place every queued run that fits, in priority order."""
-        if not state.nodes:
+        if not state.nodes.nodes:
             return Plan()
-        nodes = {node.id: node for node in state.nodes}
+        with state.nodes.what_if():
+            return self._schedule(state)
+
+    def _schedule(self, state: ClusterState) -> Plan:
+        nodes = state.nodes
         quota, reservation = state.quota, None
         decisions: list[PlaceRun | GangBlocked] = []
         cursor = _QueueCursor(state.queue)
@@ -51,21 +52,27 @@ class BestFitScheduler:
             if request is None:
                 cursor.skip_class()
                 continue
-            chosen = best_fit(nodes.values(), request, group.excluded)
+            chosen = nodes.find(request, run.project, excluded=group.excluded)
             if chosen and (state.may_start_move_runs or not group.is_move):
                 if quota is not None and not run.native:
                     quota = quota.charge(run.project, request)
-                decisions.append(PlaceRun(key, _allocate(nodes, chosen, request)))
+                nodes.allocate(request, run.project, chosen)
+                decisions.append(PlaceRun(key, chosen))
                 continue
             cursor.skip_class()
             if not chosen and request.nodes > 1:
-                eligible = _eligible_nodes(nodes.values(), group)
-                free = sum(node.fits(group.resources) for node in eligible)
+                eligible = [
+                    nodes.nodes[node.id]
+                    for node in state.capacity.fitting_nodes(request, excluded=group.excluded)
+                    if node.id in nodes.nodes
+                ]
+                free = len(list(nodes.fitting_nodes(request, excluded=group.excluded)))
                 decisions.append(GangBlocked(key, free, len(eligible)))
                 if reservation is None:
                     reservation, is_active = self._reserve(key, state)
-                    for node in _nodes_to_reserve(eligible, group.resources) if is_active else ():
-                        del nodes[node.id]
+                    if is_active and len(eligible) >= request.nodes:
+                        eligible.sort(key=lambda node: (-min(node.cpu, request.cpu), node.id))
+                        nodes.remove(node.id for node in eligible[: request.nodes])
         return Plan(tuple(decisions), reservation)
 
     def _reserve(self, key: str, state: ClusterState) -> tuple[GangReservation, bool]:
@@ -108,38 +115,3 @@ def _allowed_request(run: RegionRun, quota: Quota | None) -> ResourceRequest | N
     if not quota.units(run.project, run.resources, 1):
         return None
     return restrict_to_lent_models(quota.policy, run.resources)
-
-
-def _allocate(
-    nodes: dict[str, NodeResources], chosen: list[NodeResources], request: ResourceRequest
-) -> tuple[RankPlacement, ...]:
-    """Subtract one rank from each chosen node."""
-    ranks = []
-    # All ranks connect to rank 0, so it gets a loopback address only if there is no other.
-    for node in sorted(chosen, key=lambda node: is_loopback(node.address)):
-        nodes[node.id], devices = node.allocate(request)
-        ranks.append(RankPlacement(node.id, devices))
-    return tuple(ranks)
-
-
-def _eligible_nodes(nodes: Iterable[NodeResources], group: SchedulingClass) -> list[NodeResources]:
-    """Return the nodes that could take one rank if they were empty."""
-    return [
-        node
-        for node in nodes
-        if node.id not in group.excluded
-        and NodeResources.of_empty_node(node.id, node.capability, node.tags).fits(group.resources)
-    ]
-
-
-def _nodes_to_reserve(
-    eligible: Sequence[NodeResources], request: ResourceRequest
-) -> list[NodeResources]:
-    """Return the nodes that are closest to fitting a rank, or none if there are too few."""
-    if len(eligible) < request.nodes:
-        return []
-
-    def free_fraction(node: NodeResources) -> float:
-        return min(min(1.0, available / needed) for available, needed in node.compare(request))
-
-    return sorted(eligible, key=lambda node: (-free_fraction(node), node.id))[: request.nodes]

@@ -11,8 +11,8 @@ from typing import Protocol
 from intertie.values import Value
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.runs.run import RegionRun
+from regional.domain.scheduler.placement import Placer, RankPlacement
 from regional.domain.scheduler.queue import QueueEntry, SchedulingClass
-from regional.domain.scheduler.resources import NodeResources
 
 
 class GangReservation(Value, frozen=True, kw_only=True):
@@ -32,8 +32,10 @@ class ClusterState:
     """
 
     now_ns: int
-    nodes: Sequence[NodeResources]
-    """The free resources of the schedulable nodes."""
+    nodes: Placer
+    """The free resources of the schedulable nodes. A scheduler changes them only in a what-if."""
+    capacity: Placer
+    """The same nodes without their runs."""
     queue: Mapping[SchedulingClass, Sequence[QueueEntry]]
     runs: Mapping[str, RegionRun]
     """All open ranks, by key."""
@@ -45,13 +47,6 @@ class ClusterState:
     """Whether enough of the federation's lease is left to start `move` runs."""
     reservation: GangReservation | None = None
     """The reservation from the previous plan."""
-
-
-class RankPlacement(Value, frozen=True):
-    """The node and the device indices for one rank."""
-
-    node: str
-    devices: tuple[int, ...]
 
 
 class PlaceRun(Value, frozen=True):

@@ -63,6 +63,7 @@ class SchedulingLoop:
         return ClusterState(
             now_ns=self.effects.now.boot_ns,
             nodes=self.pool.available(),
+            capacity=self.pool.capacity(),
             queue=self.queue.classes,
             runs=self.runs.by_key,
             quota=self.quota(),

@@ -15,7 +15,6 @@ from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
 from regional.domain.scheduler.queue import RunQueue
-from regional.domain.scheduler.resources import NodeResources, allocate_units, can_place
 from regional.domain.settings import Site
 
 MAX_HOLDS = 1_000
@@ -62,11 +61,11 @@ class Offers:
         capacity, quota = self.pool.capacity(), self.lender.quota()
         for variant, requested in enumerate(request.resource_requests):
             resources = restrict_to_lent_models(self.lender.policy, requested)
-            if resources is not None and can_place(capacity, resources):
+            if resources is not None and capacity.fits(resources):
                 count = quota.units("", resources, request.count) if quota else request.count
                 if not count:
                     return self._answer(request, variant, refusal="nothing more is lent now")
-                units, units_now = self._count_units(resources, count, capacity)
+                units, units_now = self._count_units(resources, count)
                 if request.hold_ms and units and len(self._holds) < MAX_HOLDS:
                     expiry_ns = now_ns + request.hold_ms * NS_PER_MS
                     held_units = min(units, max(units_now, 1))
@@ -86,21 +85,20 @@ class Offers:
         """Release the rest of a hold."""
         self._holds.pop(offer_id, None)
 
-    def _count_units(
-        self, resources: ResourceRequest, limit: int, capacity: list[NodeResources]
-    ) -> tuple[int, int]:
+    def _count_units(self, resources: ResourceRequest, limit: int) -> tuple[int, int]:
         """Return how many units the region accepts, and how many of them can start at once."""
         # Queued runs that fit on no node do not delay others.
-        classes = self.queue.classes.items()
-        ahead = sum(len(runs) for group, runs in classes if can_place(capacity, group.resources))
+        classes, capacity = self.queue.classes.items(), self.pool.capacity()
+        ahead = sum(len(runs) for group, runs in classes if capacity.fits(group.resources))
         units_now = 0
         if not ahead:
-            available = {node.id: node for node in self.pool.available()}
-            for hold in self._holds.values():
-                allocate_units(available, hold.request, hold.units)
-            units_now = allocate_units(available, resources, limit)
+            available = self.pool.available()
+            with available.what_if():
+                for hold in self._holds.values():
+                    available.count(hold.request, hold.units, allocate=True)
+                units_now = available.count(resources, limit)
         # A short queue keeps the nodes busy between two routing rounds of the federation.
-        slots = allocate_units({node.id: node for node in capacity}, resources, _MAX_COUNTED_UNITS)
+        slots = capacity.count(resources, _MAX_COUNTED_UNITS)
         queue_target = min(2 * slots, self.site.max_queue)
         held = 0 if units_now else sum(hold.units for hold in self._holds.values())
         return min(limit, units_now + max(0, queue_target - ahead - held)), units_now

@@ -1,133 +1,186 @@
-"""Resource arithmetic: whether a request fits on a node, how often, and which node fits best.
+"""The resources of one node: its hardware, what is free, and what a placed rank claims."""
 
-A request for several nodes needs the stated resources on each of them. Devices are not shared.
-"""
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
 
-import heapq
-from collections.abc import Collection, Iterable, Mapping
-from itertools import islice
-
-from intertie.capability import software
-from intertie.model.pool import Device, NodeCapability, ResourceRequest
+from intertie.capability.matching import device_share, model_matches, needs_link, vendor_matches
+from intertie.capability.software import satisfies_software
+from intertie.model.pool import WHOLE, Device, Location, NodeCapability, ResourceRequest
 from intertie.model.requires import satisfies_requirements
-from intertie.values import Value, changed
+from intertie.values import Value
+from regional.domain.runs.run import RegionRun
+from regional.domain.scheduler.device_topology import Reach, reach_of
+
+ANY_PROJECT = "*"
+"""Stands for all projects whose tasks accept soft shares with other projects."""
 
 
-class NodeResources(Value, frozen=True):
-    """An immutable snapshot of the resources that are available on one node.
+class NodeType(Value, frozen=True, order=True, cache_hash=True):
+    """Everything but size by which a request selects a node and one kind of its devices."""
 
-    `cpu` is in thousandths of a core; `memory` and `disk` are in bytes.
-    """
+    architecture: str
+    software: tuple[tuple[str, str], ...]
+    tags: tuple[tuple[str, str], ...]
+    vendor: str = ""
+    model: str = ""
+    device_memory: int = 0
+    partition: int = 0
+    link_bandwidth: int = 0
 
-    id: str
-    cpu: int
-    memory: int
-    disk: int
-    devices: tuple[Device, ...]
-    capability: NodeCapability
-    tags: Mapping[str, str]
-    address: str = ""
+
+@lru_cache(maxsize=1 << 16)
+def share_on(request: ResourceRequest, node_type: NodeType) -> int | None:
+    """Return the thousandths of each device that a request takes, or None if the type is wrong."""
+    if (
+        (request.architectures and node_type.architecture not in request.architectures)
+        or not satisfies_software(request.software, dict(node_type.software))
+        or not satisfies_requirements(request.requires, dict(node_type.tags))
+    ):
+        return None
+    if not request.devices:
+        return 0
+    if (
+        not model_matches(request.device_models, node_type.model)
+        or not vendor_matches(request.device_vendors, node_type.vendor)
+        or (needs_link(request) and node_type.link_bandwidth < request.link_bandwidth)
+    ):
+        return None
+    return device_share(request, node_type.device_memory, node_type.partition) or None
+
+
+class Claim(Value, frozen=True):
+    """What one placed rank holds on its node. `share` is in thousandths of each of `devices`."""
+
+    request: ResourceRequest
+    project: str
+    devices: tuple[int, ...] = ()
+    share: int = WHOLE
 
     @classmethod
-    def of_empty_node(
-        cls, node_id: str, capability: NodeCapability, tags: Mapping[str, str]
-    ) -> "NodeResources":
-        """Return the resources of a node that has no runs."""
-        devices = tuple(device for device in capability.devices if device.healthy)
-        return cls(
-            node_id, capability.cpu, capability.memory, capability.disk, devices, capability, tags
-        )
-
-    def matching_devices(self, request: ResourceRequest) -> list[Device]:
-        """Return the available devices that satisfy the request."""
-        return [
-            device
-            for device in self.devices
-            if device.memory >= request.device_memory
-            and (not request.device_models or device.model in request.device_models)
-            and (not request.device_vendors or device.vendor in request.device_vendors)
-        ]
-
-    def fits(self, request: ResourceRequest) -> bool:
-        """Return whether one rank of the request fits."""
-        capability = self.capability
-        return (
-            request.cpu <= self.cpu
-            and request.memory <= self.memory
-            and request.disk <= self.disk
-            and (not request.architectures or capability.architecture in request.architectures)
-            and (
-                not request.software
-                or software.satisfies_software(request.software, capability.software)
-            )
-            and (not request.requires or satisfies_requirements(request.requires, self.tags))
-            and (not request.devices or len(self.matching_devices(request)) >= request.devices)
-        )
-
-    def max_ranks(self, request: ResourceRequest) -> int:
-        """Return how many ranks of the request fit, given that at least one does."""
-        return min(available // needed for available, needed in self.compare(request))
-
-    def compare(self, request: ResourceRequest) -> list[tuple[int, int]]:
-        """Return (available, needed) for each resource that the request needs."""
-        pairs = [(self.cpu, request.cpu), (self.memory, request.memory), (self.disk, request.disk)]
-        if request.devices:
-            pairs.append((len(self.matching_devices(request)), request.devices))
-        return [pair for pair in pairs if pair[1]]
-
-    def allocate(
-        self, request: ResourceRequest, ranks: int = 1
-    ) -> tuple["NodeResources", tuple[int, ...]]:
-        """Return what remains after placing some ranks, and the indices of their devices."""
-        count = request.devices * ranks
-        devices = self.matching_devices(request)[:count] if count else []
-        assert len(devices) == count, "the node has too few devices (docs/safety.md, I6)"
-        rest = changed(
-            self,
-            cpu=self.cpu - request.cpu * ranks,
-            memory=self.memory - request.memory * ranks,
-            disk=self.disk - request.disk * ranks,
-            devices=tuple(d for d in self.devices if d not in devices) if count else self.devices,
-        )
-        assert min(rest.cpu, rest.memory, rest.disk) >= 0, "the node is oversubscribed"
-        return rest, tuple(device.index for device in devices)
+    def of(cls, run: RegionRun) -> "Claim":
+        """Return the claim of a placed rank."""
+        return cls(run.resources, run.project, run.placement.devices, run.placement.share)
 
 
-def can_place(nodes: Iterable[NodeResources], request: ResourceRequest) -> bool:
-    """Return whether enough nodes can each take one rank of the request."""
-    matches = (True for node in nodes if node.fits(request))
-    return sum(islice(matches, request.nodes)) == request.nodes
+class SharedDevice(Value, frozen=True):
+    """A partly used device. `tenants` are the projects that may join, or `ANY_PROJECT`."""
+
+    device: Device
+    free: int
+    tenants: tuple[str, ...]
 
 
-def best_fit(
-    nodes: Iterable[NodeResources], request: ResourceRequest, excluded: Collection[str]
-) -> list[NodeResources]:
-    """Return the fullest nodes that fit, one per rank, or an empty list if there are too few."""
-    candidates = [node for node in nodes if node.id not in excluded and node.fits(request)]
-    if len(candidates) < request.nodes:
-        return []
-    return heapq.nsmallest(request.nodes, candidates, key=_fullest_first)
+class FreeDevices(Value, frozen=True):
+    """The unused and the partly used devices of one kind on a node."""
+
+    whole: tuple[Device, ...]
+    shared: tuple[SharedDevice, ...]
+    reach: Reach
 
 
-def allocate_units(nodes: dict[str, NodeResources], request: ResourceRequest, limit: int) -> int:
-    """Fit up to `limit` runs, subtract them from `nodes` in best-fit order, and return the count.
+@dataclass(frozen=True, slots=True, eq=False)
+class Hardware:
+    """What does not change while a node is connected. `devices` has the healthy ones by kind."""
 
-    A gang cannot have two ranks on one node. So k gangs fit if the nodes have space for all their
-    ranks when no node counts for more than k.
+    id: str
+    capability: NodeCapability
+    tags: Mapping[str, str]
+    address: str
+    location: Location
+    devices: Mapping[NodeType, tuple[Device, ...]]
+
+    @classmethod
+    def of(
+        cls,
+        node_id: str,
+        capability: NodeCapability,
+        tags: Mapping[str, str],
+        address: str = "",
+        location: Location | None = None,
+    ) -> "Hardware":
+        """Describe a node. `location` overrides the one that the node declares."""
+        software, tag_items = sorted(capability.software.items()), sorted(tags.items())
+        host = (capability.architecture, tuple(software), tuple(tag_items))
+        kinds: dict[NodeType, tuple[Device, ...]] = {}
+        for d in capability.devices:
+            if d.healthy:
+                kind = NodeType(*host, d.vendor, d.model, d.memory, d.partition, d.link_bandwidth)
+                kinds[kind] = (*kinds.get(kind, ()), d)
+        devices = kinds or {NodeType(*host): ()}
+        return cls(node_id, capability, tags, address, location or capability.location, devices)
+
+
+class NodeResources:
+    """An immutable snapshot of what is free on one node.
+
+    Attributes:
+        cpu: Thousandths of a core. `memory` and `disk` are in bytes. All three are negative if the
+            node came back smaller than its runs.
+        devices: The free devices by kind. A node without devices has one empty entry.
     """
-    candidates = sorted((node for node in nodes.values() if node.fits(request)), key=_fullest_first)
-    slots = [node.max_ranks(request) for node in candidates]
-    units = limit
-    while (possible := sum(min(units, count) for count in slots) // request.nodes) < units:
-        units = possible
-    remaining = units * request.nodes
-    for node, count in zip(candidates, slots, strict=True):
-        if ranks := min(units, count, remaining):
-            nodes[node.id], _ = node.allocate(request, ranks)
-            remaining -= ranks
-    assert not remaining, "every counted rank is allocated"
-    return units
+
+    __slots__ = ("claims", "cpu", "devices", "disk", "hardware", "id", "memory")
+
+    def __init__(self, hardware: Hardware, claims: Iterable[Claim] = ()) -> None:
+        self.id, self.hardware, self.claims = hardware.id, hardware, tuple(claims)
+        capability = hardware.capability
+        self.cpu, self.memory, self.disk = capability.cpu, capability.memory, capability.disk
+        users: dict[int, list[Claim]] = {}
+        is_known = True
+        for claim in self.claims:
+            self.cpu -= claim.request.cpu
+            self.memory -= claim.request.memory
+            self.disk -= claim.request.disk
+            # A rank without device indices may be using any device.
+            is_known = is_known and len(claim.devices) == claim.request.devices
+            for index in claim.devices:
+                users.setdefault(index, []).append(claim)
+        self.devices = {
+            kind: _free_devices(devices if is_known else (), users)
+            for kind, devices in hardware.devices.items()
+        }
+
+    def plus(self, *claims: Claim) -> "NodeResources":
+        """Return the node after more ranks were placed on it."""
+        return NodeResources(self.hardware, (*self.claims, *claims))
+
+    def minus(self, claim: Claim) -> "NodeResources":
+        """Return the node after a rank has left it."""
+        claims = list(self.claims)
+        if claim not in claims:  # The pool does not trust the rank's device indices.
+            claim = Claim(claim.request, claim.project, (), claim.share)
+        claims.remove(claim)
+        return NodeResources(self.hardware, claims)
+
+    def max_ranks(self, request: ResourceRequest, kind: NodeType, tenants: Sequence[str]) -> int:
+        """Return how many ranks of a request fit, using devices of one kind."""
+        share, free = share_on(request, kind), self.devices[kind]
+        if share is None:
+            return 0
+        sizes = ((self.cpu, request.cpu), (self.memory, request.memory), (self.disk, request.disk))
+        bounds = [available // needed for available, needed in sizes if needed]
+        if request.sharing and not kind.partition:
+            open_to_us = (d for d in free.shared if any(t in tenants for t in d.tenants))
+            on_shared = sum(d.free // share for d in open_to_us)
+            bounds.append(len(free.whole) * (WHOLE // share) + on_shared)
+        elif needs_link(request):
+            bounds.append(sum(size // request.devices for size in free.reach.islands))
+        elif request.devices:
+            bounds.append(len(free.whole) // request.devices)
+        return max(0, min(bounds))
 
 
-def _fullest_first(node: NodeResources) -> tuple[int, int, int, str]:
-    return len(node.devices), node.cpu, node.memory, node.id
+def _free_devices(devices: Sequence[Device], users: Mapping[int, list[Claim]]) -> FreeDevices:
+    whole, shared = [], []
+    for device in devices:
+        claims = users.get(device.index)
+        if claims is None:
+            whole.append(device)
+        elif not device.partition and (free := WHOLE - sum(c.share for c in claims)) > 0:
+            projects = {claim.project for claim in claims}
+            tenants = [*projects] if len(projects) == 1 else []
+            if all(claim.request.sharing == "soft" for claim in claims):
+                tenants.append(ANY_PROJECT)
+            shared.append(SharedDevice(device, free, tuple(tenants)))
+    return FreeDevices(tuple(whole), tuple(shared), reach_of(whole))

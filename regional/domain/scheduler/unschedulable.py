@@ -61,19 +61,18 @@ class UnschedulableRuns:
                     self.stop_run(self.runs.by_key[key], request)
 
     def _evaluate(self, group: SchedulingClass, *, is_old: bool) -> StopRequest | None:
-        now_ns, needed = self.effects.now.boot_ns, group.resources.nodes
-        nodes = [] if is_old else self.pool.capacity()
-        suitable = {node.id for node in nodes if node.fits(group.resources)}
-        if len(suitable.difference(group.excluded)) >= needed:
+        now_ns, capacity = self.effects.now.boot_ns, self.pool.capacity()
+        if not is_old and capacity.fits(group.resources, excluded=group.excluded):
             self._since_ns.pop(group, None)
             return None
         timed_out = now_ns - self._since_ns.setdefault(group, now_ns) >= self._timeout_ns
-        if len(suitable) < needed:
+        if is_old or not capacity.fits(group.resources):
             reason = _OLD_GENERATION if is_old else _NO_NODE
             request = StopRequest(outcome=Outcome.EVICTED, reason=reason, cause="region")
             return request if timed_out else None
         if not timed_out and now_ns - self.pool.started_ns < self._timeout_ns:
             return None
+        suitable = {node.id for node in capacity.fitting_nodes(group.resources)}
         excluded = ", ".join(sorted(suitable.intersection(group.excluded)))
         reason = f"too few suitable nodes remain; excluded after failures: {excluded}"
         return StopRequest(outcome=Outcome.REJECTED, reason=reason, cause="region")

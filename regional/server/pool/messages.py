@@ -13,21 +13,21 @@ from intertie.wire.tasks import stored_file_to_pb
 from regional.domain.core import RegionCore
 from regional.domain.nodes.pool import Node
 from regional.domain.runs.run import RegionRun
-from regional.domain.scheduler.resources import can_place
 
 _WAIT = mapper(Wait, task_pb2.Wait)
 
 
 def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
     """Convert a node. For an unreachable node, include what will happen next."""
+    free = node.available()
     message = pb.Node(
         name=f"nodes/{node.id}",
         reachability=f"REACHABILITY_{node.reachability.value}",
         seen_time=_timestamp(node.last_seen_ms),
         capability=capability_to_pb(node.hello.capability),
-        free_cpu_millis=max(0, node.free_cpu),
-        free_memory_bytes=max(0, node.free_memory),
-        free_disk_bytes=max(0, node.free_disk),
+        free_cpu_millis=max(0, free.cpu),
+        free_memory_bytes=max(0, free.memory),
+        free_disk_bytes=max(0, free.disk),
         free_devices=len(node.free_devices()),
         runs=len(node.allocation.runs),
         incarnation=node.hello.incarnation,
@@ -87,7 +87,7 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
 
 def _why_queued(core: RegionCore, run: RegionRun) -> Wait:
     reason, detail = WaitReason.QUEUED_IN_REGION, "waiting for a node"
-    if not can_place(core.pool.capacity(), run.resources):
+    if not core.pool.capacity().fits(run.resources):
         reason, detail = WaitReason.NO_CAPACITY, "it fits on no available node, even an idle one"
     return Wait(reason=reason, detail=detail, since_ms=run.request.queued_ms)
 

@@ -288,10 +288,11 @@ class History:
             assert {r.placement_id for r in unfenced} == set(node.allocation.unfenced)
             live += unfenced
             capability = node.hello.capability
-            assert sum(r.resources.cpu for r in live) == node.allocation.cpu <= capability.cpu
-            assert (
-                sum(r.resources.memory for r in live) == node.allocation.memory <= capability.memory
-            )
+            indexed = self.region.core.pool.available().nodes.get(node.id)
+            assert (indexed is not None) == node.is_schedulable
+            free = indexed or node.available()
+            assert capability.cpu - sum(r.resources.cpu for r in live) == free.cpu >= 0
+            assert capability.memory - sum(r.resources.memory for r in live) == free.memory >= 0
             devices = [index for r in live for index in r.placement.devices]
             assert len(devices) == len(set(devices)), "a device is held once"
         assert self.region.core.pool.placed_runs == sum(

@@ -10,7 +10,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Device(_message.Message):
-    __slots__ = ("index", "uuid", "vendor", "model", "architecture", "memory_bytes", "numa", "healthy", "link")
+    __slots__ = ("index", "uuid", "vendor", "model", "architecture", "memory_bytes", "numa", "healthy", "link", "link_group", "link_bandwidth", "pcie_group", "partition", "parent")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     UUID_FIELD_NUMBER: _ClassVar[int]
     VENDOR_FIELD_NUMBER: _ClassVar[int]
@@ -20,6 +20,11 @@ class Device(_message.Message):
     NUMA_FIELD_NUMBER: _ClassVar[int]
     HEALTHY_FIELD_NUMBER: _ClassVar[int]
     LINK_FIELD_NUMBER: _ClassVar[int]
+    LINK_GROUP_FIELD_NUMBER: _ClassVar[int]
+    LINK_BANDWIDTH_FIELD_NUMBER: _ClassVar[int]
+    PCIE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    PARENT_FIELD_NUMBER: _ClassVar[int]
     index: int
     uuid: str
     vendor: str
@@ -29,10 +34,35 @@ class Device(_message.Message):
     numa: int
     healthy: bool
     link: str
-    def __init__(self, index: _Optional[int] = ..., uuid: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., architecture: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., numa: _Optional[int] = ..., healthy: bool = ..., link: _Optional[str] = ...) -> None: ...
+    link_group: int
+    link_bandwidth: int
+    pcie_group: int
+    partition: int
+    parent: str
+    def __init__(self, index: _Optional[int] = ..., uuid: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., architecture: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., numa: _Optional[int] = ..., healthy: bool = ..., link: _Optional[str] = ..., link_group: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., pcie_group: _Optional[int] = ..., partition: _Optional[int] = ..., parent: _Optional[str] = ...) -> None: ...
+
+class Location(_message.Message):
+    __slots__ = ("block", "rack", "nvlink", "fabric")
+    BLOCK_FIELD_NUMBER: _ClassVar[int]
+    RACK_FIELD_NUMBER: _ClassVar[int]
+    NVLINK_FIELD_NUMBER: _ClassVar[int]
+    FABRIC_FIELD_NUMBER: _ClassVar[int]
+    block: str
+    rack: str
+    nvlink: str
+    fabric: str
+    def __init__(self, block: _Optional[str] = ..., rack: _Optional[str] = ..., nvlink: _Optional[str] = ..., fabric: _Optional[str] = ...) -> None: ...
+
+class NodesAt(_message.Message):
+    __slots__ = ("location", "nodes")
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    location: Location
+    nodes: int
+    def __init__(self, location: _Optional[_Union[Location, _Mapping]] = ..., nodes: _Optional[int] = ...) -> None: ...
 
 class NodeCapability(_message.Message):
-    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "architecture", "devices", "software", "numa_nodes", "kernel", "hostname", "isolation", "probe_details", "deployment")
+    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "architecture", "devices", "software", "numa_nodes", "kernel", "hostname", "isolation", "probe_details", "deployment", "location", "network_bandwidth", "storage_bandwidth")
     class SoftwareEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -59,6 +89,9 @@ class NodeCapability(_message.Message):
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     PROBE_DETAILS_FIELD_NUMBER: _ClassVar[int]
     DEPLOYMENT_FIELD_NUMBER: _ClassVar[int]
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
+    NETWORK_BANDWIDTH_FIELD_NUMBER: _ClassVar[int]
+    STORAGE_BANDWIDTH_FIELD_NUMBER: _ClassVar[int]
     cpu_millis: int
     memory_bytes: int
     disk_bytes: int
@@ -71,10 +104,13 @@ class NodeCapability(_message.Message):
     isolation: str
     probe_details: _containers.ScalarMap[str, str]
     deployment: str
-    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[Device, _Mapping]]] = ..., software: _Optional[_Mapping[str, str]] = ..., numa_nodes: _Optional[int] = ..., kernel: _Optional[str] = ..., hostname: _Optional[str] = ..., isolation: _Optional[str] = ..., probe_details: _Optional[_Mapping[str, str]] = ..., deployment: _Optional[str] = ...) -> None: ...
+    location: Location
+    network_bandwidth: float
+    storage_bandwidth: float
+    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[Device, _Mapping]]] = ..., software: _Optional[_Mapping[str, str]] = ..., numa_nodes: _Optional[int] = ..., kernel: _Optional[str] = ..., hostname: _Optional[str] = ..., isolation: _Optional[str] = ..., probe_details: _Optional[_Mapping[str, str]] = ..., deployment: _Optional[str] = ..., location: _Optional[_Union[Location, _Mapping]] = ..., network_bandwidth: _Optional[float] = ..., storage_bandwidth: _Optional[float] = ...) -> None: ...
 
 class ResourceRequest(_message.Message):
-    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "devices", "device_memory_bytes", "device_models", "device_vendors", "architectures", "software", "requires", "nodes")
+    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "devices", "device_memory_bytes", "device_models", "device_vendors", "architectures", "software", "requires", "nodes", "sharing", "fraction_millis", "link_bandwidth", "topology", "preferred_topology", "rdma")
     CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -86,6 +122,12 @@ class ResourceRequest(_message.Message):
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     REQUIRES_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
+    SHARING_FIELD_NUMBER: _ClassVar[int]
+    FRACTION_MILLIS_FIELD_NUMBER: _ClassVar[int]
+    LINK_BANDWIDTH_FIELD_NUMBER: _ClassVar[int]
+    TOPOLOGY_FIELD_NUMBER: _ClassVar[int]
+    PREFERRED_TOPOLOGY_FIELD_NUMBER: _ClassVar[int]
+    RDMA_FIELD_NUMBER: _ClassVar[int]
     cpu_millis: int
     memory_bytes: int
     disk_bytes: int
@@ -97,10 +139,16 @@ class ResourceRequest(_message.Message):
     software: _containers.RepeatedScalarFieldContainer[str]
     requires: _containers.RepeatedScalarFieldContainer[str]
     nodes: int
-    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., device_models: _Optional[_Iterable[str]] = ..., device_vendors: _Optional[_Iterable[str]] = ..., architectures: _Optional[_Iterable[str]] = ..., software: _Optional[_Iterable[str]] = ..., requires: _Optional[_Iterable[str]] = ..., nodes: _Optional[int] = ...) -> None: ...
+    sharing: str
+    fraction_millis: int
+    link_bandwidth: int
+    topology: str
+    preferred_topology: str
+    rdma: bool
+    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., device_models: _Optional[_Iterable[str]] = ..., device_vendors: _Optional[_Iterable[str]] = ..., architectures: _Optional[_Iterable[str]] = ..., software: _Optional[_Iterable[str]] = ..., requires: _Optional[_Iterable[str]] = ..., nodes: _Optional[int] = ..., sharing: _Optional[str] = ..., fraction_millis: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., topology: _Optional[str] = ..., preferred_topology: _Optional[str] = ..., rdma: bool = ...) -> None: ...
 
 class NodeClass(_message.Message):
-    __slots__ = ("architecture", "vendor", "model", "nodes", "max_cpu_millis", "max_memory_bytes", "max_disk_bytes", "max_devices", "device_memory_bytes", "free_cpu_millis", "free_memory_bytes", "free_blocks", "software", "tags", "declared")
+    __slots__ = ("architecture", "vendor", "model", "nodes", "max_cpu_millis", "max_memory_bytes", "max_disk_bytes", "max_devices", "device_memory_bytes", "free_cpu_millis", "free_memory_bytes", "free_blocks", "software", "tags", "declared", "partition", "max_linked", "link_bandwidth", "free_shares", "locations", "is_secondary")
     class FreeBlocksEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -122,6 +170,13 @@ class NodeClass(_message.Message):
         key: str
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class FreeSharesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     ARCHITECTURE_FIELD_NUMBER: _ClassVar[int]
     VENDOR_FIELD_NUMBER: _ClassVar[int]
     MODEL_FIELD_NUMBER: _ClassVar[int]
@@ -137,6 +192,12 @@ class NodeClass(_message.Message):
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
     DECLARED_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    MAX_LINKED_FIELD_NUMBER: _ClassVar[int]
+    LINK_BANDWIDTH_FIELD_NUMBER: _ClassVar[int]
+    FREE_SHARES_FIELD_NUMBER: _ClassVar[int]
+    LOCATIONS_FIELD_NUMBER: _ClassVar[int]
+    IS_SECONDARY_FIELD_NUMBER: _ClassVar[int]
     architecture: str
     vendor: str
     model: str
@@ -152,7 +213,13 @@ class NodeClass(_message.Message):
     software: _containers.ScalarMap[str, str]
     tags: _containers.ScalarMap[str, str]
     declared: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, architecture: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., nodes: _Optional[int] = ..., max_cpu_millis: _Optional[int] = ..., max_memory_bytes: _Optional[int] = ..., max_disk_bytes: _Optional[int] = ..., max_devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_blocks: _Optional[_Mapping[int, int]] = ..., software: _Optional[_Mapping[str, str]] = ..., tags: _Optional[_Mapping[str, str]] = ..., declared: _Optional[_Iterable[str]] = ...) -> None: ...
+    partition: int
+    max_linked: int
+    link_bandwidth: int
+    free_shares: _containers.ScalarMap[int, int]
+    locations: _containers.RepeatedCompositeFieldContainer[NodesAt]
+    is_secondary: bool
+    def __init__(self, architecture: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., nodes: _Optional[int] = ..., max_cpu_millis: _Optional[int] = ..., max_memory_bytes: _Optional[int] = ..., max_disk_bytes: _Optional[int] = ..., max_devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_blocks: _Optional[_Mapping[int, int]] = ..., software: _Optional[_Mapping[str, str]] = ..., tags: _Optional[_Mapping[str, str]] = ..., declared: _Optional[_Iterable[str]] = ..., partition: _Optional[int] = ..., max_linked: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., free_shares: _Optional[_Mapping[int, int]] = ..., locations: _Optional[_Iterable[_Union[NodesAt, _Mapping]]] = ..., is_secondary: bool = ...) -> None: ...
 
 class Summary(_message.Message):
     __slots__ = ("region", "incarnation", "revision", "jurisdiction", "classes", "queued", "running", "health", "accepting", "policy_sha256", "lending")

@@ -19,7 +19,7 @@ def _unfenced(region: Region) -> list[str]:
 
 
 def _free(region: Region, node: str = "n1") -> int:
-    free: int = region.core.pool.nodes[node].free_cpu
+    free: int = region.core.pool.nodes[node].available().cpu
     return free
 
 

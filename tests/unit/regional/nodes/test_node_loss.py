@@ -239,7 +239,7 @@ def test_restarted_region_adopts_running_runs(connected: Region, spec: TaskSpec)
     connected.connect_federation()
     out = connected.attach("n1", runs=[start])
     assert sent(out, StartRun) == []
-    assert connected.core.pool.nodes["n1"].free_cpu == 3_000
+    assert connected.core.pool.nodes["n1"].available().cpu == 3_000
     connected.report_ended("n1", start)
     assert connected.run(task).result.outcome is Outcome.SUCCEEDED
 

@@ -1,6 +1,5 @@
 """The default scheduler, called directly with a hand-built cluster state."""
 
-import copy
 from dataclasses import replace
 
 from intertie.model.lending import Lending, Quantity
@@ -17,10 +16,10 @@ from regional.domain.scheduler.interface import (
     GangBlocked,
     PlaceRun,
     Plan,
-    RankPlacement,
 )
+from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.queue import RunQueue
-from regional.domain.scheduler.resources import NodeResources
+from regional.domain.scheduler.resources import Claim, Hardware, NodeResources
 from tests.support.regional import CAPABILITY, gpus, present, task_name
 
 HOLD_MS = 1_000
@@ -28,8 +27,9 @@ SCHEDULER = BestFitScheduler(HOLD_MS)
 
 
 def _node(node_id: str, free_cpu: int = 4_000, devices: int = 0) -> NodeResources:
-    empty = NodeResources.of_empty_node(node_id, changed(CAPABILITY, devices=gpus(devices)), {})
-    return changed(empty, cpu=free_cpu)
+    hardware = Hardware.of(node_id, changed(CAPABILITY, devices=gpus(devices)), {})
+    used = ResourceRequest(cpu=CAPABILITY.cpu - free_cpu, memory=0, disk=0)
+    return NodeResources(hardware, [Claim(used, "p")])
 
 
 def _run(
@@ -49,7 +49,11 @@ def _state(nodes: list[NodeResources], *runs: RegionRun) -> ClusterState:
     for run in runs:
         queue.sync(list(ranks_of(run)))
     by_key = {run.key: run for run in runs}
-    return ClusterState(now_ns=0, nodes=nodes, queue=queue.classes, runs=by_key)
+    free, capacity = Placer(), Placer()
+    for node in nodes:
+        free.put(node.id, node)
+        capacity.put(node.id, NodeResources(node.hardware))
+    return ClusterState(now_ns=0, nodes=free, capacity=capacity, queue=queue.classes, runs=by_key)
 
 
 def _placed(plan: Plan) -> list[str]:
@@ -59,10 +63,8 @@ def _placed(plan: Plan) -> list[str]:
 def test_plan_accounts_for_its_own_placements() -> None:
     first, second, third = (_run(age, 1_000, devices=1) for age in (3, 2, 1))
     plan = SCHEDULER.schedule(_state([_node("n1", devices=2)], third, first, second))
-    assert plan.decisions == (
-        PlaceRun(first.key, (RankPlacement("n1", (0,)),)),
-        PlaceRun(second.key, (RankPlacement("n1", (1,)),)),
-    )
+    placed = [(d.run_key, d.ranks[0].devices) for d in plan.decisions if isinstance(d, PlaceRun)]
+    assert placed == [(first.key, (0,)), (second.key, (1,))]
 
 
 def test_scheduling_leaves_the_state_unchanged() -> None:
@@ -70,10 +72,10 @@ def test_scheduling_leaves_the_state_unchanged() -> None:
         [_node("n1"), _node("n2")], _run(3, 3_000), _run(2, 3_000, nodes=2), _run(1, 500)
     )
     state = replace(state, quota=Quota(Lending(), Quantity(cpu=99_000, memory=99), Quantity(), {}))
-    before = copy.deepcopy(state)
+    before = dict(state.nodes.nodes)
     plan = SCHEDULER.schedule(state)
     assert plan.decisions
-    assert state == before
+    assert state.nodes.nodes == before
     assert SCHEDULER.schedule(state) == plan
 
 

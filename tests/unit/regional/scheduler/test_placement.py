@@ -12,7 +12,7 @@ from intertie.runtime.effects import Tick
 from intertie.values import changed
 from regional.domain.effects import ToNode
 from regional.domain.events import CreateNative
-from regional.domain.scheduler.resources import NodeResources, best_fit
+from regional.domain.scheduler.placement import Placer
 from tests.support.regional import (
     Region,
     gpus,
@@ -198,10 +198,12 @@ def test_blocked_class_is_checked_once_per_pass(
         region.assign(_cpu(4))
     calls: list[int] = []
 
-    def counting_best_fit(*arguments: Any) -> list[NodeResources]:
-        calls.append(1)
-        return best_fit(*arguments)
+    find = Placer.find
 
-    monkeypatch.setattr("regional.domain.scheduler.best_fit.best_fit", counting_best_fit)
+    def counting_find(*arguments: Any, **options: Any) -> object:
+        calls.append(1)
+        return find(*arguments, **options)
+
+    monkeypatch.setattr(Placer, "find", counting_find)
     region.assign(_cpu(3))
     assert len(calls) == 2

@@ -1,0 +1,69 @@
+"""Match a request against a kind of device. The router and the regions apply the same rules."""
+
+import re
+from collections.abc import Sequence
+from functools import lru_cache
+
+from intertie.model.pool import WHOLE, ResourceRequest
+
+PCIE_BANDWIDTH = 32
+"""GB/s that any two devices of a node are assumed to have: PCIe 3.0 x16, both directions."""
+
+_WORD = re.compile(r"[a-z]{3,}(?=[0-9])|[a-z0-9]+")
+
+
+@lru_cache(maxsize=4096)
+def _words(name: str) -> frozenset[str]:
+    return frozenset(_WORD.findall(name.lower()))
+
+
+def model_matches(accepted: Sequence[str], model: str) -> bool:
+    """Return whether the model name that a driver reports is one of the accepted models.
+
+    Every word of an accepted name must be a word of the model, in any case and order. `h100` and
+    `H100-80GB` match `NVIDIA H100 80GB HBM3`; `A10` does not match `A100`. No names accept all.
+    """
+    return not accepted or any(_words(name) <= _words(model) for name in accepted)
+
+
+def common_models(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
+    """Return the names that both lists accept. Of `H100` and `H100 PCIe`, that is the latter."""
+    if not first or not second:
+        return (*first, *second)
+    names = [name for name in first if model_matches(second, name)]
+    names += [name for name in second if model_matches(first, name)]
+    return tuple(dict.fromkeys(names))
+
+
+def vendor_matches(accepted: Sequence[str], vendor: str) -> bool:
+    """Return whether a vendor is one of the accepted vendors, in any case."""
+    return not accepted or any(name.lower() == vendor.lower() for name in accepted)
+
+
+def device_share(request: ResourceRequest, memory: int, partition: int = 0) -> int:
+    """Return the thousandths of a physical device that a request takes, or 0 if it does not fit.
+
+    Args:
+        request: A request for whole devices or for a share.
+        memory: The memory of the device or partition, in bytes.
+        partition: The size of a hardware partition (MIG) in thousandths, or 0 for a plain device.
+    """
+    if memory < request.device_memory:
+        return 0
+    if not request.sharing:
+        return WHOLE if partition in (0, WHOLE) else 0
+    if partition:
+        return (request.fraction or partition) if request.fraction <= partition else 0
+    if request.sharing == "hw" or not memory:
+        return 0
+    needed = -(-request.device_memory * WHOLE // memory)
+    if request.fraction:
+        return request.fraction if needed <= request.fraction else 0
+    return needed
+
+
+def needs_link(request: ResourceRequest) -> bool:
+    """Return whether the devices of a rank must be connected by more than PCIe."""
+    return request.devices > 1 and (
+        request.topology == "nvlink" or request.link_bandwidth > PCIE_BANDWIDTH
+    )

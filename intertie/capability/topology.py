@@ -1,0 +1,38 @@
+"""Network domains: which nodes are close enough to run one gang together."""
+
+from intertie.model.pool import LEVELS, Location, ResourceRequest
+
+Domain = tuple[str, str]
+"""The name of a domain at some level and the name of its RDMA fabric. Either may be empty."""
+
+
+def required_level(request: ResourceRequest) -> str:
+    """Return the level that all ranks must share, or "" if any nodes of the region will do."""
+    return request.topology if request.nodes > 1 else ""
+
+
+def levels_to_try(request: ResourceRequest) -> tuple[str, ...]:
+    """Return the levels from the preferred one, or else the smallest, up to the required one."""
+    levels = (*LEVELS, "")
+    last = levels.index(required_level(request))
+    first = levels.index(request.preferred_topology) if request.preferred_topology in LEVELS else 0
+    return levels[min(first, last) : last + 1]
+
+
+def domain_of(location: Location, request: ResourceRequest, level: str) -> Domain | None:
+    """Return the domain of a node at a level, or None if the request cannot use it at that level.
+
+    A node that does not declare a level is in no domain of that level.
+    """
+    name: str = getattr(location, level) if level else ""
+    if (level and not name) or (request.rdma and not location.fabric):
+        return None
+    return name, location.fabric if request.rdma else ""
+
+
+def format_domain(level: str, domain: Domain) -> str:
+    """Describe a domain, such as "rack r1 on RDMA fabric ib0". A whole region gives ""."""
+    name, fabric = domain
+    noun = "NVLink domain" if level == "nvlink" else level
+    parts = (f"{noun} {name}" if name else "", f"RDMA fabric {fabric}" if fabric else "")
+    return " on ".join(part for part in parts if part)

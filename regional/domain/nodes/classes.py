@@ -1,0 +1,101 @@
+"""The node classes of a region's summary, kept up to date as nodes change."""
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from intertie.model.pool import Location, NodeClass, NodesAt
+from intertie.values import changed
+from regional.domain.scheduler.device_topology import reach_of
+from regional.domain.scheduler.node_index import SHARE_STEP
+from regional.domain.scheduler.resources import NodeResources, NodeType
+
+K = TypeVar("K")
+
+
+@dataclass(slots=True)
+class _Totals:
+    """Sums over the nodes of one class. Maxima are counters, so that a node can be subtracted."""
+
+    nodes: int = 0
+    free_cpu: int = 0
+    free_memory: int = 0
+    sizes: tuple[Counter[int], ...] = field(
+        default_factory=lambda: tuple(Counter() for _ in range(5))
+    )
+    blocks: Counter[int] = field(default_factory=Counter)
+    shares: Counter[int] = field(default_factory=Counter)
+    locations: Counter[Location] = field(default_factory=Counter)
+
+
+class NodeClasses:
+    """Groups nodes by type. A node with several kinds of devices is in one class for each kind."""
+
+    def __init__(self) -> None:
+        self._totals: dict[tuple[NodeType, bool], _Totals] = {}
+
+    def count(self, node: NodeResources, sign: int) -> None:
+        """Add a node with `sign` 1, or subtract it with -1."""
+        hardware, capability = node.hardware, node.hardware.capability
+        for position, (kind, free) in enumerate(node.devices.items()):
+            key = (kind, position > 0)
+            totals = self._totals.get(key) or self._totals.setdefault(key, _Totals())
+            totals.nodes += sign
+            totals.free_cpu += sign * max(0, node.cpu)
+            totals.free_memory += sign * max(0, node.memory)
+            devices = hardware.devices[kind]
+            linked = max(reach_of(devices).islands, default=0)
+            sizes = (capability.cpu, capability.memory, capability.disk, len(devices), linked)
+            for counter, size in zip(totals.sizes, sizes, strict=True):
+                _add(counter, size, sign)
+            if free.whole:
+                _add(totals.blocks, len(free.whole), sign)
+            for device in free.shared:
+                _add(totals.shares, device.free // SHARE_STEP * SHARE_STEP, sign)
+            if hardware.location != Location():
+                _add(totals.locations, hardware.location, sign)
+            if not totals.nodes:
+                del self._totals[key]
+
+    def summary(self, declared: Iterable[str] = ()) -> tuple[NodeClass, ...]:
+        """Return the classes in a fixed order. `declared` names the operator's own tags."""
+        return tuple(
+            changed(
+                _node_class(kind, totals),
+                is_secondary=is_secondary,
+                declared=tuple(sorted(dict(kind.tags).keys() & set(declared))),
+            )
+            for (kind, is_secondary), totals in sorted(self._totals.items(), key=lambda i: i[0])
+        )
+
+
+def _add(counter: Counter[K], key: K, sign: int) -> None:
+    counter[key] += sign
+    if not counter[key]:
+        del counter[key]
+
+
+def _node_class(kind: NodeType, totals: _Totals) -> NodeClass:
+    cpu, memory, disk, devices, linked = map(max, totals.sizes)
+    return NodeClass(
+        architecture=kind.architecture,
+        vendor=kind.vendor,
+        model=kind.model,
+        nodes=totals.nodes,
+        max_cpu=cpu,
+        max_memory=memory,
+        max_disk=disk,
+        max_devices=devices,
+        device_memory=kind.device_memory,
+        partition=kind.partition,
+        max_linked=linked,
+        link_bandwidth=kind.link_bandwidth,
+        free_cpu=totals.free_cpu,
+        free_memory=totals.free_memory,
+        free_blocks=dict(totals.blocks),
+        free_shares=dict(totals.shares),
+        locations=tuple(NodesAt(*item) for item in sorted(totals.locations.items())),
+        software=dict(kind.software),
+        tags=dict(kind.tags),
+    )

@@ -1,0 +1,101 @@
+"""An index of nodes by what is free on them, so that a search does not visit every node.
+
+Nodes of one type with the same free devices form a bucket, which is sorted by free CPU and by free
+memory. A node with partly used devices is also in one bucket for each of those. The number of
+buckets depends on the variety of the hardware, not on the number of nodes.
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from intertie.capability.matching import needs_link
+from intertie.model.pool import ResourceRequest
+from regional.domain.scheduler.device_topology import Reach
+from regional.domain.scheduler.resources import NodeResources, NodeType, share_on
+
+SHARE_STEP = 50
+"""Partly used devices are grouped by their free share, in steps of this many thousandths."""
+
+_Entry = tuple[int, int, str, NodeResources]
+"""The sort key is the first three items. It is unique, so nodes are never compared."""
+
+
+@dataclass(slots=True, eq=False)
+class Bucket:
+    """Nodes whose free devices are alike. `step` is -1 for unused devices."""
+
+    kind: NodeType
+    step: int
+    by_cpu: list[_Entry] = field(default_factory=list)
+    by_memory: list[_Entry] = field(default_factory=list)
+
+    def large_enough(self, request: ResourceRequest) -> tuple[list[_Entry], int]:
+        """Return a sorted list and a position. No node before the position fits the request."""
+        cpu = bisect_left(self.by_cpu, (request.cpu,))
+        memory = bisect_left(self.by_memory, (request.memory,))
+        return (self.by_cpu, cpu) if cpu >= memory else (self.by_memory, memory)
+
+
+class NodeIndex:
+    """The free resources of the schedulable nodes. An update takes two binary searches a bucket."""
+
+    def __init__(self) -> None:
+        self.nodes: dict[str, NodeResources] = {}
+        self.free_cpu = 0
+        # By tenant ("" for unused devices), then by node type, then by what is free.
+        self._buckets: dict[str, dict[NodeType, dict[Reach | int, Bucket]]] = {}
+
+    def put(self, node_id: str, node: NodeResources | None) -> None:
+        """Add or replace a node, or remove it if `node` is None."""
+        if (old := self.nodes.pop(node_id, None)) is not None:
+            self._remove(old)
+        if node is None:
+            return
+        self.nodes[node_id] = node
+        self.free_cpu += node.cpu
+        for tenant, kind, key in _bucket_keys(node):
+            buckets = self._buckets.setdefault(tenant, {}).setdefault(kind, {})
+            if key not in buckets:
+                buckets[key] = Bucket(kind, key if isinstance(key, int) else -1)
+            insort(buckets[key].by_cpu, (node.cpu, node.memory, node_id, node))
+            insort(buckets[key].by_memory, (node.memory, node.cpu, node_id, node))
+
+    def _remove(self, node: NodeResources) -> None:
+        self.free_cpu -= node.cpu
+        for tenant, kind, key in _bucket_keys(node):
+            kinds = self._buckets[tenant]
+            bucket = kinds[kind][key]
+            del bucket.by_cpu[bisect_left(bucket.by_cpu, (node.cpu, node.memory, node.id))]
+            del bucket.by_memory[bisect_left(bucket.by_memory, (node.memory, node.cpu, node.id))]
+            if not bucket.by_cpu:
+                del kinds[kind][key]
+            if not kinds[kind]:
+                del kinds[kind]
+            if not kinds:
+                del self._buckets[tenant]
+
+    def buckets(self, request: ResourceRequest, tenants: Sequence[str]) -> Iterator[Bucket]:
+        """Yield the buckets whose nodes have the right type and may have the devices."""
+        is_linked = needs_link(request)
+        for tenant in ("", *tenants):
+            for kind, buckets in self._buckets.get(tenant, {}).items():
+                share = share_on(request, kind)
+                if share is None:
+                    continue
+                for key, bucket in buckets.items():
+                    if isinstance(key, int):
+                        if key >= share // SHARE_STEP:
+                            yield bucket
+                    elif request.devices <= (max(key.islands or (0,)) if is_linked else key.count):
+                        yield bucket
+
+
+def _bucket_keys(node: NodeResources) -> dict[tuple[str, NodeType, Reach | int], None]:
+    keys: dict[tuple[str, NodeType, Reach | int], None] = {}
+    for kind, free in node.devices.items():
+        keys["", kind, free.reach] = None
+        for device in free.shared:
+            for tenant in device.tenants:
+                keys[tenant, kind, device.free // SHARE_STEP] = None
+    return keys

@@ -1,0 +1,431 @@
+"""Find the best nodes and devices for a run: filter, score, and choose a domain for a gang.
+
+A search scores only the fullest and the emptiest fitting node of each bucket of the `NodeIndex`,
+so its cost does not depend on the number of nodes. Only a gang in a region with racks or blocks
+visits every node that has space for a rank.
+"""
+
+import zlib
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import islice
+
+from intertie.capability.topology import (
+    Domain,
+    domain_of,
+    format_domain,
+    levels_to_try,
+    required_level,
+)
+from intertie.model.pool import WHOLE, Device, Location, ResourceRequest
+from intertie.values import Value
+from regional.domain.runs.rendezvous import is_loopback
+from regional.domain.runs.run import RegionRun
+from regional.domain.scheduler.device_topology import closest_devices, describe_devices
+from regional.domain.scheduler.fragmentation import TaskMix
+from regional.domain.scheduler.node_index import SHARE_STEP, Bucket, NodeIndex
+from regional.domain.scheduler.resources import (
+    ANY_PROJECT,
+    Claim,
+    NodeResources,
+    NodeType,
+    share_on,
+)
+from regional.domain.scheduler.scoring import Candidate, Rank, Scorer
+from regional.domain.settings import PlacementPolicy
+
+_MAX_CACHED_RANKS = 50_000
+_MAX_LOCAL_NODES = 64
+"""How many of the nodes that have a run's data are scored, in addition to the usual candidates."""
+_NOWHERE = Location()
+
+
+class RankPlacement(Value, frozen=True):
+    """The node and the device indices for one rank, and the thousandths of each device."""
+
+    node: str
+    devices: tuple[int, ...]
+    share: int = WHOLE
+    reason: str = ""
+    """Why this node and these devices were chosen, for `intertie explain`."""
+
+
+class _Search(Value, frozen=True):
+    request: ResourceRequest
+    tenants: tuple[str, ...]
+    excluded: Collection[str]
+    only: Collection[str] | None
+    locality: Mapping[str, float]
+
+
+class Placer:
+    """Answers placement questions about a set of nodes.
+
+    `allocate`, `release` and `remove` work only inside `what_if`, which undoes them. The real state
+    changes only through `put`.
+    """
+
+    def __init__(self, policy: PlacementPolicy | None = None, mix: TaskMix | None = None) -> None:
+        self._policy = policy or PlacementPolicy()
+        self._mix = mix or TaskMix()
+        self._scorer = Scorer(self._policy, self._mix)
+        self._index = NodeIndex()
+        self._undo: list[dict[str, NodeResources | None]] = []
+        self._ranks: dict[tuple[ResourceRequest, NodeResources, NodeType, int], Rank] = {}
+        self._ranks_version = 0
+        self._located = 0
+
+    @property
+    def nodes(self) -> Mapping[str, NodeResources]:
+        """A live view of the free resources of each node."""
+        return self._index.nodes
+
+    def put(self, node_id: str, node: NodeResources | None) -> None:
+        """Add or replace a node, or remove it if `node` is None."""
+        old = self._index.nodes.get(node_id)
+        if self._undo:
+            self._undo[-1].setdefault(node_id, old)
+        self._located += _is_located(node) - _is_located(old)
+        self._index.put(node_id, node)
+
+    # --- what-if ---------------------------------------------------------------------------------
+
+    @contextmanager
+    def what_if(self) -> Iterator[None]:
+        """Undo all changes of the block when it ends. Blocks can be nested."""
+        self._undo.append({})
+        try:
+            yield
+        finally:
+            for node_id, node in list(self._undo[-1].items()):
+                self.put(node_id, node)
+            self._undo.pop()
+
+    def allocate(
+        self, request: ResourceRequest, project: str, ranks: Iterable[RankPlacement]
+    ) -> None:
+        """Subtract a placement that `find` has returned."""
+        assert self._undo, "only a what-if allocates"
+        for rank in ranks:
+            claim = Claim(request, project, rank.devices, rank.share)
+            self.put(rank.node, self.nodes[rank.node].plus(claim))
+
+    def release(self, ranks: Iterable[RegionRun]) -> None:
+        """Free the resources of placed ranks. Ranks on unschedulable nodes free nothing."""
+        assert self._undo, "only a what-if releases"
+        for rank in ranks:
+            if (node := self.nodes.get(rank.node)) is not None:
+                self.put(rank.node, node.minus(Claim.of(rank)))
+
+    def remove(self, node_ids: Iterable[str]) -> None:
+        """Hide nodes from later searches."""
+        assert self._undo, "only a what-if removes nodes"
+        for node_id in node_ids:
+            self.put(node_id, None)
+
+    # --- questions -------------------------------------------------------------------------------
+
+    def find(
+        self,
+        request: ResourceRequest,
+        project: str = "",
+        *,
+        excluded: Collection[str] = (),
+        only: Collection[str] | None = None,
+        locality: Mapping[str, float] | None = None,
+    ) -> tuple[RankPlacement, ...]:
+        """Return the best placement, with one entry per rank, or () if the request does not fit.
+
+        Args:
+            request: The resources of each rank, and the number of ranks.
+            project: The run's project. It decides which partly used devices the run may join.
+            excluded: Nodes that must not be used.
+            only: If given, the only nodes that may be used. Each of them is scored.
+            locality: For some nodes, the part of the run's data that they have, from 0 to 1.
+        """
+        search = self._search(request, project, excluded, only, locality)
+        if request.nodes > 1:
+            return self._find_gang(search)
+        candidates = list(self._sample(search))
+        if not candidates:
+            return ()
+        best = min(candidates, key=lambda candidate: self._rank(candidate, search))
+        return (self._place(best, search, f"best of {len(candidates)} candidates"),)
+
+    def fits(
+        self,
+        request: ResourceRequest,
+        project: str = "",
+        *,
+        excluded: Collection[str] = (),
+        only: Collection[str] | None = None,
+    ) -> bool:
+        """Return whether `find` would succeed. This is cheaper, because it scores nothing."""
+        search = self._search(request, project, excluded, only)
+        groups: dict[object, set[str]] = {}
+        for key, candidate in self._by_domain(self._all(search), request, required_level(request)):
+            groups.setdefault(key, set()).add(candidate.node.id)
+            if len(groups[key]) == request.nodes:
+                return True
+        return False
+
+    def fitting_nodes(
+        self, request: ResourceRequest, project: str = "", *, excluded: Collection[str] = ()
+    ) -> Iterator[NodeResources]:
+        """Yield each node that has space for one rank. Change nothing while iterating."""
+        seen: set[str] = set()
+        for candidate in self._all(self._search(request, project, excluded)):
+            if candidate.node.id not in seen:
+                seen.add(candidate.node.id)
+                yield candidate.node
+
+    def count(self, request: ResourceRequest, limit: int, *, allocate: bool = False) -> int:
+        """Return how many runs of a request fit at once, up to `limit`. This does not score.
+
+        With `allocate`, the runs are also subtracted, which needs a `what_if`.
+        """
+        search = self._search(request, "")
+        groups: dict[object, dict[str, tuple[Candidate, int]]] = {}
+        ranks = 0
+        for key, found in self._by_domain(self._all(search), request, required_level(request)):
+            group = groups.setdefault(key, {})
+            if found.node.id not in group:
+                slots = min(limit, found.node.max_ranks(request, found.kind, search.tenants))
+                group[found.node.id] = found, slots
+                ranks += slots
+            if ranks >= limit * request.nodes and len(groups) == 1:
+                break
+        total = 0
+        for group in groups.values():
+            units = _count_gangs([slots for _, slots in group.values()], request, limit - total)
+            total, left = total + units, units * request.nodes
+            for found, slots in group.values() if allocate else ():
+                left -= self._fill(found, search, min(units, slots, left))
+        return total
+
+    def _fill(self, first: Candidate, search: _Search, ranks: int) -> int:
+        """Allocate up to `ranks` ranks on one node, and return how many."""
+        assert self._undo, "only a what-if allocates"
+        node, request, placed = self.nodes[first.node.id], search.request, 0
+        if not request.devices:
+            node, placed = node.plus(*[Claim(request, "")] * ranks), ranks
+        while placed < ranks and (options := list(_candidates_on(node, search))):
+            devices = tuple(device.index for device in _devices_of(options[0], request))
+            node, placed = node.plus(Claim(request, "", devices, options[0].share)), placed + 1
+        if placed:
+            self.put(node.id, node)
+        return placed
+
+    # --- filter ----------------------------------------------------------------------------------
+
+    def _search(
+        self,
+        request: ResourceRequest,
+        project: str,
+        excluded: Collection[str] = (),
+        only: Collection[str] | None = None,
+        locality: Mapping[str, float] | None = None,
+    ) -> _Search:
+        tenants: tuple[str, ...] = (project,) if request.sharing and project else ()
+        if request.sharing == "soft" and self._policy.share_across_projects:
+            tenants += (ANY_PROJECT,)
+        return _Search(request, tenants, excluded, only, locality or {})
+
+    def _all(self, search: _Search) -> Iterator[Candidate]:
+        """Yield every candidate. A node can appear more than once."""
+        if search.only is not None:
+            yield from self._on_nodes(sorted(search.only), search)
+            return
+        for bucket in self._index.buckets(search.request, search.tenants):
+            entries, start = bucket.large_enough(search.request)
+            for at in range(start, len(entries)):
+                if (candidate := _candidate_in(bucket, entries[at][3], search)) is not None:
+                    yield candidate
+
+    def _on_nodes(self, node_ids: Iterable[str], search: _Search) -> Iterator[Candidate]:
+        for node_id in node_ids:
+            if node_id in self.nodes:
+                yield from _candidates_on(self.nodes[node_id], search)
+
+    def _sample(self, search: _Search) -> Iterator[Candidate]:
+        """Yield the fullest and the emptiest candidate of each bucket, and the nodes with data."""
+        if self._policy.policy == "random":
+            candidates = list(self._all(search))
+            draw = zlib.crc32(str(self._index.free_cpu).encode())
+            yield from [candidates[draw % len(candidates)]] if candidates else ()
+            return
+        if search.only is not None:
+            yield from self._all(search)
+            return
+        yield from self._on_nodes(islice(search.locality, _MAX_LOCAL_NODES), search)
+        for bucket in self._index.buckets(search.request, search.tenants):
+            entries, start = bucket.large_enough(search.request)
+            for first in range(start, len(entries)):
+                if (fullest := _candidate_in(bucket, entries[first][3], search)) is None:
+                    continue
+                yield fullest
+                for last in range(len(entries) - 1, first, -1):
+                    if entries[last][:2] == entries[first][:2]:
+                        break
+                    if (emptiest := _candidate_in(bucket, entries[last][3], search)) is not None:
+                        yield emptiest
+                        break
+                break
+
+    # --- score -----------------------------------------------------------------------------------
+
+    def _rank(self, candidate: Candidate, search: _Search) -> Rank:
+        if self._ranks_version != self._mix.version or len(self._ranks) >= _MAX_CACHED_RANKS:
+            self._ranks, self._ranks_version = {}, self._mix.version
+        device = candidate.shared.device.index if candidate.shared is not None else -1
+        key = (search.request, candidate.node, candidate.kind, device)
+        rank = self._ranks.get(key)
+        if rank is None:
+            rank = self._ranks[key] = self._scorer.rank(candidate, search.request)
+        if local := search.locality.get(candidate.node.id):
+            return (rank[0] - self._policy.locality_weight * local, *rank[1:])
+        return rank
+
+    def _place(self, candidate: Candidate, search: _Search, choice: str) -> RankPlacement:
+        request, node = search.request, candidate.node
+        devices = _devices_of(candidate, request)
+        costs = self._scorer.costs(candidate, request)
+        costs["data locality"] = -self._policy.locality_weight * search.locality.get(node.id, 0)
+        scores = ", ".join(f"{name} {cost:.2f}" for name, cost in costs.items() if round(cost, 2))
+        parts = [choice + (f" (cost: {scores})" if scores else "")]
+        if devices:
+            parts[:0] = (_describe(candidate, request, devices), describe_devices(devices))
+        indices = tuple(device.index for device in devices)
+        reason = "; ".join(part for part in parts if part)
+        return RankPlacement(node.id, indices, candidate.share or WHOLE, reason)
+
+    # --- gangs -----------------------------------------------------------------------------------
+
+    def _find_gang(self, search: _Search) -> tuple[RankPlacement, ...]:
+        """Place a gang in the fullest domain of the smallest level that has enough free nodes."""
+        request = search.request
+        candidates = self._gang_candidates(search)
+        for level in levels_to_try(request):
+            groups: dict[tuple[Domain, str], dict[str, Candidate]] = {}
+            for key, candidate in self._by_domain(candidates, request, level):
+                groups.setdefault(key, {})[candidate.node.id] = candidate
+            enough = [(len(g), key) for key, g in groups.items() if len(g) >= request.nodes]
+            if not enough:
+                continue
+            size, key = min(enough)
+            chosen = self._closest(list(groups[key].values()), search)
+            where = format_domain(level, key[0])
+            choice = f"{where} is the smallest domain that fits" if where else f"{size} nodes fit"
+            if request.preferred_topology and level != levels_to_try(request)[0]:
+                choice += f"; no {request.preferred_topology} had {request.nodes} free nodes"
+            # All ranks connect to rank 0, so it gets a loopback address only if there is no other.
+            chosen.sort(key=lambda candidate: is_loopback(candidate.node.hardware.address))
+            return tuple(self._place(candidate, search, choice) for candidate in chosen)
+        return ()
+
+    def _gang_candidates(self, search: _Search) -> list[Candidate]:
+        if self._located or search.only is not None:
+            return list(self._all(search))
+        candidates = list(self._on_nodes(islice(search.locality, _MAX_LOCAL_NODES), search))
+        for bucket in self._index.buckets(search.request, search.tenants):
+            entries, start = bucket.large_enough(search.request)
+            found = (
+                _candidate_in(bucket, entries[i][3], search) for i in range(start, len(entries))
+            )
+            candidates += islice(filter(None, found), search.request.nodes)
+        return candidates
+
+    def _closest(self, candidates: list[Candidate], search: _Search) -> list[Candidate]:
+        """Choose the nodes of a gang within one domain: from few racks, and then by score."""
+        racks: dict[str, list[Candidate]] = {}
+        for candidate in candidates:
+            racks.setdefault(candidate.node.hardware.location.rack, []).append(candidate)
+        chosen: list[Candidate] = []
+        while missing := search.request.nodes - len(chosen):
+            # The smallest rack that takes all remaining ranks, or else the largest rack.
+            rack = min(racks, key=lambda r: (len(racks[r]) < missing, abs(len(racks[r]) - missing)))
+            chosen += sorted(racks.pop(rack), key=lambda c: self._rank(c, search))[:missing]
+        return chosen
+
+    @staticmethod
+    def _by_domain(
+        candidates: Iterable[Candidate], request: ResourceRequest, level: str
+    ) -> Iterator[tuple[tuple[Domain, str], Candidate]]:
+        """Pair each candidate with its group. A gang needs one domain and one device model."""
+        has_model = request.devices and request.nodes > 1
+        for candidate in candidates:
+            domain = domain_of(candidate.node.hardware.location, request, level)
+            if domain is not None:
+                yield (domain, candidate.kind.model if has_model else ""), candidate
+
+
+def _is_located(node: NodeResources | None) -> bool:
+    return node is not None and node.hardware.location != _NOWHERE
+
+
+def _has_space(node: NodeResources, search: _Search) -> bool:
+    request = search.request
+    return (
+        request.cpu <= node.cpu
+        and request.memory <= node.memory
+        and request.disk <= node.disk
+        and node.id not in search.excluded
+    )
+
+
+def _candidate_in(bucket: Bucket, node: NodeResources, search: _Search) -> Candidate | None:
+    """Return the candidate for which a node is in a bucket, or None if it does not fit."""
+    if not _has_space(node, search):
+        return None
+    share = share_on(search.request, bucket.kind) or 0
+    if bucket.step < 0:
+        return Candidate(node, bucket.kind, share)
+    for device in node.devices[bucket.kind].shared:
+        is_match = device.free // SHARE_STEP == bucket.step and device.free >= share
+        if is_match and any(tenant in search.tenants for tenant in device.tenants):
+            return Candidate(node, bucket.kind, share, device)
+    return None
+
+
+def _candidates_on(node: NodeResources, search: _Search) -> Iterator[Candidate]:
+    """Yield every way in which one rank fits on a node, partly used devices first."""
+    request = search.request
+    for kind, free in node.devices.items() if _has_space(node, search) else ():
+        if not node.max_ranks(request, kind, search.tenants):
+            continue
+        share = share_on(request, kind) or 0
+        for device in free.shared:
+            if device.free >= share and any(t in search.tenants for t in device.tenants):
+                yield Candidate(node, kind, share, device)
+        if len(free.whole) >= request.devices:
+            yield Candidate(node, kind, share)
+
+
+def _devices_of(candidate: Candidate, request: ResourceRequest) -> Sequence[Device]:
+    if candidate.shared is not None:
+        return (candidate.shared.device,)
+    free = candidate.node.devices[candidate.kind].whole
+    return sorted(closest_devices(free, request.devices), key=lambda device: device.index)
+
+
+def _describe(candidate: Candidate, request: ResourceRequest, devices: Sequence[Device]) -> str:
+    indices = ", ".join(str(device.index) for device in devices)
+    text = f"device{'s' * (len(devices) > 1)} {indices} ({candidate.kind.model})"
+    if not request.sharing:
+        return text
+    if candidate.kind.partition:
+        return f"{text}, a hardware partition of {candidate.kind.partition / WHOLE:g} devices"
+    free = candidate.shared.free if candidate.shared is not None else WHOLE
+    return f"{candidate.share / WHOLE:g} of {text}, which had {free / WHOLE:g} free"
+
+
+def _count_gangs(slots: Sequence[int], request: ResourceRequest, limit: int) -> int:
+    """Return how many runs fit on nodes that have space for `slots` ranks each.
+
+    A gang cannot have two ranks on one node. So k gangs fit if the nodes have space for all their
+    ranks when no node counts for more than k.
+    """
+    units = limit
+    while (possible := sum(min(units, count) for count in slots) // request.nodes) < units:
+        units = possible
+    return units

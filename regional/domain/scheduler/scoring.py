@@ -1,0 +1,93 @@
+"""Score the places where a rank fits. Each step gives a named cost, and the lowest sum wins."""
+
+from collections.abc import Callable, Mapping
+
+from intertie.model.pool import WHOLE, ResourceRequest
+from intertie.values import Value
+from regional.domain.scheduler.fragmentation import TaskMix
+from regional.domain.scheduler.resources import NodeResources, NodeType, SharedDevice
+from regional.domain.settings import PlacementPolicy
+
+
+class Candidate(Value, frozen=True):
+    """A node that fits one rank: on unused devices of a kind, or on the device `shared`."""
+
+    node: NodeResources
+    kind: NodeType
+    share: int
+    shared: SharedDevice | None = None
+
+
+Step = Callable[[Candidate, ResourceRequest, TaskMix], float]
+
+
+def _fragmentation(candidate: Candidate, request: ResourceRequest, mix: TaskMix) -> float:
+    """Return the devices that become unusable for the typical task, or are taken from it."""
+    node, cost = candidate.node, 0.0
+    for kind, free in node.devices.items():
+        whole, shared = len(free.whole), [device.free for device in free.shared]
+        if not whole and not shared:
+            continue
+        cost += mix.usable(kind, node.cpu, node.memory, whole, shared)
+        if kind == candidate.kind and candidate.shared is not None:
+            shared[free.shared.index(candidate.shared)] -= candidate.share
+        elif kind == candidate.kind:
+            whole -= request.devices
+            if request.sharing and not kind.partition:
+                shared.append(WHOLE - candidate.share)
+        cpu, memory = node.cpu - request.cpu, node.memory - request.memory
+        cost -= mix.usable(kind, cpu, memory, whole, shared)
+    return cost
+
+
+def _free_fraction(candidate: Candidate, _request: ResourceRequest, _mix: TaskMix) -> float:
+    """Return the free part of the node, from 0 to 1: the mean of its CPU and its devices."""
+    node, capability = candidate.node, candidate.node.hardware.capability
+    devices = _free_millis(node) / (WHOLE * max(1, len(capability.devices)))
+    return (node.cpu / max(1, capability.cpu) + devices) / 2
+
+
+def _free_millis(node: NodeResources) -> int:
+    return sum(
+        len(free.whole) * (kind.partition or WHOLE) + sum(device.free for device in free.shared)
+        for kind, free in node.devices.items()
+    )
+
+
+def _device_distance(candidate: Candidate, request: ResourceRequest, _mix: TaskMix) -> float:
+    return candidate.node.devices[candidate.kind].reach.distance(request.devices)
+
+
+_PACKING: Mapping[str, tuple[str, Step]] = {
+    "fgd": ("fragmentation", _fragmentation),
+    "best_fit": ("free resources", _free_fraction),
+    "spread": ("used resources", lambda *arguments: 1 - _free_fraction(*arguments)),
+    "random": ("random", lambda *_: 0.0),
+}
+POLICIES = tuple(_PACKING)
+
+Rank = tuple[float, int, int, int, int, str]
+"""The total cost, followed by tie-breakers that prefer the fullest device and the fullest node."""
+
+
+class Scorer:
+    """Applies the weighted steps of a policy."""
+
+    def __init__(self, policy: PlacementPolicy, mix: TaskMix) -> None:
+        self._mix = mix
+        name, packing = _PACKING[policy.policy]
+        self._steps: tuple[tuple[str, float, Step], ...] = (
+            (name, policy.packing_weight, packing),
+            ("device distance", policy.topology_weight, _device_distance),
+        )
+
+    def costs(self, candidate: Candidate, request: ResourceRequest) -> dict[str, float]:
+        """Return the weighted cost of each step."""
+        return {name: w * step(candidate, request, self._mix) for name, w, step in self._steps}
+
+    def rank(self, candidate: Candidate, request: ResourceRequest) -> Rank:
+        """Return the sort key of a candidate. The lowest is the best."""
+        node, kind = candidate.node, candidate.kind
+        total = round(sum(self.costs(candidate, request).values()), 6)
+        size = candidate.shared.free if candidate.shared else kind.partition or WHOLE
+        return total, size, _free_millis(node), node.cpu, node.memory, node.id
