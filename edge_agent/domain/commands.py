@@ -6,7 +6,7 @@ older run. The node also checks the task's residency constraints itself, althoug
 and the region have already done so.
 """
 
-from edge_agent.domain.events import RunKey, Staged, StagingFailed
+from edge_agent.domain.events import ImageResolved, RunKey, Staged, StagingFailed
 from edge_agent.domain.lease import Lease
 from edge_agent.domain.lifecycle import RunLifecycle
 from edge_agent.domain.orphans import OrphanRuns
@@ -18,6 +18,7 @@ from edge_agent.domain.state import RunStore
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.states import Outcome
 from intertie.residency.paths import check_path_bounds
+from intertie.values import changed
 
 _SUPERSEDED = Stop(outcome=Outcome.SUPERSEDED, reason="a newer run replaced it", notice_ms=0)
 
@@ -87,6 +88,14 @@ class CommandHandler:
         else:
             self._outbox.flush(run)
             self._processes.try_start(run)
+
+    def on_image_resolved(self, event: ImageResolved) -> None:
+        """Store and report the digest at once, because the other ranks of a gang wait for it."""
+        run = self._store.runs.get(event.key)
+        if run is not None and run.phase is Phase.STAGING and not run.image_digest:
+            run = changed(run, image_digest=event.digest)
+            self._store.put(run)
+            self._outbox.flush(run, resend=True)
 
     def on_staged(self, event: Staged) -> None:
         """Start a run whose files and checkpoint are in place."""

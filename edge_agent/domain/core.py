@@ -14,6 +14,7 @@ from edge_agent.domain.events import (
     Effect,
     Event,
     HeartbeatSent,
+    ImageResolved,
     ProcessUpdated,
     RegionDown,
     RegionMessage,
@@ -156,6 +157,8 @@ class AgentCore:
                 self._commands.on_staged(event)
             case StagingProgress():
                 self.outbox.send_progress(event.key, event.message)
+            case ImageResolved():
+                self._commands.on_image_resolved(event)
             case StagingFailed():
                 self._commands.on_staging_failed(event)
             case SnapshotTaken():

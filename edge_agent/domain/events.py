@@ -154,6 +154,13 @@ class StagingProgress(Value, frozen=True, kw_only=True):
     message: str
 
 
+class ImageResolved(Value, frozen=True, kw_only=True):
+    """The digest of the run's image is known. The download may not have started yet."""
+
+    key: RunKey
+    digest: str
+
+
 class StagingFailed(Value, frozen=True, kw_only=True):
     """The run could not be staged.
 
@@ -211,6 +218,7 @@ Event = (
     | UsageMeasured
     | Staged
     | StagingProgress
+    | ImageResolved
     | StagingFailed
     | SnapshotTaken
     | Collected

@@ -21,6 +21,7 @@ from edge_agent.domain.outbox import Outbox
 from edge_agent.domain.run import End, NodeRun, Phase, Stop, after_boot, transition
 from edge_agent.domain.snapshot import Exit
 from edge_agent.domain.state import RunStore, Step
+from intertie.model.images import pinned_image
 from intertie.model.states import Outcome
 from intertie.values import changed
 
@@ -48,7 +49,11 @@ class RunLifecycle:
         assert run.phase is Phase.STAGING, f"{run.key} is {run.phase}"
         if run.key not in self._staging:
             self._staging.add(run.key)
-            self._step.emit(Stage(run.key, self._store.commands[run.key], run.slot))
+            command = self._store.commands[run.key]
+            if run.image_digest:  # The tag may have moved while the agent restarted.
+                image = pinned_image(command.execution.image, run.image_digest)
+                command = changed(command, execution=changed(command.execution, image=image))
+            self._step.emit(Stage(run.key, command, run.slot))
 
     def finish_staging(self, key: RunKey) -> NodeRun | None:
         """Record that staging is over. Return the run if it is still waiting for the result."""

@@ -112,6 +112,7 @@ class NodeRun(Value, frozen=True, kw_only=True):
     started_ns: int = 0
     started_ms: int = 0
     resumed_step: int = 0
+    image_digest: str = ""
     stop: Stop | None = None
     end: End | None = None
     intervals: int = 0
@@ -179,6 +180,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
             pid=run.pid,
             started_ms=run.started_ms,
             resumed_step=run.resumed_step,
+            image_digest=run.image_digest,
         )
     rejected = Outcome.REJECTED if "residency" in end.evidence else None
     return AgentRunUpdate(
@@ -195,6 +197,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
         evidence=end.evidence,
         message=end.message,
         resumed_step=run.resumed_step,
+        image_digest=run.image_digest,
         outputs=end.outputs,
         logs=end.logs,
     )

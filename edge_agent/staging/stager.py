@@ -9,7 +9,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from edge_agent.domain.events import EventSink, Stage, Staged, StagingFailed, StagingProgress
+from edge_agent.domain.events import (
+    EventSink,
+    ImageResolved,
+    Stage,
+    Staged,
+    StagingFailed,
+    StagingProgress,
+)
 from edge_agent.staging.blobs import RegionBlobs
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Restored
@@ -54,14 +61,14 @@ class Stager:
             with ProgressReporter(
                 lambda text: post(StagingProgress(key=request.key, message=text))
             ) as progress:
-                return await self._stage(request, progress)
+                return await self._stage(request, progress, post)
         except IntertieError as exc:
             return StagingFailed(key=request.key, message=str(exc))
         except OSError as exc:
             return StagingFailed(key=request.key, message=f"the node's disk: {exc.strerror}")
 
     async def _stage(
-        self, request: Stage, progress: Callable[[str], None]
+        self, request: Stage, progress: Callable[[str], None], post: EventSink
     ) -> Staged | StagingFailed:
         directories = self._trees.create(request.key, request.slot)
         uid = self._directories.uid(request.slot)
@@ -72,6 +79,7 @@ class Stager:
             directories=directories,
             uid=uid,
             progress=progress,
+            pin_image=lambda digest: post(ImageResolved(key=request.key, digest=digest)),
         )
         prepared = Prepared()
         try:

@@ -69,6 +69,8 @@ class StagingContext:
     progress: Callable[[str], None]
     """Reports the current activity to the user. It is cheap and thread-safe, and only some calls
     reach the user. The text must not include any of the task's payload."""
+    pin_image: Callable[[str], None] = lambda _: None
+    """Reports the digest of the run's image, which all other ranks and attempts then use."""
     secrets: Mapping[str, str] = dataclass_field(default_factory=dict, repr=False)
     """The values of `run.secrets` by name. Keep them in memory: never put one in `Prepared`, a
     file or a command line. The stager masks them in the messages of errors that a step raises."""

@@ -76,6 +76,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             relays=task.relays,
             deadline_ms=self.deadline_ms,
             last_seen=self.last_seen,
+            image_digests={r.variant: r.image_digest for r in task.runs[::-1] if r.image_digest},
             queue=self.queue,
         )
 

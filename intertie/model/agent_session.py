@@ -90,6 +90,7 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     evidence: Mapping[str, str] = field(default_factory=dict)
     message: str = ""
     resumed_step: int = 0
+    image_digest: str = ""
     outputs: tuple[StoredFile, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     staged_bytes: int = 0

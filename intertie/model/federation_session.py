@@ -118,6 +118,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     lost_ms: int = 0
     reclaimed_ms: int = 0
     resumed_step: int = 0
+    image_digest: str = ""
     checkpoint: CheckpointRef | None = None
     outputs: tuple[StoredFile, ...] = ()
     logs: tuple[StoredFile, ...] = ()
@@ -306,6 +307,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
     last_seen: LastSeenRun | None = None
+    image_digests: Mapping[int, str] = field(default_factory=dict)
     relays: tuple[str, ...] = ()
     queue: QueueInfo = QueueInfo()
 

@@ -1,9 +1,10 @@
 """Container image references, in the grammar of the OCI Distribution Specification and Docker."""
 
 import re
+from collections.abc import Mapping
 
 from intertie.model.spec import RunSpec
-from intertie.values import Value, changed
+from intertie.values import Value
 
 DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 DOCKER_HUB = "docker.io"
@@ -62,11 +63,12 @@ def image_of(run: RunSpec, variant: int) -> str:
     return chosen or run.image
 
 
+def inherited_digest(run: RunSpec, variant: int, digests: Mapping[int, str]) -> str:
+    """Return the digest of an earlier run that used the same image as `variant`, or ""."""
+    image = image_of(run, variant)
+    return next((d for other, d in sorted(digests.items()) if image_of(run, other) == image), "")
+
+
 def pinned_image(image: str, digest: str) -> str:
     """Return the reference at `digest`. A digest that the user wrote is never replaced."""
     return f"{image}@{digest}" if image and digest and "@" not in image else image
-
-
-def with_digest(run: RunSpec, digest: str) -> RunSpec:
-    """Return a run section whose image is pinned to `digest`."""
-    return changed(run, image=pinned_image(run.image, digest))

@@ -127,6 +127,7 @@ class Run(Value, frozen=True, kw_only=True):
     lost_ms: int = 0
     reclaimed_ms: int = 0
     resumed_step: int = 0
+    image_digest: str = ""
     checkpoint: CheckpointRef | None = None
     outputs: tuple[StoredFile, ...] = ()
     logs: tuple[StoredFile, ...] = ()

@@ -407,6 +407,7 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         lost_ms=update.lost_ms,
         reclaimed_ms=update.reclaimed_ms,
         resumed_step=update.resumed_step,
+        image_digest=run.image_digest or update.image_digest,
         checkpoint=update.checkpoint,
         outputs=update.outputs,
         logs=update.logs,

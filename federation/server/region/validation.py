@@ -26,6 +26,7 @@ from intertie.model.federation_session import (
     RunInventory,
     RunUpdate,
 )
+from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.names import REGION, TaskName
 from intertie.model.pool import Summary
@@ -150,6 +151,8 @@ def _check_update(update: RunUpdate) -> None:
             raise _protocol_error(f"run_update.{field}: must be between 0 and {_MAX_TIME_MS}")
     if update.checkpoint is not None:
         _check_checkpoint(update.checkpoint)
+    if update.image_digest and not DIGEST.fullmatch(update.image_digest):
+        raise _protocol_error("run_update.image_digest: must be sha256:DIGEST")
     if update.state is RunState.ASSIGNED:
         raise _protocol_error("run_update.state: only the federation may set ASSIGNED")
     if update.checkpoint is not None and update.checkpoint.token > update.token:

@@ -97,6 +97,7 @@ TASK: View[Task] = View(
         Column("excluded", lambda task: ", ".join(task.excluded)),
         Column("failed", _failed),
         Column("remedy", lambda task: task.held.remedy if task.held else ""),
+        Column("image", lambda task: task.run.image_digest if task.run else ""),
         Column("checkpoint", _checkpoint),
         Column("created", lambda task: format_time(task.created_ms)),
         Column("updated", lambda task: format_time(task.updated_ms)),

@@ -13,6 +13,7 @@ from intertie.model.federation_session import (
     GrantRenewal,
     RunClosed,
 )
+from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Token
@@ -167,6 +168,9 @@ class Assignments:
                 queue=assignment.queue,
             ),
             checkpoint=assignment.checkpoint,
+            image_digest=inherited_digest(
+                event.spec.run, assignment.variant, assignment.image_digests
+            ),
             attempts=Attempts(retries_left=assignment.local_retries, excluded=assignment.excluded),
             billing=RunBilling(grant_sha256=event.grant_sha256, budget_ms=event.budget_ms),
         )

@@ -87,6 +87,9 @@ class RunReconciler:
         if run is None or not run.is_live:
             self.stop_orphan(node.id, update.task, update.token, update.state)
             return
+        if update.image_digest and not run.image_digest:
+            self.controller.pin_image(run, update.image_digest)
+            run = self.runs.by_key[run.key]
         if update.state is RunState.ENDED:
             self.completion.on_ended(run, update)
             return

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.images import image_of, pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.spec import CheckpointSpec, RunSpec
 from intertie.model.states import Outcome
@@ -65,11 +66,20 @@ def execution_spec(run: RegionRun) -> RunSpec:
     return changed(
         section,
         command=variant.command if variant is not None and variant.command else section.command,
+        image=pinned_image(image_of(section, run.request.variant), run.image_digest),
         variants=(),
         env=environment(run),
         files=staged_files(run.spec),
         timeout=_time_limit(run),
     )
+
+
+def awaits_image_digest(run: RegionRun) -> bool:
+    """Return whether a rank must wait for rank 0, which resolves the image's tag for the gang."""
+    if not run.rank or run.image_digest:
+        return False
+    image = image_of(run.spec.run, run.request.variant)
+    return bool(image) and "@" not in image
 
 
 def stop_command(run: RegionRun, notice_ms: int) -> StopRun:

@@ -9,7 +9,12 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs import lifecycle, usage
-from regional.domain.runs.commands import ZonePaths, start_command, stop_command
+from regional.domain.runs.commands import (
+    ZonePaths,
+    awaits_image_digest,
+    start_command,
+    stop_command,
+)
 from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.run import RegionRun, StopRequest
 from regional.domain.runs.store import RunStore
@@ -58,9 +63,20 @@ class RunController:
             self.send_start(rank)
 
     def send_start(self, run: RegionRun) -> None:
-        """Send the start command of a placed rank."""
+        """Send the start command of a placed rank, unless `pin_image` will send it."""
+        if awaits_image_digest(run):
+            return
         lease_ms = self.node_lease_ms() if run.is_move else 0
         self.pool.send(run.node, start_command(run, lease_ms, self.zone_paths))
+
+    def pin_image(self, run: RegionRun, digest: str) -> None:
+        """Store the first digest that a node reports, and start the ranks that waited for it."""
+        for rank in self.runs.ranks(run):
+            if rank.is_live:
+                pinned = rank.revised(image_digest=digest)
+                self.update(rank, pinned)
+                if awaits_image_digest(rank) and rank.node and rank.stop is None:
+                    self.resend_start(pinned)
 
     def resend_start(self, run: RegionRun) -> None:
         """Resend a start command that was lost, or defer it until the region has a lease."""

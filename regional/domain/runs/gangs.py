@@ -110,6 +110,7 @@ def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
         lost_ms=head.billing.lost_ms,
         reclaimed_ms=head.billing.reclaimed_ms,
         resumed_step=head.placement.resumed_step,
+        image_digest=head.image_digest,
         checkpoint=newest_checkpoint(ranks),
         outputs=tuple(changed(file, rank=run.rank) for run in ranks for file in run.result.outputs),
         logs=head.result.logs,

@@ -180,6 +180,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     wait: Wait | None = None
     """Set while the node is unreachable, or while a gang waits for enough nodes."""
     checkpoint: CheckpointRef | None = None
+    image_digest: str = ""
+    """The digest that all ranks and placements use, once a node has resolved the image."""
     placement: RunPlacement = RunPlacement()
     attempts: Attempts = Attempts()
     billing: RunBilling = RunBilling()

@@ -16,6 +16,7 @@ from intertie.model.agent_session import (
     UsageSample,
     output_list_error,
 )
+from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import covers, path_error
 from intertie.model.names import TaskName
 from intertie.model.states import RunState
@@ -111,6 +112,8 @@ def _check_update(update: AgentRunUpdate) -> None:
     instants = (update.started_ms, update.ended_ms, update.boot_ms, update.resumed_step)
     if not all(0 <= value < MAX_INSTANT_MS for value in instants):
         raise _protocol_error("run_update: a timestamp or step is out of range")
+    if update.image_digest and not DIGEST.fullmatch(update.image_digest):
+        raise _protocol_error("run_update.image_digest: must be sha256:DIGEST")
     # Outputs and logs go to the federation in one message, which has a size limit.
     if problem := output_list_error([f.path + f.symlink + f.hardlink for f in update.outputs]):
         raise _protocol_error(f"run_update.outputs: {problem}")

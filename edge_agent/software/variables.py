@@ -1,0 +1,44 @@
+"""Expand `${NAME}` in the values of `run.env` (docs/environments.md). No I/O."""
+
+import re
+from collections.abc import Mapping
+
+from intertie.errors import Reason, error
+from intertie.model.validate.limits import MAX_ENV_BYTES
+
+_REFERENCE = re.compile(r"(\$?)\$\{([A-Za-z_]\w{0,255})(?::-([^{}$]*))?\}", re.ASCII)
+_MAX_DEPTH = 32
+
+
+def expand_variables(env: Mapping[str, str], base: Mapping[str, str]) -> dict[str, str]:
+    """Return `env` with each `${NAME}` and `${NAME:-default}` replaced.
+
+    A name refers to another entry of `env`, or else to `base`. In its own value it refers to `base`
+    and is empty if unset there, so that `PATH: /opt/bin:${PATH}` works. As in Kubernetes, a
+    reference to an unknown name stays as it is, and `$${NAME}` is a literal `${NAME}`.
+
+    Raises:
+        IntertieError: TOO_LARGE if the values grow too much or are nested too deeply.
+    """
+    done: dict[str, str] = {}
+    added = 0
+
+    def expand(name: str, parents: tuple[str, ...]) -> str:
+        if name not in done:
+            done[name] = _REFERENCE.sub(lambda match: replace(match, (*parents, name)), env[name])
+        return done[name]
+
+    def replace(match: re.Match[str], parents: tuple[str, ...]) -> str:
+        nonlocal added
+        escape, name, default = match.groups()
+        if escape or (name not in env and name not in base and default is None):
+            return match[0].removeprefix(escape)
+        if len(parents) <= _MAX_DEPTH:
+            is_own = name in env and name not in parents
+            value = (expand(name, parents) if is_own else base.get(name)) or default or ""
+            added += len(value)
+            if added <= MAX_ENV_BYTES:
+                return value
+        raise error(Reason.TOO_LARGE, f"run.env.{parents[0]}: is too large after expansion.")
+
+    return {name: expand(name, ()) for name in env}

@@ -1,0 +1,116 @@
+"""Image references, variable expansion, CDI files and the inputs of a Python build."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from edge_agent.software.cdi import apply_edits, edits_for, load_specs
+from edge_agent.software.requirements import plan_build
+from edge_agent.software.variables import expand_variables
+from intertie.errors import CallerError
+from intertie.model.images import parse_image
+from intertie.model.pool import Device
+from intertie.model.spec import PythonSpec
+from intertie.sdk.specfile import parse_spec
+
+DIGEST = "sha256:" + "a" * 64
+
+
+@pytest.mark.parametrize(
+    ("text", "normalized"),
+    [
+        ("python", "docker.io/library/python:latest"),
+        ("docker://pytorch/pytorch:2.13_cu", "docker.io/pytorch/pytorch:2.13_cu"),
+        ("nvcr.io/nvidia/pytorch:25.01-py3", "nvcr.io/nvidia/pytorch:25.01-py3"),
+        (f"localhost:5000/a:1@{DIGEST}", f"localhost:5000/a@{DIGEST}"),
+        *(
+            (text, "None")
+            for text in ("Python", "--help", "a b", "oci:/etc", "a@sha256:1", "a/../b")
+        ),
+    ],
+)
+def test_image_references(text: str, normalized: str) -> None:
+    assert str(parse_image(text)) == normalized
+
+
+@pytest.mark.parametrize(
+    ("text", "python"),
+    [
+        ("[a, b]", PythonSpec(requirements=("a", "b"))),
+        ("./requirements.txt", PythonSpec(file="requirements.txt")),
+        ("3.10", PythonSpec(version="3.10")),
+        ("{requirements: uv.lock, version: 3.12}", PythonSpec(file="uv.lock", version="3.12")),
+    ],
+)
+def test_short_forms_of_run_python(text: str, python: PythonSpec) -> None:
+    assert parse_spec(f"run: {{command: [x], python: {text}}}".encode()).run.python == python
+
+
+def test_variables() -> None:
+    expected = {
+        "A": ("${B}/a", "/scratch/b/a"),
+        "B": ("${SCRATCH}/b", "/scratch/b"),
+        "PATH": ("/opt:${PATH}", "/opt:/bin"),
+        "UNSET_SELF": ("/lib:${UNSET_SELF}", "/lib:"),
+        "DEFAULT": ("${NO:-x}", "x"),
+        "LITERAL": ("$$ $B ${NO} ${a.b} $${B}", "$$ $B ${NO} ${a.b} ${B}"),
+    }
+    env = {name: pair[0] for name, pair in expected.items()}
+    expanded = expand_variables(env, {"SCRATCH": "/scratch", "PATH": "/bin"})
+    assert expanded == {name: pair[1] for name, pair in expected.items()}
+
+
+@pytest.mark.parametrize(("depth", "copies"), [(20, 10), (3_000, 1)])
+def test_expansion_is_bounded(depth: int, copies: int) -> None:
+    env = {f"V{i}": f"${{V{i + 1}}}" * copies for i in range(depth)}
+    with pytest.raises(CallerError, match=r"run\.env\.V0"):
+        expand_variables(env, {})
+
+
+NVIDIA = """
+cdiVersion: 0.8.0
+kind: nvidia.com/gpu
+devices:
+- {name: "0", containerEdits: {deviceNodes: [{path: /dev/nvidia0}]}}
+- {name: GPU-b, containerEdits: {deviceNodes: [{path: /dev/nvidia1, major: 195}]}}
+- {name: all, containerEdits: {deviceNodes: [{path: /dev/nvidia0}, {path: /dev/nvidia1}]}}
+containerEdits:
+  deviceNodes: [{path: /dev/nvidiactl}]
+  mounts: [{hostPath: /l/libcuda.so.5, containerPath: /usr/lib/libcuda.so.5, options: [ro, bind]}]
+  hooks: [{hookName: createContainer, path: /bin/hook, args: [hook, update-ldcache]}]
+"""
+
+
+def test_cdi_adds_only_the_assigned_device(tmp_path: Path) -> None:
+    (tmp_path / "nvidia.yaml").write_text(NVIDIA)
+    (tmp_path / "broken.json").write_text("{")
+    specs = load_specs([str(tmp_path), "/nonexistent"])
+    config: dict[str, Any] = {"mounts": []}
+    apply_edits(config, edits_for(Device(index=1, uuid="GPU-b", vendor="nvidia", model=""), specs))
+    assert [mount["destination"] for mount in config["mounts"]] == [
+        "/dev/nvidia1",
+        "/dev/nvidiactl",
+        "/usr/lib/libcuda.so.5",
+    ]
+    assert config["hooks"]["createContainer"][0]["path"] == "/bin/hook"
+    assert not edits_for(Device(index=0, uuid="", vendor="amd", model=""), specs)
+
+
+@pytest.mark.parametrize(
+    ("line", "needs_all"),
+    [
+        ("numpy>=2 # see docs/x", False),
+        ("a @ git+https://example.com/a.git", False),
+        ("https://example.com/a.whl", False),
+        ("-f https://example.com/wheels", False),
+        ("-e .[dev]", True),
+        ("./lib", True),
+        ("wheels/a-1-py3-none-any.whl", True),
+        ("--find-links wheels", True),
+    ],
+)
+def test_a_build_depends_on_the_code_only_for_local_packages(line: str, needs_all: bool) -> None:
+    files = {"req/dev.txt": "-r base.txt", "req/base.txt": f"-r dev.txt\n{line}", "train.py": ""}
+    plan = plan_build(PythonSpec(file="req/dev.txt"), files, files.__getitem__)
+    assert plan.files == ("req/base.txt", "req/dev.txt", *(["train.py"] if needs_all else []))
