@@ -71,6 +71,7 @@ from intertie.residency import EMPTY_POLICY, Policy
 from intertie.runtime.application import BaseApplication
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime, commit_unconfirmed_error
+from intertie.scheduling.order import OrderPolicy
 from intertie.store.codec import encode_body
 from intertie.store.open import open_store
 from intertie.store.sweeper import Sweeper
@@ -426,6 +427,8 @@ class Application(BaseApplication):
             place=self.config.jurisdiction,
             is_shared=self.config.is_shared,
             mark_key=key,
+            order=OrderPolicy(usage_half_life_ms=self.config.queue.usage_half_life),
+            default_max_priority=self.config.queue.default_max_priority,
             is_clock_confirmed=self._is_clock_trusted,
         )
 

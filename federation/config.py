@@ -21,6 +21,8 @@ from intertie.config import (
 )
 from intertie.model.jurisdiction import path_error
 from intertie.model.names import REGION
+from intertie.model.spec import Priority
+from intertie.scheduling.order import DEFAULT_ORDER
 from intertie.store.request_ids import KEEP_MS
 
 _MIN_BLOB_RETENTION_MS = 600_000
@@ -126,6 +128,20 @@ class LimitsSection(Section):
     )
     burst: int = Field(default=4_000, gt=0, description="Maximum burst of calls per identity.")
     streams: int = Field(default=200, gt=0, description="Maximum open streams per identity.")
+
+
+class QueueSection(Section):
+    """The order of the tasks that wait for a region (docs/scheduling.md)."""
+
+    usage_half_life: Millis = Field(
+        default=DEFAULT_ORDER.usage_half_life_ms,
+        gt=0,
+        description="A project's past usage counts half as much for fair share after this time.",
+    )
+    default_max_priority: Priority = Field(
+        default=Priority.NORMAL,
+        description="Highest priority class of a new project (see `intertie project update`).",
+    )
 
 
 class BlobSection(Section):
@@ -296,6 +312,7 @@ class Config(ServiceSettings):
     )
     timing: TimingSection = TimingSection()
     limits: LimitsSection = LimitsSection()
+    queue: QueueSection = QueueSection()
     blob: BlobSection = BlobSection()
     retention: RetentionSection = RetentionSection()
     mirror: MirrorSection = MirrorSection()

@@ -36,6 +36,7 @@ from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HistoryWriter
 from federation.domain.routing.latency import UNMEASURED, Latencies
+from federation.domain.routing.moves import Moves
 from federation.domain.routing.offers import OfferRounds
 from federation.domain.routing.plans import Planner
 from federation.domain.routing.prices import Prices
@@ -176,6 +177,7 @@ class FederationCore:
             shard_epochs=shard_epochs,
         )
         offer_ids = count(1)
+        self._moves = moves = Moves(effects, fleet, router, tasks, queue)
         self._offers = OfferRounds(
             effects,
             timing,
@@ -185,6 +187,7 @@ class FederationCore:
             tasks,
             queue,
             self.projects,
+            moves,
             offer_ids,
             assigner.assign,
         )
@@ -250,7 +253,9 @@ class FederationCore:
         effects, fleet, tasks = self.effects, self.fleet, self.tasks
         registry, router = self.registry, self.router
         self.admission = Admission(effects, tasks, registry, router, self.projects, max_open)
-        self.explainer = Explainer(effects, fleet, registry, tasks, self.queue, router)
+        self.explainer = Explainer(
+            effects, fleet, registry, tasks, self.queue, router, self.projects
+        )
         fence_check = FenceCheck(timing, fleet, self._inventory.is_missing)
         self._requests = TaskRequests(
             effects, tasks, self.admission, fence_check, self.generations, router
@@ -267,6 +272,7 @@ class FederationCore:
         tasks.watch(self.blob_usage.on_task_change)
         # The history affects a task's scheduling class, so update it before the task is queued.
         tasks.watch(self._history_writer.on_task_change)
+        tasks.watch(self._moves.on_task_change)
         tasks.watch(enqueuer.on_task_change)
         registry.watch(enqueuer.on_region_change)
         registry.watch(self.drains.on_region_change)
@@ -309,6 +315,7 @@ class FederationCore:
         return earliest(
             self.queue.deadline,
             self._planner.deadline,
+            self._moves.deadline,
             self._inventory.deadline,
             self._unreachable.deadline,
             self.drains.deadline,
@@ -432,6 +439,7 @@ class FederationCore:
         self.drains.tick()
         self.region_states.tick()
         self._planner.tick()
+        self._moves.tick()
         self._offers.tick()
         self._history_writer.tick()
 

@@ -20,6 +20,7 @@ from federation.server.policy.egress import Egress
 from federation.server.policy.ingress import Ingress
 from federation.server.policy.service import PolicyServicer
 from federation.server.policy.store import PolicyStore
+from federation.server.projects import ProjectServicer
 from federation.server.region.admin_service import RegionAdminServicer
 from federation.server.region.bans import BanPublisher
 from federation.server.region.latency import LatencyTracker
@@ -40,6 +41,7 @@ from intertie.api.federation.v1.enrollment_service_pb2_grpc import (
     add_EnrollmentServiceServicer_to_server,
 )
 from intertie.api.federation.v1.policy_service_pb2_grpc import add_PolicyServiceServicer_to_server
+from intertie.api.federation.v1.project_service_pb2_grpc import add_ProjectServiceServicer_to_server
 from intertie.api.federation.v1.region_service_pb2_grpc import add_RegionServiceServicer_to_server
 from intertie.api.federation.v1.session_service_pb2_grpc import (
     add_FederationSessionServiceServicer_to_server,
@@ -105,11 +107,13 @@ class ServiceDeps:
 
 
 def add_services(server: Server, deps: ServiceDeps) -> None:
-    """Add the task, metering, blob, policy and session services to a server before it starts."""
+    """Add all services except those for enrollment to a server before it starts."""
     tasks = deps.tasks
     add_TaskServiceServicer_to_server(_task_servicer(deps, tasks), server)
     add_MeteringServiceServicer_to_server(_metering_servicer(deps), server)
     add_BlobServiceServicer_to_server(BlobServicer(deps.blobs, deps.blob_access), server)
+    projects = ProjectServicer(deps.commit_loop, tasks, deps.tokens, deps.clock)
+    add_ProjectServiceServicer_to_server(projects, server)
     jurisdiction = deps.egress.relay
     policy_servicer = PolicyServicer(
         deps.policies, deps.commit_loop, deps.tokens, deps.clock, jurisdiction

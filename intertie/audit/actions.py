@@ -57,6 +57,8 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     ),
     _FEDERATION + "EnrollmentService/RenewCertificate": AuditRule("serial", on_success_only=True),
     _FEDERATION + "EnrollmentService/RevokeIdentity": AuditRule("subject", details=("serial",)),
+    _FEDERATION + "ProjectService/CreateProject": AuditRule(details=("weight", "max_priority")),
+    _FEDERATION + "ProjectService/UpdateProject": AuditRule(details=("weight", "max_priority")),
     _FEDERATION + "PolicyService/SetPolicy": _DEFAULT,
     _REGIONAL + "PoolService/RemoveNode": AuditRule(details=("dead",)),
     _REGIONAL + "PoolService/QuarantineNode": _DEFAULT,

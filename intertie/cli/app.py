@@ -32,6 +32,7 @@ COMMANDS: Mapping[str, Entry] = {
     "task": Entry(
         "intertie.cli.tasks.task", "app", "List, inspect, watch and cancel tasks.", _TASKS
     ),
+    "project": Entry("intertie.cli.projects", "app", "Show and configure projects.", _TASKS),
     "region": Entry(
         "intertie.cli.pools.region", "app", "List and manage the regions of the federation.", _POOLS
     ),

@@ -22,6 +22,7 @@ if TYPE_CHECKING:  # a command imports only the client that it opens
     from intertie.sdk.membership.operator import OperatorClient
     from intertie.sdk.policy.client import PolicyClient
     from intertie.sdk.pool import PoolClient
+    from intertie.sdk.projects import ProjectClient
 
 T = TypeVar("T")
 ClientT = TypeVar("ClientT", bound="ServiceClient")
@@ -88,6 +89,15 @@ def open_policy(ctx: typer.Context) -> "PolicyClient":
     from intertie.sdk.policy.client import PolicyClient
 
     return PolicyClient.from_context(
+        _context(ctx), timeouts=_timeouts(ctx), on_retry=_retry_notifier()
+    )
+
+
+def open_projects(ctx: typer.Context) -> "ProjectClient":
+    """Return a project client for the selected context."""
+    from intertie.sdk.projects import ProjectClient
+
+    return ProjectClient.from_context(
         _context(ctx), timeouts=_timeouts(ctx), on_retry=_retry_notifier()
     )
 

@@ -5,10 +5,12 @@ from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
-from intertie.devcluster.layout import Layout
+from intertie.devcluster.layout import PROJECT, Layout
+from intertie.model.spec import Priority
 from intertie.residency import Policy
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.policy.client import PolicyClient
+from intertie.sdk.projects import ProjectClient
 
 ADMIN = "dev-admin"
 REASON = "intertie dev up"
@@ -20,6 +22,14 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in a separate thread, so that this also works inside an event loop."""
     with ThreadPoolExecutor(1, "dev-admin") as pool:
         return pool.submit(asyncio.run, coroutine).result()
+
+
+async def create_project(layout: Layout) -> None:
+    """Create the development project, entitled to every priority class, unless it exists."""
+    federation = load_contexts(layout.context_file).get(ADMIN).federation()
+    async with ProjectClient(federation) as client:
+        if PROJECT not in [project.id async for project in client.list()]:
+            await client.set(PROJECT, create=True, max_priority=Priority.GUARANTEED, reason=REASON)
 
 
 async def set_initial_policy(layout: Layout, policy: Policy) -> bool:

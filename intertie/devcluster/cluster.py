@@ -15,7 +15,7 @@ from typing import Any
 
 from intertie.clock import SystemClock
 from intertie.devcluster import configs, database, identities, joining
-from intertie.devcluster.admin import run_blocking, set_initial_policy
+from intertie.devcluster.admin import create_project, run_blocking, set_initial_policy
 from intertie.devcluster.contexts import write_contexts
 from intertie.devcluster.delays import change_rtt, send_delay_command, write_delays, write_latencies
 from intertie.devcluster.layout import (
@@ -109,6 +109,7 @@ class Cluster:
         write_contexts(self.layout, self.description)
         for wave in self.waves:
             self._start_wave(wave)
+        run_blocking(create_project(self.layout))
         if plan is not None and plan.policy is not None:
             run_blocking(set_initial_policy(self.layout, load_policy(plan.policy)))
 

@@ -14,8 +14,8 @@ class Project(Value, frozen=True, kw_only=True):
         weight: Busy projects get resources in proportion to their weights.
         max_priority: The highest priority class that the project's tasks may use.
         created_ms: When an administrator created the project, or it submitted its first task.
-        usage_ms: Decayed usage in device-milliseconds, as of `usage_at_ms`.
-        usage_at_ms: When `usage_ms` was computed.
+        usage_ms: Decayed usage in device-milliseconds, as of `updated_ms`.
+        updated_ms: When `usage_ms` was computed.
     """
 
     id: str
@@ -23,4 +23,4 @@ class Project(Value, frozen=True, kw_only=True):
     max_priority: Priority = Priority.NORMAL
     created_ms: int = 0
     usage_ms: int = 0
-    usage_at_ms: int = 0
+    updated_ms: int = 0

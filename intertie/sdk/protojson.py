@@ -12,6 +12,7 @@ from google.protobuf.json_format import MessageToDict
 from intertie.audit.entry import AuditEntry
 from intertie.model.condition import ServiceStatus
 from intertie.model.lending import Lending, Reclaim
+from intertie.model.project import Project
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.membership.values import (
@@ -43,6 +44,7 @@ from intertie.sdk.resources import (
 )
 from intertie.wire.audit import ENTRY
 from intertie.wire.mapping import Mapper
+from intertie.wire.projects import PROJECT
 from intertie.wire.status import STATUS
 from intertie.wire.tasks import EVENT, FILE_REF, PLAN, RUN, SPEC, TASK
 
@@ -53,6 +55,7 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     Run: RUN,
     TaskEvent: EVENT,
     Plan: PLAN,
+    Project: PROJECT,
     Region: REGION,
     Node: NODE,
     PoolRun: POOL_RUN,

@@ -5,19 +5,25 @@ short time, prevents tasks from piling up in a region that only appeared to be f
 
 If a scheduling class has preferred regions, they are asked first. The others are asked once the
 preferred ones have offered nothing for `spill_after`.
+
+Rounds start in queue order (`intertie.scheduling.order`). Before a class asks a region, the classes
+that are ahead of it and wait for capacity ask that region again. A region answers requests in
+order and reserves what it offers, so free resources go to the front of the queue.
 """
 
+import heapq
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from itertools import islice, takewhile
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.decisions import DECISION
+from federation.domain.routing.moves import Moves
 from federation.domain.routing.quote import quote
-from federation.domain.routing.ranking import drop_long_waits, rank
-from federation.domain.routing.router import Router
+from federation.domain.routing.ranking import MAX_QUEUE_WAIT_MS, drop_long_waits, rank
+from federation.domain.routing.router import RegionSample, Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.queue import ClassQueue, OfferRound, TaskQueue
@@ -29,12 +35,18 @@ from intertie.model.names import order_of_id
 from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.ports import NS_PER_MS
+from intertie.scheduling.order import OrderKey
 from intertie.values import changed
 
 MAX_UNITS = 256
 """The maximum number of tasks that one round asks for."""
 MAX_OUTSTANDING_OFFERS = 32
 """A region with this many open requests is not asked again, so a slow region is not flooded."""
+MAX_CLASSES_AHEAD = 4
+"""At most this many classes repeat their request before a class behind them asks a region."""
+_MAX_CHECKED_AHEAD = 32
+_MOVE_PAUSE_MS = 1_000
+"""How long a class leaves resources free for runs that it has withdrawn from another region."""
 _BACKOFF_MS, _MAX_BACKOFF_MS = 200, 10_000
 _WAKE_DIVISOR, _MAX_WAKE_DELAY_MS = 4, 1_000
 """An update from a region can shorten a backoff to a quarter, or to one second if that is less."""
@@ -57,6 +69,7 @@ class OfferRounds:
         tasks: TaskStore,
         queue: TaskQueue,
         projects: Projects,
+        moves: Moves,
         request_ids: Iterator[int],
         assign: Callable[[Task, str, Offer, str], bool],
     ) -> None:
@@ -68,6 +81,7 @@ class OfferRounds:
         self._tasks = tasks
         self._queue = queue
         self._projects = projects
+        self._moves = moves
         self._request_ids = request_ids
         self._assign = assign
         self._by_round_id: dict[str, ClassQueue] = {}
@@ -76,11 +90,22 @@ class OfferRounds:
     def tick(self) -> None:
         """Close the rounds that have timed out, and start those that are due."""
         now_ns = self._effects.now.boot_ns
+        due, waiting = [], []
         for queue in self._queue.classes():
             if queue.round is not None and queue.round.until_ns <= now_ns:
                 self._on_timeout(queue, queue.round)
-            if queue.round is None and queue.tasks and queue.due_ns <= now_ns:
-                self._start(queue)
+            if queue.round is not None or not (queue.tasks or queue.movable):
+                continue
+            if queue.due_ns <= now_ns:
+                self._update_order(queue)
+                due.append(queue)
+            elif queue.lacks_capacity and queue.tasks:
+                waiting.append(queue)
+        if not due:
+            return
+        ahead = heapq.nsmallest(_MAX_CHECKED_AHEAD, waiting, key=self._order_key)
+        for queue in sorted(due, key=self._order_key):
+            self._start(queue, ahead)
 
     def on_offer(self, region: str, offer: Offer) -> None:
         """Add an offer to its round, or release it if the round is closed."""
@@ -106,39 +131,73 @@ class OfferRounds:
             if round_.is_complete:
                 self._close(queue, round_)
 
-    def _start(self, queue: ClassQueue) -> None:
-        assert queue.round is None, "a class has one round at a time"
-        assert queue.tasks, "a round needs tasks"
+    def _update_order(self, queue: ClassQueue) -> None:
+        first = self._tasks.live[next(iter(queue.tasks or queue.movable))]
+        info = self._projects.queue_info(first, queue.scheduling_class.work.ms)
+        queue.order = info, self._projects.order.due_ms(info, self._effects.now.utc_ms)
+
+    def _order_key(self, queue: ClassQueue) -> OrderKey:
+        return self._projects.order_key(*queue.order)
+
+    def _start(self, queue: ClassQueue, waiting: Sequence[ClassQueue]) -> None:
+        """Start a round, after the rounds of the `waiting` classes that are ahead of this one."""
         router, scheduling_class, now = self._router, queue.scheduling_class, self._effects.now
-        preferred = router.has_preference(scheduling_class) and not self._has_spilled(queue)
-        busy = [r for r, count in self._outstanding.items() if count >= MAX_OUTSTANDING_OFFERS]
-        waited_ms = (now.boot_ns - next(iter(queue.tasks.values()))) // NS_PER_MS
-        sample = router.sample(
-            scheduling_class, now, preferred=preferred, busy=busy, waited_ms=waited_ms
-        )
+        sample = self._sample(queue)
         if not sample.regions:
             self._back_off(queue, WaitReason.NO_MATCHING_REGION, "")
             queue.explain = lambda: router.explain_no_match(scheduling_class, self._effects.now)
             return
+        key = self._order_key(queue)
+        competitors = (
+            other
+            for other in takewhile(lambda other: self._order_key(other) < key, waiting)
+            if other.round is None
+            and any(router.is_feasible(other.scheduling_class, r, now) for r in sample.regions)
+        )
+        for other in islice(competitors, MAX_CLASSES_AHEAD):
+            if (shared := self._sample(other, sample.regions)).regions:
+                self._update_order(other)
+                self._request(other, shared)
+        self._request(queue, sample)
+
+    def _sample(self, queue: ClassQueue, among: Sequence[str] = ()) -> RegionSample:
+        return self._router.sample(
+            queue.scheduling_class,
+            self._effects.now,
+            preferred=self._asks_preferred(queue),
+            busy=[r for r, count in self._outstanding.items() if count >= MAX_OUTSTANDING_OFFERS],
+            waited_ms=self._waited_ms(queue),
+            among=among,
+        )
+
+    def _asks_preferred(self, queue: ClassQueue) -> bool:
+        return self._router.has_preference(queue.scheduling_class) and not self._has_spilled(queue)
+
+    def _waited_ms(self, queue: ClassQueue) -> int:
+        """Return how long the first task has been in the federation's queue."""
+        now_ns = self._effects.now.boot_ns
+        return (now_ns - next(iter(queue.tasks.values()), now_ns)) // NS_PER_MS
+
+    def _request(self, queue: ClassQueue, sample: RegionSample) -> None:
+        assert queue.round is None, "a class has one round at a time"
+        scheduling_class, now = queue.scheduling_class, self._effects.now
         queue.round = round_ = OfferRound(
             id=f"o{next(self._request_ids)}",
             regions=sample.regions,
             until_ns=now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS,
             sample=sample,
-            preferred=preferred,
+            preferred=self._asks_preferred(queue),
         )
         self._by_round_id[round_.id] = queue
         request = OfferRequest(
             id=round_.id,
             resource_requests=scheduling_class.requests,
-            count=min(len(queue.tasks), MAX_UNITS),
+            count=min(len(queue.tasks) + len(queue.movable), MAX_UNITS),
             hold_ms=self._timing.hold_ms,
             within=scheduling_class.within,
             not_within=scheduling_class.not_within,
             excluded=scheduling_class.excluded,
-            queue=self._projects.queue_info(
-                self._tasks.live[next(iter(queue.tasks))], scheduling_class.work.ms
-            ),
+            queue=queue.order[0],
         )
         for region in sample.regions:
             self._outstanding[region] += 1
@@ -168,7 +227,8 @@ class OfferRounds:
         for region in round_.regions:
             self._outstanding[region] -= 1
             assert self._outstanding[region] >= 0, "more offers than requests"
-        assigned = self._assign_tasks(queue, round_, self._rank(queue, round_))
+        parts, moved = self._move_runs(queue, self._rank(queue, round_))
+        assigned = self._assign_tasks(queue, round_, parts)
         for region, offer in sorted(round_.offers.items()):
             count = assigned.get(region, 0)
             if count < offer.units:
@@ -177,8 +237,9 @@ class OfferRounds:
                 rejections.clear(queue.scheduling_class, region)
             elif not offer.units_now:
                 rejections.record(queue.scheduling_class, region, now_ns)
-        if assigned:
-            queue.empty_rounds, queue.due_ns, queue.wait = 0, now_ns, None
+        if assigned or moved:
+            queue.empty_rounds, queue.wait, queue.lacks_capacity = 0, None, False
+            queue.due_ns = queue.min_due_ns = now_ns + (_MOVE_PAUSE_MS * NS_PER_MS if moved else 0)
             if round_.preferred:
                 queue.preferred_empty_since_ns = 0
         else:
@@ -202,8 +263,29 @@ class OfferRounds:
         if round_.preferred and scheduling_class.prefer:
             # Do not queue in a preferred region for longer than the task would wait for it here.
             parts = [part for part in parts if part.wait_ms <= scheduling_class.spill_after_ms]
-        parts = drop_long_waits(parts, len(round_.regions) + round_.sample.deferred)
-        return rank(parts, scheduling_class.objective, scheduling_class.work.ms)
+        parts = rank(parts, scheduling_class.objective, scheduling_class.work.ms)
+        soon = drop_long_waits(parts, round_.sample.feasible)
+        if soon or queue.movable or self._waited_ms(queue) < MAX_QUEUE_WAIT_MS:
+            return soon
+        # Only a run in a region's queue can get a reservation, so the first task goes there.
+        return [changed(part, units=1) for part in parts[:1]]
+
+    def _move_runs(
+        self, queue: ClassQueue, parts: Sequence[OfferPart]
+    ) -> tuple[list[OfferPart], int]:
+        """Give free resources to the movable runs first, because they are older than the tasks.
+
+        Returns:
+            The remaining offer parts, and the number of withdrawn runs.
+        """
+        remaining, moved = [], 0
+        for part in parts:
+            is_free = queue.movable and not part.wait_ms
+            count = self._moves.withdraw(queue, part.region, part.units) if is_free else 0
+            moved += count
+            if count < part.units:
+                remaining.append(changed(part, units=part.units - count) if count else part)
+        return remaining, moved
 
     def _within_hourly_budget(
         self, scheduling_class: SchedulingClass, region: str, offer: Offer
@@ -250,6 +332,9 @@ class OfferRounds:
     def _fill(self, queue: ClassQueue, part: OfferPart, offer: Offer, decision_id: str) -> int:
         task_ids, live = list(islice(queue.tasks, part.units)), self._tasks.live
         count = sum(self._assign(live[id_], part.region, offer, decision_id) for id_ in task_ids)
+        if part.wait_ms > MAX_QUEUE_WAIT_MS and queue.round and queue.round.sample.feasible > 1:
+            for id_ in task_ids:
+                self._moves.make_movable(id_)
         member = self._fleet.members[part.region]
         self._fleet.update(member, inflight=member.inflight + count)
         return count
@@ -274,7 +359,7 @@ class OfferRounds:
         queue.due_ns = now.boot_ns + backoff_ms * NS_PER_MS
         wake_delay_ms = min(backoff_ms // _WAKE_DIVISOR, _MAX_WAKE_DELAY_MS)
         queue.min_due_ns = now.boot_ns + wake_delay_ms * NS_PER_MS
-        queue.explain = None
+        queue.explain, queue.lacks_capacity = None, reason is WaitReason.NO_CAPACITY
         queue.wait = Wait(
             reason=reason,
             detail=detail,

@@ -46,13 +46,15 @@ NEAR_CHEAPEST = 1.05
 class RegionSample(Value, frozen=True):
     """The regions sampled for a round, with the candidates and the seed needed for a replay.
 
-    `deferred` counts feasible regions that were left out for now because runs fail there too often.
+    `feasible` counts the regions that could have been asked. `deferred` of them were left out for
+    now because runs fail there too often.
     """
 
     seed: int
     regions: tuple[str, ...]
     candidates: tuple[Candidate, ...]
     deferred: int = 0
+    feasible: int = 0
 
 
 class Router:
@@ -144,6 +146,10 @@ class Router:
         ruling = check_egress(self.policy, constraints, self.places.get(source, ""), hops, day)
         return ref if ruling.allowed else None
 
+    def is_feasible(self, scheduling_class: SchedulingClass, region: str, now: Now) -> bool:
+        """Return whether a region passes all filters for a scheduling class."""
+        return not self.candidate_set(scheduling_class, now).fails[self._columns.index[region]]
+
     def could_ever(self, scheduling_class: SchedulingClass, now: Now) -> bool:
         """Return whether any region, if reachable and empty, could run the scheduling class."""
         return bool(
@@ -160,6 +166,7 @@ class Router:
         preferred: bool = False,
         busy: Collection[str] = (),
         waited_ms: int = 0,
+        among: Collection[str] = (),
     ) -> RegionSample:
         """Sample the regions to ask for offers.
 
@@ -169,6 +176,7 @@ class Router:
             preferred: Sample only preferred regions, if any of them is feasible.
             busy: Regions that have too many open offer requests.
             waited_ms: How long the oldest task of the scheduling class has waited.
+            among: If not empty, sample only from these regions.
         """
         candidates, index = self.candidate_set(scheduling_class, now), self._columns.index
         rows, ends = candidates.rows, candidates.ends
@@ -182,6 +190,8 @@ class Router:
             rows = np.array(preferred_set, np.int64) if preferred_set else rows
         feasible, rows = len(rows), self.low_risk_rows(scheduling_class, rows, now, waited_ms)
         deferred = feasible - len(rows)
+        if among:
+            rows = rows[np.isin(rows, [index[region] for region in among])]
         if factors or rows is not candidates.rows:
             weight = candidates.weight.copy()
             for region, factor in factors.items():
@@ -192,7 +202,7 @@ class Router:
         picked = sampling.sample_cumulative(ends, seed, scheduling_class.sample_size)
         names = tuple(self.regions[rows[at]] for at in picked)
         return RegionSample(
-            seed, names, self._stored_candidates(rows.tolist(), ends, picked), deferred
+            seed, names, self._stored_candidates(rows.tolist(), ends, picked), deferred, feasible
         )
 
     def low_risk_rows(

@@ -9,6 +9,7 @@ from federation.domain.routing.remedies import remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.tasks.admission import unknown_region_warnings
 from federation.domain.tasks.lifecycle import is_movable, spec_of
+from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.store import TaskStore
 from intertie.model.decision import Decision
@@ -32,6 +33,7 @@ class Explainer:
         tasks: TaskStore,
         queue: TaskQueue,
         router: Router,
+        projects: Projects,
     ) -> None:
         self._effects = effects
         self._fleet = fleet
@@ -39,6 +41,7 @@ class Explainer:
         self._tasks = tasks
         self._queue = queue
         self._router = router
+        self._projects = projects
 
     def wait_of(self, task: Task, now: Now) -> Wait | None:
         """Return what a live task is waiting for, or None."""
@@ -64,6 +67,10 @@ class Explainer:
         scheduling_class = self._router.classes.of_task(task)
         verdicts = tuple(self._router.verdicts(scheduling_class, now))
         wait, remedy = self.wait_of(task, now), ""
+        position = self._queue.position(task.id, self._projects.order_key)
+        if wait is not None and position is not None:
+            detail = f"{wait.detail}; position {position} in the federation's queue"
+            wait = changed(wait, detail=detail)
         if task.state is not TaskState.PENDING:
             # These predict a run that starts now, and this task is not about to start one.
             verdicts = tuple(changed(v, success_ms=0, cost=None, assumed=()) for v in verdicts)

@@ -67,7 +67,7 @@ class Projects:
     def load(self, project: Project) -> None:
         """Put a stored record into memory."""
         self._records[project.id] = project
-        self._usage.restore(project.id, project.usage_ms, project.usage_at_ms)
+        self._usage.restore(project.id, project.usage_ms, project.updated_ms)
 
     def get(self, name: str) -> Project:
         """Return a project's record, or the defaults if it has none yet."""
@@ -78,7 +78,7 @@ class Projects:
     def with_usage(self, project: Project, now_ms: int) -> Project:
         """Return a record with its usage brought up to date."""
         usage_ms = round(self._usage.usage_ms(project.id, now_ms))
-        return changed(project, usage_ms=usage_ms, usage_at_ms=now_ms)
+        return changed(project, usage_ms=usage_ms, updated_ms=now_ms)
 
     def set(self, event: SetProject) -> None:
         """Create or update a project, and reply with its record."""
@@ -128,7 +128,7 @@ class Projects:
         return max(requested, self.get(name).max_priority, key=PRIORITY_NUMBERS.__getitem__)
 
     def queue_info(self, task: Task, work_ms: int) -> QueueInfo:
-        """Return the current order inputs of a task whose whole work is expected to take `work_ms`."""
+        """Return the current order inputs of a task whose work is expected to take `work_ms`."""
         spec, age_ms = spec_of(task), self._effects.now.utc_ms - task.created_ms
         slack_ms = None
         if spec.tolerance.deadline:
@@ -148,11 +148,10 @@ class Projects:
         task = Task(project=name, id="", spec=spec, created_ms=self._effects.now.utc_ms)
         return self.queue_info(task, work_ms)
 
-    def order_key(self, info: QueueInfo) -> OrderKey:
-        """Return the current sort key for up-to-date order inputs."""
-        now_ms = self._effects.now.utc_ms
-        share = self._usage.key(info.project, info.weight, now_ms)
-        return PRIORITY_NUMBERS[info.priority], share, self.order.due_ms(info, now_ms)
+    def order_key(self, info: QueueInfo, due_ms: int) -> OrderKey:
+        """Return the current sort key of a task with the given due time (UTC)."""
+        share = self._usage.key(info.project, info.weight, self._effects.now.utc_ms)
+        return PRIORITY_NUMBERS[info.priority], share, due_ms
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Store a new project, and count the time that its tasks spend on nodes as its usage."""
@@ -168,7 +167,7 @@ class Projects:
             rate = -self._rates.pop(after.id)
         self._usage.allocate(after.project, rate, now_ms)
         project = self.get(after.project)
-        if before is not None and now_ms - project.usage_at_ms >= _SAVE_INTERVAL_MS:
+        if before is not None and now_ms - project.updated_ms >= _SAVE_INTERVAL_MS:
             self._save(project)
 
     def _save(self, project: Project) -> Project:

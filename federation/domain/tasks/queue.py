@@ -5,6 +5,7 @@ outside its class until it is due.
 """
 
 import heapq
+import operator
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -12,8 +13,10 @@ from dataclasses import dataclass, field
 from federation.domain.routing.router import RegionSample
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.federation_session import Offer
+from intertie.model.queueing import QueueInfo
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
+from intertie.scheduling.order import OrderKey
 from intertie.values import Value, changed
 
 NEVER = 2**62
@@ -48,6 +51,9 @@ class ClassQueue:
 
     Attributes:
         tasks: When each task entered the queue, by task ID.
+        movable: The IDs of tasks that wait in a region's queue and could be moved to another.
+        order: The queue order inputs of the first task, and its due time (UTC), at the last round.
+        lacks_capacity: Whether the last round found feasible regions, but assigned nothing.
         due_ns: When the next round may start.
         min_due_ns: The earliest time to which `TaskQueue.wake` may move `due_ns`. Summaries arrive
             constantly, so waking must be limited.
@@ -59,6 +65,9 @@ class ClassQueue:
 
     scheduling_class: SchedulingClass
     tasks: OrderedDict[str, int] = field(default_factory=OrderedDict)
+    movable: dict[str, None] = field(default_factory=dict)
+    order: tuple[QueueInfo, int] = (QueueInfo(), 0)
+    lacks_capacity: bool = False
     round: OfferRound | None = None
     due_ns: int = 0
     min_due_ns: int = 0
@@ -82,21 +91,52 @@ class TaskQueue:
     def __init__(self) -> None:
         self._classes: dict[SchedulingClass, ClassQueue] = {}
         self._class_of: dict[str, ClassQueue] = {}
+        self._movable: dict[str, ClassQueue] = {}
         self._delayed: dict[str, DelayedTask] = {}
         self._due: list[tuple[int, str]] = []
 
-    def add(self, task: str, scheduling_class: SchedulingClass, now_ns: int) -> None:
-        """Append a task to its class. A round becomes due unless the class is backing off."""
+    def add(
+        self, task: str, scheduling_class: SchedulingClass, now_ns: int, *, first: bool = False
+    ) -> None:
+        """Add a task at the end of its class, or at the start.
+
+        A round becomes due unless the class is backing off.
+        """
         assert task not in self, f"{task} is already queued"
+        class_queue = self._class_of[task] = self._open(scheduling_class, now_ns)
+        class_queue.tasks[task] = now_ns
+        if first:
+            class_queue.tasks.move_to_end(task, last=False)
+
+    def add_movable(self, task: str, scheduling_class: SchedulingClass, now_ns: int) -> None:
+        """Continue the offer rounds for a task that waits in the queue of a region."""
+        class_queue = self._movable[task] = self._open(scheduling_class, now_ns)
+        class_queue.movable[task] = None
+
+    def is_movable(self, task: str) -> bool:
+        """Return whether a task was added with `add_movable`."""
+        return task in self._movable
+
+    def remove_movable(self, task: str) -> None:
+        """Undo `add_movable`, if it was called for the task."""
+        class_queue = self._movable.pop(task, None)
+        if class_queue is not None:
+            del class_queue.movable[task]
+            self._drop_if_empty(class_queue)
+
+    def _drop_if_empty(self, class_queue: ClassQueue) -> None:
+        if not class_queue.tasks and not class_queue.movable and class_queue.round is None:
+            self._classes.pop(class_queue.scheduling_class, None)
+
+    def _open(self, scheduling_class: SchedulingClass, now_ns: int) -> ClassQueue:
         class_queue = self._classes.get(scheduling_class)
         if class_queue is None:
             class_queue = self._classes[scheduling_class] = ClassQueue(
                 scheduling_class, due_ns=now_ns
             )
-        elif class_queue.empty_rounds == 0:
+        elif class_queue.empty_rounds == 0 or not class_queue.tasks:
             class_queue.due_ns = min(class_queue.due_ns, now_ns)
-        class_queue.tasks[task] = now_ns
-        self._class_of[task] = class_queue
+        return class_queue
 
     def add_delayed(self, task: str, delayed: DelayedTask) -> None:
         """Add a task that joins its class at `delayed.due_ns`."""
@@ -106,13 +146,16 @@ class TaskQueue:
             heapq.heappush(self._due, (delayed.due_ns, task))
 
     def release_due(self, now_ns: int) -> None:
-        """Move the delayed tasks that are due into their classes."""
+        """Move the delayed tasks that are due into their classes.
+
+        They go first, because they reached the front of their class before they were delayed.
+        """
         while self._due and self._due[0][0] <= now_ns:
             due_ns, task = heapq.heappop(self._due)
             delayed = self._delayed.get(task)
             if delayed is not None and delayed.due_ns == due_ns:
                 del self._delayed[task]
-                self.add(task, delayed.scheduling_class, now_ns)
+                self.add(task, delayed.scheduling_class, now_ns, first=True)
 
     def pop(self, task: str) -> SchedulingClass:
         """Remove a queued task and return its class."""
@@ -131,8 +174,7 @@ class TaskQueue:
         if class_queue is None:
             return
         del class_queue.tasks[task]
-        if not class_queue.tasks and class_queue.round is None:
-            del self._classes[class_queue.scheduling_class]
+        self._drop_if_empty(class_queue)
 
     def __contains__(self, task: object) -> bool:
         return task in self._class_of or task in self._delayed
@@ -153,16 +195,29 @@ class TaskQueue:
             )
         return class_queue.wait
 
+    def position(self, task: str, order_key: Callable[[QueueInfo, int], OrderKey]) -> int | None:
+        """Return a task's place among those that wait for capacity, from 1, or None.
+
+        It is an estimate, because each other class counts as ahead or behind as a whole.
+        """
+        own = self._class_of.get(task)
+        if own is None or not own.lacks_capacity:
+            return None
+        key = order_key(*own.order)
+        ahead = (
+            q for q in self._classes.values() if q.lacks_capacity and order_key(*q.order) < key
+        )
+        return sum(len(q.tasks) for q in ahead) + operator.indexOf(own.tasks, task) + 1
+
     def classes(self) -> list[ClassQueue]:
-        """Return all classes that have tasks or an open round."""
+        """Return all classes that have tasks, movable runs or an open round."""
         return list(self._classes.values())
 
     def end_round(self, class_queue: ClassQueue) -> None:
         """Clear the round of a class, and drop the class if it is empty."""
         assert class_queue.round is not None, "the class has no open round"
         class_queue.round = None
-        if not class_queue.tasks:
-            self._classes.pop(class_queue.scheduling_class, None)
+        self._drop_if_empty(class_queue)
 
     def wake(self, now_ns: int) -> None:
         """Shorten the backoff of all classes, because resources may have become available."""

@@ -66,9 +66,9 @@ class TaskReader:
         return task
 
     def check_project(self, project: str, caller: Identity, what: str = "project") -> None:
-        """Raise NOT_FOUND unless a project is the caller's own or has ever submitted a task."""
+        """Raise NOT_FOUND unless a project is the caller's own or has a record."""
         if project != caller.project and not self.core.projects.exists(project):
-            hint = suggestion(project, self.core.projects.names)
+            hint = suggestion(project, tuple(self.core.projects.names))
             raise error(
                 Reason.NOT_FOUND,
                 f"{what}: unknown {what} {project!r}{hint}.",

@@ -1,0 +1,112 @@
+"""Move a run from the queue of one region to a region that can start it at once.
+
+A run that has waited in a region's queue for a while joins its class queue again as a movable run,
+so offer rounds continue for it. When a round finds free resources elsewhere, the first region is
+asked to give the run back. It does so only if the run has not started, so no work is lost.
+"""
+
+from collections import OrderedDict
+
+from federation.domain.effects import EffectBuffer
+from federation.domain.regions.fleet import Fleet
+from federation.domain.routing.ranking import MAX_QUEUE_WAIT_MS
+from federation.domain.routing.router import Router
+from federation.domain.tasks.queue import ClassQueue, TaskQueue
+from federation.domain.tasks.store import TaskStore
+from intertie.model.federation_session import CancelRun
+from intertie.model.states import RunState, TaskState
+from intertie.model.task import Task
+from intertie.ports import NS_PER_MS
+from intertie.values import changed
+
+
+class Moves:
+    """Tracks the runs that are queued in regions, and withdraws them."""
+
+    def __init__(
+        self,
+        effects: EffectBuffer,
+        fleet: Fleet,
+        router: Router,
+        tasks: TaskStore,
+        queue: TaskQueue,
+    ) -> None:
+        self._effects = effects
+        self._fleet = fleet
+        self._router = router
+        self._tasks = tasks
+        self._queue = queue
+        self._due_ns: OrderedDict[str, int] = OrderedDict()
+        """When each queued run becomes movable, by task ID. The earliest comes first."""
+
+    @property
+    def deadline(self) -> int | None:
+        """When the next run becomes movable (boot_ns)."""
+        return next(iter(self._due_ns.values()), None)
+
+    def on_task_change(self, _before: Task | None, task: Task) -> None:
+        """Start the timer of a run that waits in a region, and stop it when the wait ends."""
+        if not _waits_in_region(task):
+            self._due_ns.pop(task.id, None)
+            self._queue.remove_movable(task.id)
+        elif task.id not in self._due_ns and not self._queue.is_movable(task.id):
+            self._start_timer(task.id)
+
+    def tick(self) -> None:
+        """Make the runs movable that have waited long enough."""
+        now_ns = self._effects.now.boot_ns
+        while (due_ns := self.deadline) is not None and due_ns <= now_ns:
+            task_id = next(iter(self._due_ns))
+            if len(self._fleet.members) > 1:
+                self.make_movable(task_id)
+            else:
+                del self._due_ns[task_id]
+
+    def make_movable(self, task_id: str) -> None:
+        """Look for another region for a task that waits in a region's queue."""
+        if self._due_ns.pop(task_id, None) is not None:
+            task = self._tasks.live[task_id]
+            # A withdrawn run uses no attempt, so this is the class that the task would return to.
+            returned = changed(task, attempts=task.attempts - 1)
+            scheduling_class = self._router.classes.of_task(returned)
+            self._queue.add_movable(task_id, scheduling_class, self._effects.now.boot_ns)
+
+    def withdraw(self, queue: ClassQueue, to: str, units: int) -> int:
+        """Withdraw up to `units` runs of a class, which region `to` can start. Return how many."""
+        now_ms, withdrawn = self._effects.now.utc_ms, []
+        for task_id in queue.movable:
+            task = self._tasks.live[task_id]
+            run = task.run
+            assert run is not None, "a movable task has a run"
+            starts_in_ms = run.wait.next_ms - now_ms if run.wait is not None else -1
+            if run.region == to or 0 <= starts_in_ms <= MAX_QUEUE_WAIT_MS:
+                continue
+            reason = f"moved out of the queue of {run.region}, because {to} can start it now"
+            request = CancelRun(
+                task=str(task.name),
+                epoch=run.token.epoch,
+                reason=reason,
+                evict=True,
+                if_queued=True,
+            )
+            self._effects.send(run.region, request)
+            withdrawn.append(task_id)
+            if len(withdrawn) == units:
+                break
+        for task_id in withdrawn:  # The timer repeats the request if the region does not answer.
+            self._queue.remove_movable(task_id)
+            self._start_timer(task_id)
+        return len(withdrawn)
+
+    def _start_timer(self, task_id: str) -> None:
+        self._due_ns[task_id] = self._effects.now.boot_ns + MAX_QUEUE_WAIT_MS * NS_PER_MS
+
+
+def _waits_in_region(task: Task) -> bool:
+    run = task.run
+    return (
+        task.state is TaskState.ASSIGNED
+        and run is not None
+        and run.state in (RunState.ASSIGNED, RunState.QUEUED)
+        and task.duplicate_run is None
+    )
