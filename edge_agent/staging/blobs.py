@@ -23,7 +23,7 @@ from intertie.store.durable import write_all
 from intertie.telemetry.logs import logger
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 
-CHUNK_BYTES = 256 << 10
+CHUNK_BYTES = 1 << 20
 SMALL_BYTES = 256 << 10
 """Blobs up to this size may be uploaded without first checking whether the region has them."""
 MAX_STATS = 1_000

@@ -9,14 +9,13 @@ import asyncio
 import hashlib
 import os
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 CACHED_MODE = 0o444
 
-Fetch = Callable[[Path], Coroutine[Any, Any, None]]
+Fetch = Callable[[Path], Awaitable[None]]
 """Downloads and verifies a blob. The file may already hold its beginning."""
 
 
@@ -50,6 +49,13 @@ class BlobCache:
     def path(self, sha256: str) -> Path:
         """Return the path of a cached blob."""
         return self._directory / sha256[:2] / sha256
+
+    def partial_size(self, sha256: str) -> int:
+        """Return the bytes that an unfinished download has received."""
+        try:
+            return (self._directory / "parts" / sha256).stat().st_size
+        except FileNotFoundError:
+            return 0
 
     @contextmanager
     def pin(self, digests: Iterable[str]) -> Iterator[None]:

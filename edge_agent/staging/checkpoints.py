@@ -29,6 +29,7 @@ from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.ports import NS_PER_MS, Clock
 from intertie.telemetry.logs import logger
+from intertie.tree.bundle import Bundle, bundle_small_files
 from intertie.tree.reader import RefusedError, TreeReader
 from intertie.values import Value, changed
 
@@ -108,6 +109,7 @@ class Snapshotter:
         self._observer = Observer(self._tree, (*restored.own, *restored.borrowed), clock)
         self._digests: dict[ObservedFile, FileRef] = {}
         self._uploaded = restored.own
+        self._packed: tuple[Sequence[FileRef], Sequence[FileRef], Sequence[Bundle]] = ((), (), ())
         self._scans: asyncio.Queue[Observation] = asyncio.Queue(1)
         self._polling: asyncio.Task[None] | None = None
 
@@ -206,14 +208,20 @@ class Snapshotter:
         if selection.files is None or not (selection.files or in_gang):
             return None
         files = await asyncio.to_thread(self._hash, selection.files, request.command.disk)
-        manifest = Bytes(encode_manifest(Manifest(files=files, provisional=selection.provisional)))
-        is_restored = not request.offered and files == self._restored.own
-        if not in_gang and (is_restored or manifest.sha256 == request.offered):
+        if not in_gang and not request.offered and files == self._restored.own:
+            return None
+        if files != self._packed[0]:
+            self._packed = files, *await asyncio.to_thread(bundle_small_files, self._tree, files)
+        _, listed, bundles = self._packed
+        snapshot = Manifest(files=tuple(listed), provisional=selection.provisional)
+        manifest = Bytes(encode_manifest(snapshot))
+        if not in_gang and manifest.sha256 == request.offered:
             return None
         if manifest.size > MAX_BYTES:
             raise RefusedError(f"the list of files exceeds {MAX_BYTES} bytes")
-        # The region verifies digests, so a file that changes from here on fails the upload.
-        await self._blobs.upload([*task_files(self._tree, files), manifest])
+        # Uploads verify digests, so a file that changes from here on fails the upload.
+        separate = task_files(self._tree, listed[len(bundles) :])
+        await self._blobs.upload([*bundles, *separate, manifest])
         differences, self._uploaded = set(files) ^ set(self._uploaded), files
         now = self._clock.now()
         state = (f.changed_ms for f in selection.files if not is_log(f.entry.path))

@@ -1,29 +1,29 @@
 """Select and hash the outputs of an ended run. All calls block."""
 
-import hashlib
-from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from msgspec.structs import asdict
 
-from edge_agent.staging.blobs import CHUNK_BYTES, Source
+from edge_agent.staging.blobs import Source
 from edge_agent.staging.sources import hash_tree, task_files
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, encode_manifest
+from intertie.model.manifest import MAX_FILES, Manifest, encode_manifest
 from intertie.model.outputs import (
     BUNDLE_PREFIX,
     MAX_LISTING_BYTES,
-    bundle_layout,
     is_declared,
     missing_outputs,
 )
 from intertie.model.spec import FileRef
 from intertie.model.task import StoredFile
 from intertie.model.texts import abbreviated, relative_path_error
+from intertie.tree.bundle import Bundle
 from intertie.tree.reader import RefusedError, TreeReader, broken_links, link_destination
 from intertie.values import changed
 
+_MAX_LISTED = MAX_LISTING_BYTES // 16
+"""More entries than this always exceed the size of a listing."""
 _MAX_RESOLVED_LINKS = 100
 """Each costs a scan. Further links to undeclared files stay links, with a warning."""
 
@@ -51,15 +51,13 @@ def read_outputs(tree: TreeReader, start: StartRun) -> Outputs:
     # Any rank of a gang may write an output, so there the region checks.
     if start.nodes == 1 and (missing := missing_outputs(start.outputs, paths)):
         result.errors.append(missing)
-    manifest = encode_manifest(Manifest(files=entries))
-    if len(manifest) > MAX_BYTES or len(entries) > MAX_FILES:
+    if len(entries) > MAX_FILES:
         raise RefusedError(f"the list of {len(entries)} files is too long")
     is_ambiguous = any(path.startswith(BUNDLE_PREFIX) for path in paths)
-    if is_ambiguous or len(manifest) > MAX_LISTING_BYTES // start.nodes:
-        bundle = _Bundle(tree, manifest + b"\n", entries)
-        path = BUNDLE_PREFIX + bundle.sha256
-        entries = (FileRef(path=path, sha256=bundle.sha256, size=bundle.size),)
-        result.blobs = [bundle]
+    listing = encode_manifest(Manifest(files=entries[:_MAX_LISTED]))
+    if is_ambiguous or len(listing) > MAX_LISTING_BYTES // start.nodes:
+        bundle = Bundle(tree, entries)
+        entries, result.blobs = (bundle.ref,), [bundle]
     else:
         result.blobs = task_files(tree, entries)
     result.files = tuple(StoredFile(**asdict(entry)) for entry in entries)
@@ -118,25 +116,3 @@ def _link_content(tree: TreeReader, link: FileRef) -> list[FileRef]:
         if entry.path.startswith(f"{target}/") or (entry.path == target and not entry.symlink)
     ]
     return [] if any(relative_path_error(entry.path) for entry in content) else content
-
-
-class _Bundle:
-    """A bundle that is assembled while it is read, so that it needs no disk space."""
-
-    def __init__(self, tree: TreeReader, header: bytes, entries: Sequence[FileRef]) -> None:
-        self._tree = tree
-        self._header = header
-        self._layout = bundle_layout(entries, len(header))
-        self.size = len(header) + sum(entry.size for _, entry in self._layout)
-        digest = hashlib.sha256()
-        for offset in range(0, self.size, CHUNK_BYTES):
-            digest.update(self.read(offset, CHUNK_BYTES))
-        self.sha256 = digest.hexdigest()
-
-    def read(self, offset: int, limit: int) -> bytes:
-        data = bytearray(self._header[offset : offset + limit])
-        end = min(offset + limit, self.size)
-        while (at := offset + len(data)) < end:
-            start, entry = self._layout[bisect_right(self._layout, at, key=lambda e: e[0]) - 1]
-            data += self._tree.read(entry, at - start, end - at)
-        return bytes(data)

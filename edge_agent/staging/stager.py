@@ -6,7 +6,6 @@ the region is unreachable, because the run has already been accepted.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from functools import partial
 from pathlib import Path
 
 from edge_agent.domain.events import (
@@ -21,16 +20,14 @@ from edge_agent.staging.blobs import RegionBlobs
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Restored
 from edge_agent.staging.directories import Directories
+from edge_agent.staging.files import FileStager
 from edge_agent.staging.progress import ProgressReporter
 from edge_agent.staging.steps import Prepared, StagingContext, StagingStep
 from edge_agent.staging.tree_pool import TreePool
 from intertie.errors import CallerError, IntertieError, Reason, error
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
-from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.telemetry.logs import logger
-from intertie.tree.writer import TreeWriter
 from intertie.values import changed
 
 _DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
@@ -73,7 +70,9 @@ class Stager:
         directories = self._trees.create(request.key, request.slot)
         uid = self._directories.uid(request.slot)
         start = request.command
-        await self._fill(Path(directories.work), start.execution.files, uid)
+        with FileStager(self._cache, self._blobs.download, "run.files", progress) as files:
+            entries = await files.expand(start.execution.files)
+            await files.write(Path(directories.work), entries, uid, start.disk)
         context = StagingContext(
             command=start,
             directories=directories,
@@ -92,13 +91,11 @@ class Stager:
             await asyncio.to_thread(prepared.write, directories)
         if start.checkpoint is None:
             return Staged(key=request.key, resumed_step=0)
-        restored = await self._restore(start, start.checkpoint, Path(directories.checkpoint), uid)
+        restored = await self._restore(context, start.checkpoint)
         await asyncio.to_thread(restored.write, directories)
         return Staged(key=request.key, resumed_step=restored.step)
 
-    async def _restore(
-        self, command: StartRun, ref: CheckpointRef, root: Path, uid: int | None
-    ) -> Restored:
+    async def _restore(self, run: StagingContext, ref: CheckpointRef) -> Restored:
         """Restore the newest snapshot that is fully available.
 
         If there is none, the task starts from scratch, so that it can survive the loss of its
@@ -107,11 +104,11 @@ class Stager:
         warnings: list[str] = []
         for snapshot in ref.snapshots:
             try:
-                restored = await self._restore_snapshot(command, snapshot, root, uid)
+                restored = await self._restore_snapshot(run, snapshot)
             except IntertieError as exc:
                 if exc.reason not in _DAMAGED:
                     raise
-                _log.warning("snapshot not restored", task=command.task, why=exc.message)
+                _log.warning("snapshot not restored", task=run.command.task, why=exc.message)
                 warnings.append(f"snapshot {snapshot.step} could not be restored: {exc.message}")
             else:
                 return changed(restored, warnings=tuple(warnings))
@@ -119,30 +116,18 @@ class Stager:
             raise error(Reason.NOT_FOUND, f"resume_from: {warnings[0]}")
         return Restored(warnings=(*warnings, "the run started with an empty directory"))
 
-    async def _restore_snapshot(
-        self, command: StartRun, snapshot: Snapshot, root: Path, uid: int | None
-    ) -> Restored:
+    async def _restore_snapshot(self, run: StagingContext, snapshot: Snapshot) -> Restored:
         ranks = [decode_manifest(await self._blobs.get(m, MAX_BYTES)) for m in snapshot.manifests]
-        # A smaller gang divides the removed ranks among the rest, so every file keeps an owner.
-        own = merge_trees(rank.files for rank in ranks[command.rank :: command.nodes])
-        files = merge_trees([own, *(rank.files for rank in ranks)])
-        await self._fill(root, files, uid)
+        with FileStager(self._cache, self._blobs.download, "checkpoint", run.progress) as stager:
+            trees = [await stager.expand(rank.files) for rank in ranks]
+            # A smaller gang divides the removed ranks among the rest, so every file keeps an owner.
+            own = merge_trees(trees[run.command.rank :: run.command.nodes])
+            files = merge_trees([own, *trees]) if len(trees) > 1 or not own else own
+            max_bytes = run.command.disk * len(trees)
+            await stager.write(Path(run.directories.checkpoint), files, run.uid, max_bytes)
         return Restored(
             step=snapshot.step,
             own=tuple(own),
             borrowed=tuple(set(files) - set(own)),
             provisional=any(rank.provisional for rank in ranks),
         )
-
-    async def _fill(self, root: Path, entries: Sequence[FileRef], uid: int | None) -> None:
-        writer = TreeWriter(root, entries, uid)
-        with self._cache.pin(ref.sha256 for ref in writer.files):
-            for ref in writer.files:
-                fetch = partial(self._blobs.download, ref.sha256, ref.size)
-                await self._cache.get(ref.sha256, ref.size, fetch)
-            await asyncio.to_thread(self._write, writer)
-
-    def _write(self, writer: TreeWriter) -> None:
-        for ref in writer.files:
-            writer.copy(ref, self._cache.path(ref.sha256))
-        writer.finish()

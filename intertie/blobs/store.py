@@ -45,7 +45,7 @@ class BlobLimits:
     max_uploads: int = 10_000
     max_owner_uploads: int = 10_000
     max_owner_bytes: int = 1 << 42
-    read_chunk_bytes: int = 256 << 10
+    read_chunk_bytes: int = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,7 @@
 """Which paths the `outputs` of a task select, and how a large output tree is stored.
 
 The end of a run lists its outputs in one message. A tree with a larger listing is stored as a
-single output, a *bundle*: a manifest (`intertie.model.manifest`), a newline, and the content of
-each distinct file in manifest order. Clients expand it.
+single output, a bundle (`intertie.tree.bundle`). Clients expand it.
 """
 
 from collections.abc import Iterable, Sequence

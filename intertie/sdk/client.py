@@ -33,6 +33,7 @@ from intertie.residency.payload import without_payload
 from intertie.sdk.calls.batches import BatchSubmitter
 from intertie.sdk.calls.checkpoints import Checkpoint, read_blob, read_checkpoint
 from intertie.sdk.calls.client import ServiceClient
+from intertie.sdk.calls.download import download_files
 from intertie.sdk.calls.latency import measure, needs_measuring, with_measurements
 from intertie.sdk.calls.log_follow import follow
 from intertie.sdk.calls.log_gaps import mark_gaps
@@ -54,7 +55,6 @@ from intertie.sdk.resources import (
     TaskOutput,
 )
 from intertie.sdk.resources import WatchBatch as WatchBatch
-from intertie.tree.download import download_tree
 from intertie.wire.canonical import encode_spec
 from intertie.wire.tasks import (
     RETRY_LIMITS,
@@ -655,7 +655,12 @@ class Client(ServiceClient):
         return await read_checkpoint(self.connection, task, rank=rank, previous=previous)
 
     async def download_checkpoint(
-        self, checkpoint: Checkpoint, directory: Path, *, force: bool = False
+        self,
+        checkpoint: Checkpoint,
+        directory: Path,
+        *,
+        force: bool = False,
+        on_progress: OnProgress | None = None,
     ) -> list[str]:
         """Download a checkpoint and return warnings for the user.
 
@@ -663,11 +668,13 @@ class Client(ServiceClient):
             checkpoint: The result of `get_checkpoint`.
             directory: Target directory. Created if missing.
             force: Overwrite existing files (docs/files.md).
+            on_progress: Called with the bytes received so far.
         """
-        return await download_tree(
+        return await download_files(
             directory,
-            checkpoint.files,
-            lambda file: read_blob(self.connection, checkpoint.task, file.sha256),
+            {f: checkpoint.bundled.get(f.sha256, (f.sha256, 0)) for f in checkpoint.files},
+            lambda sha256, offset: read_blob(self.connection, checkpoint.task, sha256, offset),
+            on_progress,
             force=force,
         )
 

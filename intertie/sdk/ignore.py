@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import accumulate
 from pathlib import Path
 
 from pathspec import GitIgnoreSpec
@@ -16,7 +17,6 @@ from pathspec import GitIgnoreSpec
 from intertie.errors import invalid
 
 IGNORE_FILE = ".intertieignore"
-_DEFAULTS = (".git", "__pycache__/")
 _END = "\0"
 """Appended to patterns and paths. pathspec would otherwise apply a directory's pattern to all below
 it, and `!data/` would include a `data/.env` that git excludes."""
@@ -41,9 +41,8 @@ class IgnoreRules:
 
     def __init__(self, root: Path) -> None:
         self._top = next((p for p in (root, *root.parents) if (p / ".git").exists()), root)
-        self._defaults = list(_parse(_DEFAULTS, self._top, from_git=False))
-        self._tracked: set[Path] = set()
-        self._only_tracked: set[Path] = set()
+        self._tracked: set[str] = set()
+        self._only_tracked: set[str] = set()
         inherited: list[_Rule] = []
         if (self._top / ".git").exists():
             config = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
@@ -53,34 +52,36 @@ class IgnoreRules:
             ):
                 inherited += _read(self._top / file, self._top)
             for name in filter(None, _git(root, "ls-files", "-z").split("\0")):
-                self._tracked.update((root / name, *(root / name).parents))
-        self._rules = {self._top: inherited + _rules_of(self._top)}
+                self._tracked.update(accumulate(f"{root}/{name}".split("/"), "{}/{}".format))
+        self._rules = {str(self._top).rstrip("/"): inherited + _rules_of(self._top)}
         above = [path for path in (root, *root.parents) if self._top in path.parents]
-        if any(self.excludes(path, is_directory=True) for path in reversed(above)):
+        if any(self.excludes(str(path), is_directory=True) for path in reversed(above)):
             # The user asked for an ignored directory, such as build/: only its own rules apply.
-            self._rules[root] = _rules_of(root)
+            self._rules[str(root)] = _rules_of(root)
 
-    def excludes(self, path: Path, *, is_directory: bool) -> bool:
-        """Return whether to leave out a path whose parent directory was not left out."""
-        rule = _last_match(self._rules_in(path.parent), path, is_directory)
+    def excludes(self, path: str, *, is_directory: bool) -> bool:
+        """Return whether to leave out an absolute path whose parent directory was not left out."""
+        parent, _, name = path.rpartition("/")
+        rule = _last_match(self._rules_in(parent), path, is_directory)
         if rule is not None and not rule.from_git:
             # `!*/` is a common idiom and must not bring in the repository.
-            return not rule.negated or (path.name == ".git" and rule.pattern.match_file(f"x{_END}"))
-        if _last_match(self._defaults, path, is_directory):
+            return not rule.negated or (name == ".git" and rule.pattern.match_file(f"x{_END}"))
+        if name == ".git" or (is_directory and name == "__pycache__"):
             return True
-        ignored = path.parent in self._only_tracked or (rule is not None and not rule.negated)
+        ignored = parent in self._only_tracked or (rule is not None and not rule.negated)
         if ignored and path in self._tracked:
             self._only_tracked.add(path)
             return False
         return ignored
 
-    def _rules_in(self, directory: Path) -> list[_Rule]:
+    def _rules_in(self, directory: str) -> list[_Rule]:
         if directory not in self._rules:
-            self._rules[directory] = self._rules_in(directory.parent) + _rules_of(directory)
+            inherited = self._rules_in(directory.rpartition("/")[0])
+            self._rules[directory] = inherited + _rules_of(Path(directory))
         return self._rules[directory]
 
 
-def _last_match(rules: list[_Rule], path: Path, is_directory: bool) -> _Rule | None:
+def _last_match(rules: list[_Rule], path: str, is_directory: bool) -> _Rule | None:
     text = f"{path}{_END}"
     for rule in reversed(rules):
         applies = is_directory or not rule.directories_only

@@ -1,4 +1,4 @@
-"""List and hash the files that become a task's work directory. Uploads nothing.
+"""List and hash the files of a work directory or an input directory. Uploads nothing.
 
 Everything that is left out is reported as a warning on the logger `intertie.files`.
 """
@@ -9,52 +9,55 @@ import stat
 from pathlib import Path
 
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.manifest import tree_size
+from intertie.model.manifest import MAX_FILES, tree_size
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
-from intertie.model.validate.limits import MAX_FILES, MAX_FILES_BYTES
+from intertie.model.validate.limits import MAX_FILES_BYTES
 from intertie.sdk.ignore import IGNORE_FILE, IgnoreRules
 from intertie.tree.paths import local_name
 from intertie.tree.reader import RefusedError, TreeReader, broken_links
 
-_FIELD = "run.workdir"
+_WORKDIR = "run.workdir"
 
 _log = logging.getLogger("intertie.files")
 
 
-def pack_workdir(directory: Path) -> list[tuple[FileRef, Path]]:
-    """Return the entries of a directory, sorted by path, each with its local path.
+def pack_directory(
+    directory: Path, field: str = _WORKDIR
+) -> tuple[TreeReader, tuple[FileRef, ...]]:
+    """Return a reader for a directory and its hashed entries, sorted by path.
+
+    Ignore rules apply only to `run.workdir`, because data is usually ignored by git on purpose.
 
     Raises:
         CallerError: the directory cannot be read, or has too many files or bytes.
     """
     if not directory.is_dir():
-        raise invalid(_FIELD, f"{directory} is not a directory")
+        raise invalid(field, f"{directory} is not a directory")
     tree = TreeReader(directory.resolve())
     try:
-        entries = tree.with_digests(_scan(tree))
+        return tree, tree.with_digests(_scan(tree, field))
     except (OSError, RefusedError) as exc:
-        raise invalid(_FIELD, str(exc), remedy=f"Exclude it in {IGNORE_FILE}.") from None
-    return [(entry, tree.root / local_name(entry.path)) for entry in entries]
+        raise invalid(field, str(exc), remedy=_remedy(field)) from None
 
 
-def _scan(tree: TreeReader) -> tuple[FileRef, ...]:
-    rules = IgnoreRules(tree.root)
+def _scan(tree: TreeReader, field: str) -> tuple[FileRef, ...]:
+    rules = IgnoreRules(tree.root) if field == _WORKDIR else None
     ignored: list[str] = []
 
     def select(path: str, is_directory: bool) -> bool:
-        local = tree.root / local_name(path)
-        excluded = rules.excludes(local, is_directory=is_directory)
-        if excluded and local.name != "__pycache__":
+        local = f"{tree.root}/{local_name(path)}"
+        excluded = rules is not None and rules.excludes(local, is_directory=is_directory)
+        if excluded and not local.endswith("/__pycache__"):
             ignored.append(repr(f"{path}/" if is_directory else path))
         return not excluded
 
     try:
         listing = tree.scan(select, MAX_FILES)
     except RefusedError:
-        raise _too_large(f"has more than {MAX_FILES} files") from None
+        raise _too_large(field, f"has more than {MAX_FILES} files") from None
     if tree_size(listing.entries) > MAX_FILES_BYTES:
-        raise _too_large(f"has more than {MAX_FILES_BYTES >> 30} GiB")
+        raise _too_large(field, f"has more than {MAX_FILES_BYTES >> 30} GiB")
     links = [f"{link.path!r} -> {link.symlink!r}" for link in broken_links(listing.entries)]
     for what, items in (
         (f"ignored (see .gitignore, {IGNORE_FILE})", ignored),
@@ -62,7 +65,7 @@ def _scan(tree: TreeReader) -> tuple[FileRef, ...]:
         ("links uploaded without their targets", links),
     ):
         if items:
-            _log.warning("%s: %s: %s", _FIELD, what, abbreviated(items, 20))
+            _log.warning("%s: %s: %s", field, what, abbreviated(items, 20))
     return listing.entries
 
 
@@ -79,7 +82,11 @@ def file_ref(path: str, file: Path) -> FileRef:
         )
 
 
-def _too_large(why: str) -> IntertieError:
-    return error(
-        Reason.TOO_LARGE, f"{_FIELD} {why}.", remedy=f"Exclude some files in {IGNORE_FILE}."
-    )
+def _too_large(field: str, why: str) -> IntertieError:
+    return error(Reason.TOO_LARGE, f"{field} {why}.", remedy=_remedy(field))
+
+
+def _remedy(field: str) -> str:
+    if field == _WORKDIR:
+        return f"Exclude some files in {IGNORE_FILE}."
+    return "Put large data on S3 or on a volume (docs/data.md)."

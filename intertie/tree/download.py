@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import io
 import os
 import stat
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
@@ -65,10 +66,16 @@ async def download_tree(
         # The peer does not get to make the user's files world-writable.
         safe = [changed(e, mode=e.mode & ~stat.S_IWOTH | stat.S_IRUSR) for e in needed]
         writer = TreeWriter(root, safe)
-        for entry in writer.files:
-            with writer.create(entry) as file:
+        with writer.parents() as parents:
+            for entry in writer.files:
+                if entry.size > _SMALL_BYTES:
+                    with writer.create(entry) as file:
+                        await _receive(entry, read, file)
+                    continue
+                buffer = io.BytesIO()
                 if entry.size:
-                    await _receive(entry, read, file)
+                    await _receive(entry, read, buffer)
+                writer.put(parents, entry, buffer.getvalue())
         await asyncio.to_thread(writer.finish)
     except OSError as failure:
         raise error(
@@ -104,6 +111,8 @@ def _plan(
 ) -> list[FileRef]:
     """Return the entries that are not there yet, or raise if one must not be written."""
     in_use = cache(lambda path: path.is_dir() and any(path.iterdir()))
+    if not in_use(root):
+        return list(entries)
     needed: list[FileRef] = []
     conflicts: dict[str, None] = {}
     for entry in entries:

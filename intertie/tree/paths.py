@@ -6,7 +6,8 @@ not valid UTF-8 therefore travels as the private-use character U+10FE00 plus its
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 _BYTES = range(0x80, 0x100)
@@ -21,11 +22,15 @@ _TO_PORTABLE = {_SURROGATE + byte: chr(_ESCAPE + byte) for byte in _BYTES} | {
 
 def portable_name(name: str) -> str:
     """Return the protocol text for a name or path of this machine."""
+    if name.isascii():
+        return name
     return os.fsencode(name).decode(errors="surrogateescape").translate(_TO_PORTABLE)
 
 
 def local_name(text: str) -> str:
     """Return the name or path on this machine for protocol text."""
+    if text.isascii():
+        return text
     return os.fsdecode(text.translate(_TO_LOCAL).encode(errors="surrogateescape"))
 
 
@@ -63,3 +68,23 @@ def open_parent(
         yield fd, name
     finally:
         os.close(fd)
+
+
+class ParentCache(ExitStack):
+    """Calls `open_parent`, but keeps the last directory open for the next path in it."""
+
+    def __init__(self, root: Path, *, create: bool = False, uid: int | None = None) -> None:
+        super().__init__()
+        self._open = partial(open_parent, root, create=create, uid=uid)
+        self._directory: str | None = None
+        self._fd = -1
+
+    def open(self, path: str) -> tuple[int, str]:
+        """Return the directory, which is valid until the next call, and the local name."""
+        directory, _, name = path.rpartition("/")
+        if directory != self._directory:
+            self._directory = None
+            self.close()
+            self._fd, _ = self.enter_context(self._open(path))
+            self._directory = directory
+        return self._fd, local_name(name)

@@ -3,14 +3,14 @@
 import hashlib
 import os
 import stat
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 from intertie.model.manifest import MAX_FILES
 from intertie.model.spec import FileRef
 from intertie.model.texts import relative_path_error
-from intertie.tree.paths import open_parent, portable_name
+from intertie.tree.paths import ParentCache, open_parent, portable_name
 from intertie.values import changed
 
 _CHUNK_BYTES = 1 << 20
@@ -90,14 +90,15 @@ class TreeReader:
         """Return the entries of a scan with the SHA-256 of each file. Raises as `read` does."""
         digests: dict[str, str] = {}
         result = []
-        for entry in entries:
-            key = entry.hardlink or entry.path
-            if entry.is_file and key not in digests:
-                digest = hashlib.sha256()
-                for offset in range(0, entry.size, _CHUNK_BYTES):
-                    digest.update(self.read(entry, offset, _CHUNK_BYTES))
-                digests[key] = digest.hexdigest()
-            result.append(changed(entry, sha256=digests.get(key, "")))
+        with ParentCache(self.root) as parents:
+            for entry in entries:
+                key = entry.hardlink or entry.path
+                if entry.is_file and key not in digests:
+                    digest = hashlib.sha256()
+                    for offset in range(0, entry.size, _CHUNK_BYTES):
+                        digest.update(self._read(parents, entry, offset, _CHUNK_BYTES))
+                    digests[key] = digest.hexdigest()
+                result.append(changed(entry, sha256=digests.get(key, "")))
         return tuple(result)
 
     def read(self, entry: FileRef, offset: int, limit: int) -> bytes:
@@ -107,12 +108,23 @@ class TreeReader:
             RefusedError: it has shrunk, or is no longer a regular file of the user.
             OSError: it is missing or unreadable, or its path now contains a link.
         """
-        with open_parent(self.root, entry.hardlink or entry.path) as (parent, name):
-            # O_NONBLOCK: opening a named pipe would wait for a writer.
-            fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
+        with ParentCache(self.root) as parents:
+            return self._read(parents, entry, offset, limit)
+
+    def read_ranges(self, ranges: Iterable[tuple[FileRef, int, int]]) -> Iterator[bytes]:
+        """Yield `read` of each entry, offset and limit. Faster than separate calls."""
+        with ParentCache(self.root) as parents:
+            for entry, offset, limit in ranges:
+                yield self._read(parents, entry, offset, limit)
+
+    def _read(self, parents: ParentCache, entry: FileRef, offset: int, limit: int) -> bytes:
+        parent, name = parents.open(entry.hardlink or entry.path)
+        # O_NONBLOCK: opening a named pipe would wait for a writer.
+        fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
         try:
             status = os.fstat(fd)
-            if self._problem(entry.path, status) or status.st_size < entry.size:
+            is_own = stat.S_ISREG(status.st_mode) and self.uid in (None, status.st_uid)
+            if not is_own or status.st_size < entry.size:
                 raise RefusedError(f"{entry.path!r} changed while it was read")
             return os.pread(fd, min(limit, entry.size - offset), offset)
         finally:

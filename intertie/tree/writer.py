@@ -3,7 +3,7 @@
 import os
 import secrets
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -11,14 +11,16 @@ from typing import BinaryIO
 from intertie.errors import invalid
 from intertie.model.manifest import tree_errors
 from intertie.model.spec import FileRef
-from intertie.tree.paths import local_name, open_parent
+from intertie.tree.paths import ParentCache, local_name, open_parent
+
+_CHUNK_BYTES = 1 << 20
 
 
 class TreeWriter:
     """Writes entries below `root`, never outside it and never through a symbolic link.
 
-    Call `create` or `copy` for each of `files`, then `finish`. An entry appears under its name only
-    when it is complete, and replaces a file or link of that name. For a user's directory use
+    Write each of `files`, then call `finish`. An entry replaces a file or link of its name only when
+    it is complete. For a user's directory use
     `download_tree`, which checks first. The methods raise OSError.
 
     Args:
@@ -51,12 +53,50 @@ class TreeWriter:
             with os.fdopen(fd, "wb") as file:
                 yield file
                 file.flush()
-                with suppress(PermissionError):  # FAT and SMB mounts have no permission bits.
-                    os.fchmod(fd, entry.mode)
-                if entry.mtime_ns:
-                    os.utime(fd, ns=(entry.mtime_ns, entry.mtime_ns))
-                if self._uid is not None:
-                    os.fchown(fd, self._uid, self._uid)
+                self._set_attributes(fd, entry)
+
+    def put(self, parents: ParentCache, entry: FileRef, data: bytes) -> None:
+        """Create a small file. A new one is written under its own name, which saves a rename."""
+        parent, name = parents.open(entry.path)
+        try:
+            fd = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)
+        except FileExistsError:
+            with self.create(entry) as file:
+                file.write(data)
+            return
+        try:
+            while data:
+                data = data[os.write(fd, data) :]
+            self._set_attributes(fd, entry)
+        except BaseException:
+            os.unlink(name, dir_fd=parent)
+            raise
+        finally:
+            os.close(fd)
+
+    def parents(self) -> ParentCache:
+        """Return the context that `put` needs."""
+        return ParentCache(self._root, create=True, uid=self._uid)
+
+    def extract(self, bundle: Path, members: Iterable[tuple[FileRef, int]]) -> None:
+        """Create files from their offsets in a bundle."""
+        with bundle.open("rb") as source, self.parents() as parents:
+            for entry, offset in members:
+                source.seek(offset)
+                if entry.size <= _CHUNK_BYTES:
+                    self.put(parents, entry, source.read(entry.size))
+                    continue
+                with self.create(entry) as file:
+                    while data := source.read(min(_CHUNK_BYTES, entry.size - file.tell())):
+                        file.write(data)
+
+    def _set_attributes(self, fd: int, entry: FileRef) -> None:
+        with suppress(PermissionError):  # FAT and SMB mounts have no permission bits.
+            os.fchmod(fd, entry.mode)
+        if entry.mtime_ns:
+            os.utime(fd, ns=(entry.mtime_ns, entry.mtime_ns))
+        if self._uid is not None:
+            os.fchown(fd, self._uid, self._uid)
 
     def copy(self, entry: FileRef, source: Path) -> None:
         """Create a file from a cached blob. Read-only input data is hard-linked if possible."""
@@ -65,7 +105,7 @@ class TreeWriter:
                 os.link(source, name, dst_dir_fd=parent)
                 return
         with source.open("rb") as content, self.create(entry) as file:
-            shutil.copyfileobj(content, file, 1 << 20)
+            shutil.copyfileobj(content, file, _CHUNK_BYTES)
 
     def finish(self) -> None:
         """Create the empty directories, symbolic links and hard links."""

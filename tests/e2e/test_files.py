@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 from pathlib import Path
 
 from intertie.model.spec import Gang
@@ -90,3 +91,27 @@ async def test_a_failure_shows_the_stderr_of_the_rank_that_failed(
     assert "--rank 1):\n" + "".join(f"  {i}\n" for i in range(80, 100)) in submitted.stderr
     logs = cluster.cli("task", "logs", submitted.stdout.strip(), "--rank", "1", "--tail", "1")
     assert (logs.stdout, logs.stderr) == (f"{7:09000d}\n", "99\n")
+
+
+async def test_many_small_files_travel_in_bundles_on_every_hop(user: User, tmp_path: Path) -> None:
+    for i in range(500):
+        path = tmp_path / "work" / f"d{i % 7}" / f"f{i}"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("x" * (i % 300))
+    (tmp_path / "work" / "large").write_bytes(bytes(300_000))
+    (tmp_path / "work" / "link").symlink_to("d1/f1")
+    script = 'cp -a . "$INTERTIE_CHECKPOINT_DIR"; cp -a . "$INTERTIE_OUTPUT_DIR"'
+    spec = user.spec(script)
+    spec = changed(spec, run=changed(spec.run, workdir="work"))
+    first = await user.wait(await user.create(spec, base=tmp_path))
+    assert first.state is TaskState.SUCCEEDED, first.message
+    assert first.spec is not None
+    assert len(first.spec.run.files) == 2
+    script = 'cp -a "$INTERTIE_CHECKPOINT_DIR"/. "$INTERTIE_OUTPUT_DIR"'
+    second = await user.wait(await user.submit(script, resume_from=first.id))
+    checkpoint = await user.client.get_checkpoint(str(first.name))
+    assert len({bundle for bundle, _ in checkpoint.bundled.values()}) == 1
+    await user.client.download_checkpoint(checkpoint, tmp_path / "checkpoint")
+    await user.client.download_outputs(str(second.name), tmp_path / "outputs")
+    for copy in ("checkpoint", "outputs"):
+        subprocess.run(["diff", "-r", "--no-dereference", "work", copy], cwd=tmp_path, check=True)

@@ -9,6 +9,7 @@ from intertie.cli.clients import open_client, run
 from intertie.cli.formatting import format_size
 from intertie.cli.options import Format, Output, Project, TaskId
 from intertie.cli.printing import Column, View, print_notice
+from intertie.cli.tasks.files import download_progress
 from intertie.cli.tasks.resolve import resolve
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
@@ -56,7 +57,11 @@ def checkpoint(
             name = str((await resolve(client, task_id)).name)
             snapshot = await client.get_checkpoint(name, rank=rank, previous=previous)
             if download is not None:
-                for warning in await client.download_checkpoint(snapshot, download, force=force):
+                with download_progress() as on_progress:
+                    warnings = await client.download_checkpoint(
+                        snapshot, download, force=force, on_progress=on_progress
+                    )
+                for warning in warnings:
                     print_notice(f"warning: {warning}")
             return snapshot
 

@@ -141,7 +141,7 @@ def outputs(
             elif not selected:
                 print_notice("notice: the task wrote nothing to $INTERTIE_OUTPUT_DIR")
             if download is not None:
-                with _download_progress() as on_progress:
+                with download_progress() as on_progress:
                     await client.download_outputs(
                         name, download, selected, force=force, on_progress=on_progress
                     )
@@ -168,7 +168,8 @@ def _select(items: list[TaskOutput], only: list[str]) -> list[TaskOutput]:
 
 
 @contextmanager
-def _download_progress() -> Iterator[OnProgress | None]:
+def download_progress() -> Iterator[OnProgress | None]:
+    """Show a progress bar if stderr is a terminal, and yield its callback."""
     if not should_show_progress():
         yield None
         return

@@ -1,7 +1,7 @@
 """List and download the checkpoint of a task."""
 
 import hashlib
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -10,8 +10,10 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
+from intertie.sdk.calls.download import read_bundle_header
 from intertie.sdk.connection import Connection
-from intertie.values import Value
+from intertie.tree.bundle import is_bundle
+from intertie.values import Value, field
 
 
 class Checkpoint(Value, frozen=True, kw_only=True):
@@ -25,6 +27,8 @@ class Checkpoint(Value, frozen=True, kw_only=True):
     snapshot: int
     files: tuple[FileRef, ...]
     shadowed: tuple[str, ...]
+    bundled: Mapping[str, tuple[str, int]] = field(default_factory=dict)
+    """The bundle and offset of each digest that is not a blob of its own."""
 
 
 async def read_checkpoint(
@@ -44,12 +48,25 @@ async def read_checkpoint(
     name, manifests = str(task.name), snapshots[0].manifests
     if not 0 <= rank < len(manifests):
         raise invalid("rank", f"{rank} is not between 0 and {len(manifests) - 1}")
-    trees = [await _manifest(connection, name, digest) for digest in manifests]
+    trees = [list(await _manifest(connection, name, digest)) for digest in manifests]
+    bundled: dict[str, tuple[str, int]] = {}
+    for tree in trees:
+        for bundle in list(filter(is_bundle, tree)):
+            entries, offsets = await read_bundle_header(read_blob(connection, name, bundle.sha256))
+            bundled |= {sha256: (bundle.sha256, offset) for sha256, offset in offsets.items()}
+            tree.remove(bundle)
+            tree.extend(entries)
     files = merge_trees([trees[rank], *trees])
     versions = {(f.path, f.sha256, f.symlink) for tree in trees for f in tree if not f.directory}
     versions -= {(f.path, f.sha256, f.symlink) for f in files}
     shadowed = tuple(sorted({path for path, _, _ in versions}))
-    return Checkpoint(task=name, snapshot=snapshots[0].step, files=tuple(files), shadowed=shadowed)
+    return Checkpoint(
+        task=name,
+        snapshot=snapshots[0].step,
+        files=tuple(files),
+        shadowed=shadowed,
+        bundled=bundled,
+    )
 
 
 async def _manifest(connection: Connection, name: str, sha256: str) -> tuple[FileRef, ...]:
@@ -68,9 +85,11 @@ async def _manifest(connection: Connection, name: str, sha256: str) -> tuple[Fil
     return decode_manifest(bytes(data)).files
 
 
-async def read_blob(connection: Connection, name: str, sha256: str) -> AsyncGenerator[bytes, None]:
+async def read_blob(
+    connection: Connection, name: str, sha256: str, offset: int = 0
+) -> AsyncGenerator[bytes, None]:
     """Stream a checkpoint blob, resuming after a disconnect. The caller verifies the digest."""
-    request = pb.ReadTaskCheckpointRequest(name=name, sha256=sha256)
+    request = pb.ReadTaskCheckpointRequest(name=name, sha256=sha256, offset=offset)
     stream = connection.resumable_stream(
         lambda: connection.stream(TaskServiceStub, "ReadTaskCheckpoint", request),
         reconnect_timeout_s=connection.timeouts.retry_s,

@@ -1,7 +1,7 @@
 """Make a spec portable by replacing local paths with digests.
 
-`run.workdir` becomes a list of files. Entries of `run.files` without a digest and data with a
-`file:` URI are read relative to the task file. Nothing is uploaded here.
+`run.workdir` becomes a list of files and bundles. Entries of `run.files` without a digest and data
+with a `file:` URI are read relative to the task file. Nothing is uploaded here.
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,19 +10,23 @@ from pathlib import Path, PurePosixPath
 
 from intertie.errors import invalid
 from intertie.model.inputs import BLOB, LOCAL, items_of, path_of
+from intertie.model.manifest import tree_size
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
 from intertie.model.texts import relative_path_error
 from intertie.model.validate import validate
-from intertie.sdk.workdir import file_ref, pack_workdir
+from intertie.sdk.workdir import file_ref, pack_directory
+from intertie.tree.bundle import Bundle, bundle_small_files
+from intertie.tree.paths import local_name
+from intertie.tree.reader import RefusedError, TreeReader
 from intertie.values import changed
 
 
 @dataclass(frozen=True, slots=True)
 class Packed:
-    """A packed spec and the local path of each blob that it refers to."""
+    """A packed spec and the source of each blob that it refers to."""
 
     spec: TaskSpec
-    blobs: Mapping[FileRef, Path]
+    blobs: Mapping[FileRef, Path | Bundle]
 
 
 def pack(spec: TaskSpec, base: Path) -> Packed:
@@ -35,34 +39,54 @@ def pack(spec: TaskSpec, base: Path) -> Packed:
     Raises:
         CallerError: A file is missing or cannot be packed, or the spec is too large.
     """
-    run = spec.run
-    hashed: dict[str, tuple[FileRef, Path]] = {}
-    if run.workdir:
-        hashed = {ref.path: (ref, file) for ref, file in pack_workdir(base / run.workdir)}
+    blobs: dict[FileRef, Path | Bundle] = {}
+    packed = changed(
+        spec,
+        run=changed(spec.run, workdir="", files=_pack_files(spec, base, blobs)),
+        data=_pack_items("data", spec.data, base, blobs),
+        model_weights=_pack_items("model_weights", spec.model_weights, base, blobs),
+    )
+    validate(packed)
+    return Packed(packed, blobs)
+
+
+def _pack_files(
+    spec: TaskSpec, base: Path, blobs: dict[FileRef, Path | Bundle]
+) -> tuple[FileRef, ...]:
+    """Return `run.files` with the work directory, and add what must be uploaded to `blobs`."""
+    run, workdir = spec.run, base / spec.run.workdir
+    tree, entries = pack_directory(workdir) if run.workdir else (TreeReader(workdir), ())
+    files = {ref.path: ref for ref in entries}
+    named: dict[str, Path | None] = {}
     for path in _python_files(run):
-        if path not in hashed or not hashed[path][0].is_file:
-            hashed[path] = (
-                _read("run.python.file", path, base / run.workdir),
-                base / run.workdir / path,
-            )
-    listed = [_pack_file(i, ref, base) for i, ref in enumerate(run.files)]
-    hashed |= {ref.path: (ref, file) for ref, file in listed if file is not None}
-    remote = {ref.path: ref for ref, file in listed if file is None}
-    files = remote | {path: ref for path, (ref, _) in hashed.items()}
-    local = {ref: file for ref, file in hashed.values() if ref.is_file}
+        named[path] = workdir / path
+        if path not in files or not files[path].is_file:
+            files[path] = _read("run.python.file", path, workdir)
+    for i, listed in enumerate(run.files):
+        ref, file = _pack_file(i, listed, base)
+        if file is not None or ref.path not in files:
+            files[ref.path], named[ref.path] = ref, file
     # A directory that is empty here is not empty on the node if a file or data is placed in it.
-    for path in (*(ref.path for ref in run.files), *(path_of(item) for _, item in items_of(spec))):
+    placed = (*(ref.path for ref in run.files), *(path_of(item) for _, item in items_of(spec)))
+    for path in placed:
         for parent in map(str, PurePosixPath(path).parents):
             if parent in files and files[parent].directory:
                 del files[parent]
-    packed = changed(
-        spec,
-        run=_with_files(run, tuple(files[path] for path in sorted(files))),
-        data=_pack_items("data", spec.data, base, local),
-        model_weights=_pack_items("model_weights", spec.model_weights, base, local),
-    )
-    validate(packed)
-    return Packed(packed, local)
+    # Validation cannot see into bundles, so entries that conflict with a placed path stay listed.
+    above = {str(parent) for path in placed for parent in PurePosixPath(path).parents}
+    below = tuple(f"{path}/" for path in placed)
+    keep = {*named, *placed, *above, *[path for path in files if path.startswith(below)][:1]}
+    try:
+        refs, bundles = bundle_small_files(tree, [files[path] for path in sorted(files)], keep)
+    except (OSError, RefusedError) as exc:
+        raise invalid("run.workdir", str(exc)) from None
+    if bundles and (size := tree_size(files.values())) > spec.resources.disk:
+        raise invalid("resources.disk", f"is less than the {size} bytes of run.workdir")
+    blobs |= {bundle.ref: bundle for bundle in bundles}
+    for ref in refs[len(bundles) :]:
+        if ref.is_file and (file := named.get(ref.path, tree.root / local_name(ref.path))):
+            blobs[ref] = file
+    return tuple(refs)
 
 
 def _python_files(run: RunSpec) -> list[str]:
@@ -76,7 +100,7 @@ def _python_files(run: RunSpec) -> list[str]:
 
 
 def _pack_items(
-    field: str, items: Sequence[DataItem], base: Path, local: dict[FileRef, Path]
+    field: str, items: Sequence[DataItem], base: Path, local: dict[FileRef, Path | Bundle]
 ) -> tuple[DataItem, ...]:
     """Replace `file:` URIs with digests and add those files to `local`."""
     packed: list[DataItem] = []
@@ -87,10 +111,6 @@ def _pack_items(
             item = changed(item, uri=BLOB + ref.sha256, size=ref.size)
         packed.append(item)
     return tuple(packed)
-
-
-def _with_files(run: RunSpec, files: tuple[FileRef, ...]) -> RunSpec:
-    return changed(run, workdir="", files=files)
 
 
 def _pack_file(i: int, ref: FileRef, base: Path) -> tuple[FileRef, Path | None]:

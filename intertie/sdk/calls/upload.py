@@ -5,7 +5,9 @@ rest. Files are streamed, never loaded into memory.
 """
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,8 +19,10 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.model.spec import FileRef
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.connection import Connection, is_unavailable
+from intertie.tree.bundle import Bundle
+from intertie.tree.reader import RefusedError
 
-CHUNK = 512 << 10
+CHUNK = 1 << 20
 MAX_CONCURRENT_UPLOADS = 4
 MAX_STATS = 1_000
 _MIN_BYTES_PER_S = 64 << 10
@@ -45,7 +49,7 @@ class Uploader:
         self._done = 0
         self._total = 0
 
-    async def upload(self, blobs: Mapping[FileRef, Path]) -> int:
+    async def upload(self, blobs: Mapping[FileRef, Path | Bundle]) -> int:
         """Upload the blobs that the server lacks and return their total size in bytes."""
         files = {ref.sha256: (ref, path) for ref, path in blobs.items()}
         stats = await self._stats(list(files))
@@ -59,7 +63,7 @@ class Uploader:
         return self._total
 
     async def _upload_with_limit(
-        self, semaphore: asyncio.Semaphore, ref: FileRef, path: Path
+        self, semaphore: asyncio.Semaphore, ref: FileRef, path: Path | Bundle
     ) -> None:
         async with semaphore:
             await self._upload_file(ref, path)
@@ -72,7 +76,7 @@ class Uploader:
             stats_by_digest |= {stat.sha256: stat for stat in response.blobs}
         return stats_by_digest
 
-    async def _upload_file(self, ref: FileRef, path: Path) -> None:
+    async def _upload_file(self, ref: FileRef, path: Path | Bundle) -> None:
         """Upload one file. After UNAVAILABLE or OFFSET_MISMATCH, resume at the server's offset."""
         sent = 0
         clock = self._connection.clock
@@ -130,23 +134,29 @@ def _is_resumable(exc: BaseException) -> bool:
 
 
 async def _chunks(
-    ref: FileRef, path: Path, offset: int, count: Callable[[int], None]
+    ref: FileRef, path: Path | Bundle, offset: int, count: Callable[[int], None]
 ) -> AsyncIterator[pb.UploadBlobRequest]:
     yield pb.UploadBlobRequest(sha256=ref.sha256, size_bytes=ref.size, offset=offset)
-    with path.open("rb") as file:
-        file.seek(offset)
-        while offset < ref.size:
-            data = await asyncio.to_thread(file.read, min(CHUNK, ref.size - offset))
-            if not data:
-                raise _file_changed_error(path)
-            yield pb.UploadBlobRequest(offset=offset, data=data)
-            offset += len(data)
-            count(len(data))
+    while offset < ref.size:
+        data = await asyncio.to_thread(_read, path, offset, min(CHUNK, ref.size - offset))
+        yield pb.UploadBlobRequest(offset=offset, data=data)
+        offset += len(data)
+        count(len(data))
 
 
-def _file_changed_error(path: Path) -> IntertieError:
+def _read(path: Path | Bundle, offset: int, size: int) -> bytes:
+    with suppress(OSError, RefusedError):
+        if isinstance(path, Bundle):
+            return path.read(offset, size)
+        with path.open("rb") as file:
+            if data := os.pread(file.fileno(), size, offset):
+                return data
+    raise _file_changed_error(path)
+
+
+def _file_changed_error(path: Path | Bundle) -> IntertieError:
     return error(
         Reason.DIGEST_MISMATCH,
-        f"{path} changed while it was being uploaded.",
+        f"{path.tree.root if isinstance(path, Bundle) else path} changed while it was being uploaded.",
         remedy="Submit again, and do not modify the file until the upload ends.",
     )

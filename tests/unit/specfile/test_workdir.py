@@ -11,7 +11,7 @@ import pytest
 from intertie.errors import CallerError, Reason
 from intertie.model.validate.limits import MAX_FILES_BYTES
 from intertie.sdk import workdir
-from intertie.sdk.workdir import pack_workdir
+from intertie.sdk.workdir import pack_directory
 
 
 def make(directory: Path, *names: str) -> None:
@@ -22,12 +22,12 @@ def make(directory: Path, *names: str) -> None:
 
 
 def packed(directory: Path) -> list[str]:
-    return [ref.path for ref, _ in pack_workdir(directory)]
+    return [ref.path for ref in pack_directory(directory)[1]]
 
 
 def refused(directory: Path) -> str:
     with pytest.raises(CallerError) as caught:
-        pack_workdir(directory)
+        pack_directory(directory)
     assert caught.value.fields[0].field == "run.workdir"
     return str(caught.value)
 
@@ -35,7 +35,8 @@ def refused(directory: Path) -> str:
 def test_files_are_listed_in_order_with_digest_size_and_mode(tmp_path: Path) -> None:
     make(tmp_path, "b/c.py", "a.py")
     (tmp_path / "a.py").chmod(0o700)
-    (first, first_path), (second, _) = pack_workdir(tmp_path)
+    tree, (first, second) = pack_directory(tmp_path)
+    first_path = tree.root / first.path
     assert (first.path, first.mode, second.path, second.mode) == ("a.py", 0o700, "b/c.py", 0o644)
     assert first.sha256 == hashlib.sha256(b"a.py").hexdigest()
     assert first.size == 4
@@ -108,7 +109,7 @@ def test_links_are_not_followed_and_skipped_files_are_reported(
     (tmp_path / "inside").symlink_to(tmp_path / "a")
     (tmp_path / "outside").symlink_to("/etc/passwd")
     os.mkfifo(tmp_path / "pipe")
-    assert [ref.symlink for ref, _ in pack_workdir(tmp_path)] == ["", "a", "/etc/passwd"]
+    assert [ref.symlink for ref in pack_directory(tmp_path)[1]] == ["", "a", "/etc/passwd"]
     assert "their targets: 'outside' -> '/etc/passwd'" in caplog.text
     assert "'pipe' is a named pipe" in caplog.text
 
@@ -130,10 +131,10 @@ def test_file_count_and_size_limits_are_enforced(
     make(tmp_path, "a", "b", "c")
     monkeypatch.setattr(workdir, "MAX_FILES", 2)
     with pytest.raises(CallerError, match="more than 2 files") as caught:
-        pack_workdir(tmp_path)
+        pack_directory(tmp_path)
     assert caught.value.reason is Reason.TOO_LARGE
     with (tmp_path / "big").open("wb") as file:
         file.truncate(MAX_FILES_BYTES + 1)
     monkeypatch.setattr(workdir, "MAX_FILES", 10)
     with pytest.raises(CallerError, match="more than 64 GiB"):
-        pack_workdir(tmp_path)
+        pack_directory(tmp_path)

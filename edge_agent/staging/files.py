@@ -1,0 +1,134 @@
+"""Write lists of blobs and bundles into directories, through the node's blob cache."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from itertools import groupby
+from pathlib import Path
+from typing import Self
+
+from edge_agent.staging.cache import BlobCache
+from edge_agent.staging.progress import transfer_text
+from intertie.errors import Reason, error
+from intertie.model.manifest import MAX_BYTES, MAX_FILES
+from intertie.model.spec import FileRef
+from intertie.model.units import format_size
+from intertie.tree.bundle import decode_header, is_bundle
+from intertie.tree.writer import TreeWriter
+
+_CONCURRENT_DOWNLOADS = 4
+_PROGRESS_S = 0.5
+
+Download = Callable[[str, int, Path], Awaitable[None]]
+"""Takes a digest, a size and a file that may hold the beginning. Completes and verifies it."""
+
+
+class FileStager:
+    """Stages trees. Blobs stay pinned in the cache until the context ends.
+
+        with FileStager(cache, blobs.download, "run.files", run.progress) as files:
+            await files.write(root, await files.expand(entries), uid, max_bytes)
+
+    `label` starts the progress texts and errors.
+    """
+
+    def __init__(
+        self, cache: BlobCache, download: Download, label: str, progress: Callable[[str], None]
+    ) -> None:
+        self._cache = cache
+        self._download = download
+        self._label = label
+        self._progress = progress
+        self._pins = ExitStack()
+        self._bundled: dict[FileRef, tuple[str, int]] = {}
+        """The bundle and offset of each entry that came from a bundle."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._pins.close()
+
+    async def expand(self, entries: Sequence[FileRef]) -> list[FileRef]:
+        """Download the bundles among the entries, and replace them with their own entries.
+
+        Raises:
+            IntertieError: An error of the download; INVALID_FIELD or TOO_LARGE for a bad bundle.
+        """
+        bundles = list(filter(is_bundle, entries))
+        await self._fetch(bundles)
+        expanded = [entry for entry in entries if not is_bundle(entry)]
+        for bundle in bundles:
+            expanded += await asyncio.to_thread(self._read_header, bundle.sha256)
+            if len(expanded) > MAX_FILES:
+                raise error(Reason.TOO_LARGE, f"{self._label}: over {MAX_FILES} files.")
+        return expanded
+
+    async def write(
+        self, root: Path, entries: Sequence[FileRef], uid: int | None, max_bytes: int
+    ) -> None:
+        """Write expanded entries below `root`, owned by `uid`.
+
+        Raises:
+            IntertieError: An error of the download; INVALID_FIELD; TOO_LARGE over `max_bytes`.
+        """
+        writer = await asyncio.to_thread(TreeWriter, root, entries, uid)
+        if (size := sum(ref.size for ref in writer.files)) > max_bytes:
+            raise error(
+                Reason.TOO_LARGE,
+                f"{self._label}: the files have {format_size(size)}, which is more than the "
+                f"limit of {format_size(max_bytes)}.",
+                remedy="Raise resources.disk.",
+            )
+        await self._fetch(ref for ref in writer.files if ref not in self._bundled)
+        self._progress(f"{self._label}: writing {len(entries)} files")
+        await asyncio.to_thread(self._write, writer)
+
+    def _read_header(self, sha256: str) -> Sequence[FileRef]:
+        with self._cache.path(sha256).open("rb") as file:
+            entries, offsets = decode_header(file.readline(MAX_BYTES).removesuffix(b"\n"))
+        self._bundled |= {entry: (sha256, offsets.get(entry.sha256, 0)) for entry in entries}
+        return entries
+
+    def _write(self, writer: TreeWriter) -> None:
+        sources = ((ref, *self._bundled.get(ref, ("", 0))) for ref in writer.files)
+        for bundle, group in groupby(sources, key=lambda source: source[1]):
+            if bundle:
+                writer.extract(self._cache.path(bundle), ((ref, at) for ref, _, at in group))
+            else:
+                for ref, _, _ in group:
+                    writer.copy(ref, self._cache.path(ref.sha256))
+        writer.finish()
+
+    async def _fetch(self, refs: Iterable[FileRef]) -> None:
+        sizes = {ref.sha256: ref.size for ref in refs}
+        if not sizes:
+            return
+        self._pins.enter_context(self._cache.pin(sizes))
+        pending, active, done = iter(sizes.items()), set[str](), 0
+
+        async def work() -> None:
+            nonlocal done
+            for sha256, size in pending:
+                active.add(sha256)
+                await self._cache.get(sha256, size, partial(self._download, sha256, size))
+                active.remove(sha256)
+                done += size
+
+        count = min(len(sizes), _CONCURRENT_DOWNLOADS)
+        workers = {asyncio.create_task(work()) for _ in range(count)}
+        try:
+            while workers:
+                ended, _ = await asyncio.wait(
+                    workers, timeout=_PROGRESS_S, return_when=asyncio.FIRST_EXCEPTION
+                )
+                for worker in ended:
+                    workers.remove(worker)
+                    worker.result()
+                received = done + sum(map(self._cache.partial_size, active))
+                self._progress(transfer_text(self._label, received, sum(sizes.values())))
+        finally:
+            for worker in workers:
+                worker.cancel()
+            await asyncio.gather(*workers, return_exceptions=True)

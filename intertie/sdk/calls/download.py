@@ -1,0 +1,104 @@
+"""Download a tree whose files are stored as blobs or inside bundles."""
+
+from collections.abc import AsyncGenerator, Callable, Collection, Hashable, Mapping
+from contextlib import aclosing
+from pathlib import Path
+from typing import Generic, TypeVar
+
+from intertie.model.manifest import MAX_BYTES, tree_size
+from intertie.model.spec import FileRef
+from intertie.sdk.calls.upload import OnProgress, Progress
+from intertie.tree.bundle import decode_header
+from intertie.tree.download import download_tree
+from intertie.tree.paths import local_name
+
+Blob = TypeVar("Blob", bound=Hashable)
+Stream = AsyncGenerator[bytes, None]
+
+
+async def read_bundle_header(stream: Stream) -> tuple[tuple[FileRef, ...], Mapping[str, int]]:
+    """Read the start of a bundle and close the stream. Returns and raises as `decode_header`."""
+    header = bytearray()
+    async with aclosing(stream):
+        async for chunk in stream:
+            line, newline, _ = chunk.partition(b"\n")
+            header += line
+            if newline or len(header) > MAX_BYTES:
+                break
+    return decode_header(bytes(header))
+
+
+async def download_files(
+    directory: Path,
+    files: Mapping[FileRef, tuple[Blob, int]],
+    open_blob: Callable[[Blob, int], Stream],
+    on_progress: OnProgress | None,
+    *,
+    force: bool,
+    declared: Collection[str] = (),
+) -> list[str]:
+    """Write files below `directory` and return warnings; see `download_tree`.
+
+    `files` gives the blob and offset of each entry. `open_blob` streams from there to the end.
+    """
+    done, total = 0, tree_size(files)
+    locations = {entry.path: location for entry, location in files.items()}
+    # The first path of each digest. Duplicates are copied from there, which avoids seeking backward
+    # in a bundle.
+    written: dict[str, str] = {}
+
+    async def read(entry: FileRef) -> Stream:
+        nonlocal done
+        if copy := written.get(entry.sha256):
+            stream = _read_file(directory / local_name(copy))
+        else:
+            stream = reader.read(*locations[entry.path], entry.size)
+        async with aclosing(stream):
+            async for chunk in stream:
+                yield chunk
+                done += len(chunk)
+                if on_progress is not None:
+                    on_progress(Progress(done, total))
+        written[entry.sha256] = entry.path
+
+    async with aclosing(_BlobReader(open_blob)) as reader:
+        return await download_tree(directory, list(files), read, force=force, declared=declared)
+
+
+async def _read_file(path: Path) -> Stream:
+    with path.open("rb") as file:
+        while chunk := file.read(1 << 20):
+            yield chunk
+
+
+class _BlobReader(Generic[Blob]):
+    """Reads ranges one after another. Neighbours in a bundle share one stream."""
+
+    _MAX_SKIP_BYTES = 4 << 20
+
+    def __init__(self, open_blob: Callable[[Blob, int], Stream]) -> None:
+        self._open_blob = open_blob
+        self._blob: Blob | None = None
+        self._stream: Stream | None = None
+        self._chunk, self._chunk_offset = b"", 0
+
+    async def read(self, blob: Blob, offset: int, size: int) -> Stream:
+        is_near = 0 <= offset - self._chunk_offset <= self._MAX_SKIP_BYTES
+        if self._stream is None or blob != self._blob or not is_near:
+            await self.aclose()
+            self._blob, self._stream = blob, self._open_blob(blob, offset)
+            self._chunk, self._chunk_offset = b"", offset
+        end = offset + size
+        while offset < end:
+            if data := self._chunk[offset - self._chunk_offset : end - self._chunk_offset]:
+                offset += len(data)
+                yield data
+                continue
+            self._chunk_offset += len(self._chunk)
+            self._chunk = await anext(self._stream, b"")
+            if not self._chunk:
+                return
+
+    async def aclose(self) -> None:
+        if self._stream is not None:
+            await self._stream.aclose()

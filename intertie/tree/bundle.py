@@ -1,0 +1,103 @@
+"""Bundles: many files of a tree in one blob, so that small files cost about as much as a tar.
+
+A bundle is a manifest (`intertie.model.manifest`), a newline, and the content of each distinct file
+in manifest order. A list of files refers to it with the path `.intertie-bundle-DIGEST`, and the
+receiver replaces that entry with the bundle's entries.
+"""
+
+import hashlib
+import zlib
+from bisect import bisect_left, bisect_right
+from collections.abc import Container, Mapping, Sequence
+
+from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest, encode_manifest
+from intertie.model.outputs import BUNDLE_PREFIX, bundle_layout
+from intertie.model.spec import FileRef
+from intertie.tree.reader import RefusedError, TreeReader
+
+MAX_UNBUNDLED = 64
+"""A tree with at most this many small entries is not bundled."""
+SMALL_BYTES = 256 << 10
+AVERAGE_BYTES = 32 << 20
+"""The average size of the bundles of one tree."""
+_CHUNK_BYTES = 1 << 20
+
+
+class Bundle:
+    """A bundle that is assembled while it is read, so that it needs no disk space. All calls block.
+
+    Args:
+        tree: Where the files are.
+        entries: Hashed entries, sorted by path.
+
+    Raises:
+        RefusedError: A file has changed since it was hashed, or the manifest is too long.
+        OSError: A file cannot be read.
+    """
+
+    def __init__(self, tree: TreeReader, entries: Sequence[FileRef]) -> None:
+        self.tree = tree
+        self._header = encode_manifest(Manifest(files=tuple(entries))) + b"\n"
+        if len(self._header) > MAX_BYTES:
+            raise RefusedError(f"the list of {len(entries)} files is too long")
+        self._layout = bundle_layout(entries, len(self._header))
+        self._starts = [start for start, _ in self._layout]
+        self.size = len(self._header) + sum(entry.size for _, entry in self._layout)
+        digest = hashlib.sha256(self._header)
+        ranges = [
+            (entry, offset, _CHUNK_BYTES)
+            for _, entry in self._layout
+            for offset in range(0, entry.size, _CHUNK_BYTES)
+        ]
+        for (entry, _, _), data in zip(ranges, tree.read_ranges(ranges), strict=True):
+            if len(data) == entry.size and hashlib.sha256(data).hexdigest() != entry.sha256:
+                raise RefusedError(f"{entry.path!r} changed while it was read")
+            digest.update(data)
+        self.sha256 = digest.hexdigest()
+        self.ref = FileRef(path=BUNDLE_PREFIX + self.sha256, sha256=self.sha256, size=self.size)
+
+    def read(self, offset: int, limit: int) -> bytes:
+        """Return up to `limit` bytes, starting at `offset`."""
+        end = min(offset + limit, self.size)
+        first = max(0, bisect_right(self._starts, offset) - 1)
+        ranges = (
+            (entry, max(0, offset - start), end - max(offset, start))
+            for start, entry in self._layout[first : bisect_left(self._starts, end)]
+        )
+        return b"".join([self._header[offset:end], *self.tree.read_ranges(ranges)])
+
+
+def bundle_small_files(
+    tree: TreeReader, entries: Sequence[FileRef], keep: Container[str] = ()
+) -> tuple[list[FileRef], list[Bundle]]:
+    """Return a shorter list of entries, and the bundles that it refers to. Raises as `Bundle`.
+
+    Large files and the paths in `keep` stay separate blobs. The boundaries between bundles depend
+    only on paths and sizes, so a change to one file leaves the other bundles as they are.
+    """
+    small = {e.path for e in entries if e.size <= SMALL_BYTES and e.path not in keep}
+    if len(small) <= MAX_UNBUNDLED:
+        return list(entries), []
+    groups: list[list[FileRef]] = [[]]
+    for entry in entries:
+        if entry.path in small:
+            groups[-1].append(entry)
+            if zlib.crc32(entry.path.encode()) % AVERAGE_BYTES < entry.size:
+                groups.append([])
+    bundles = [Bundle(tree, group) for group in groups if group]
+    return [*(b.ref for b in bundles), *(e for e in entries if e.path not in small)], bundles
+
+
+def is_bundle(entry: FileRef) -> bool:
+    """Return whether an entry refers to a bundle."""
+    return bool(entry.sha256) and entry.path == BUNDLE_PREFIX + entry.sha256
+
+
+def decode_header(line: bytes) -> tuple[tuple[FileRef, ...], Mapping[str, int]]:
+    """Return a bundle's entries and the offset of each digest, from its first line without newline.
+
+    Raises:
+        IntertieError: INVALID_FIELD if the line is not a valid manifest.
+    """
+    entries = decode_manifest(line).files
+    return entries, {entry.sha256: start for start, entry in bundle_layout(entries, len(line) + 1)}
