@@ -24,7 +24,7 @@ from edge_agent.drivers.process import ProcessDriver, TaskSettings
 from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.fingerprint.machine_id import machine_id
-from edge_agent.fingerprint.runner import apply_limits, probe
+from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Checkpoints
 from edge_agent.staging.collector import Collector
@@ -156,6 +156,7 @@ class Application:
             disk=settings.disk,
             own_users=settings.first_uid is not None,
         )
+        self._capability = apply_declarations(self._capability, settings)
         await self._build(self._store, self._capability)
         assert self._commit_loop is not None, "not started"
         assert self.supervisor is not None, "not started"

@@ -12,10 +12,13 @@ from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from edge_agent.domain.settings import Settings as AgentSettings
+from intertie.capability.simulated import simulated_devices
+from intertie.capability.topology import DOMAIN_NAME
 from intertie.config import NESTED, Bytes, Millis, RegionId, Section, Settings, millis
 from intertie.errors import IntertieError
 from intertie.model.jurisdiction import path_error
 from intertie.model.names import NODE
+from intertie.model.pool import Location
 from intertie.model.units import parse_milli
 
 LAST_UID = 2**31
@@ -40,6 +43,27 @@ def _cores(text: str) -> str:
     except IntertieError as error:
         raise ValueError(error.fields[0].description) from None
     return text
+
+
+def _fake_gpus(text: str) -> str:
+    if text:
+        simulated_devices(text)
+    return text
+
+
+DomainName = Annotated[str, Field(pattern=f"^({DOMAIN_NAME})?$")]
+Bandwidth = Annotated[float, Field(ge=0, le=1e5)]
+
+
+class TopologySection(Section):
+    """Where the node is in the network. Names must be unique within the region."""
+
+    rack: DomainName = Field(default="", description="The node's rack.")
+    block: DomainName = Field(default="", description="The group of racks that share switches.")
+    nvlink: DomainName = Field(default="", description="An NVLink domain that spans nodes.")
+    fabric: DomainName = Field(default="", description="The RDMA network that the node is on.")
+    network_bandwidth: Bandwidth = Field(default=0, description="Gbit/s to other nodes.")
+    storage_bandwidth: Bandwidth = Field(default=0, description="GB/s at which it reads storage.")
 
 
 class Capacity(Section):
@@ -189,7 +213,14 @@ class Config(Settings):
             "`state_dir`/trees. 0 means half of the file system."
         ),
     )
+    fake_gpus: Annotated[str, AfterValidator(_fake_gpus)] = Field(
+        default="",
+        description=(
+            "For development: advertise simulated devices, such as `H100:8`, instead of real ones."
+        ),
+    )
     capacity: Capacity = Capacity()
+    topology: TopologySection = TopologySection()
     timing: TimingSection = TimingSection()
     task: TaskSection = TaskSection()
 
@@ -236,4 +267,8 @@ class Config(Settings):
             log_bytes=self.task.log_bytes,
             pids=self.task.pids,
             cgroup=self.task.cgroup,
+            location=Location(**self.topology.model_dump(include=set(Location.__struct_fields__))),
+            network_bandwidth=self.topology.network_bandwidth,
+            storage_bandwidth=self.topology.storage_bandwidth,
+            fake_gpus=self.fake_gpus,
         )

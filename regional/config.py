@@ -26,7 +26,7 @@ from intertie.model.jurisdiction import path_error
 from intertie.model.position import parse_position
 from intertie.model.requires import requirement_error
 from intertie.model.tags import TAGS
-from regional.domain.settings import Site, Timing
+from regional.domain.settings import PlacementPolicy, Site, Timing
 
 _KEY_BYTES = 32
 
@@ -129,6 +129,36 @@ class FederationSection(Section):
         if len(self.endpoints) <= 1:
             return self.endpoints
         return ("ipv4:" + ",".join(self.endpoints),)
+
+
+Weight = Annotated[float, Field(ge=0, le=1_000)]
+
+
+class PlacementSection(Section):
+    """How the scheduler chooses nodes and devices (docs/scheduling.md)."""
+
+    policy: str = Field(
+        default="fgd",
+        pattern="^(fgd|best_fit|spread|random)$",
+        description=(
+            "`fgd` leaves the most capacity usable for recent kinds of tasks. `best_fit` takes the "
+            "fullest node, `spread` the emptiest, and `random` any."
+        ),
+    )
+    packing_weight: Weight = Field(default=1.0, description="Weight of the policy's cost.")
+    topology_weight: Weight = Field(
+        default=1.0, description="Weight of the distance between the devices of a run."
+    )
+    locality_weight: Weight = Field(
+        default=1.0, description="Weight of a node already having the run's data."
+    )
+    share_across_projects: bool = Field(
+        default=False,
+        description=(
+            "Let tasks of different projects share a device without a hardware partition, if all "
+            "of them set `accelerators.isolation: soft`. They can disturb each other."
+        ),
+    )
 
 
 class TimingSection(Section):
@@ -368,6 +398,7 @@ class Config(ServiceSettings):
         ),
     )
     federation: FederationSection = FederationSection()
+    placement: PlacementSection = PlacementSection()
     timing: TimingSection = TimingSection()
     log: LogSection = LogSection()
     retention: RetentionSection = RetentionSection()
@@ -385,6 +416,7 @@ class Config(ServiceSettings):
             is_shared=self.store_url.startswith("postgres"),
             max_queue=self.max_queue,
             declared=self.declared_tags,
+            placement=PlacementPolicy(**self.placement.model_dump()),
         )
 
     def as_timing(self) -> Timing:

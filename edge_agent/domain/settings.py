@@ -4,6 +4,7 @@ The agent process uses these so that it need not load the validation library, wh
 seventh of its memory.
 """
 
+from intertie.model.pool import Location
 from intertie.values import Value
 
 
@@ -43,3 +44,7 @@ class Settings(Value, frozen=True, kw_only=True):
     log_bytes: int
     pids: int
     cgroup: str
+    location: Location = Location()
+    network_bandwidth: float = 0.0
+    storage_bandwidth: float = 0.0
+    fake_gpus: str = ""

@@ -7,18 +7,17 @@ has, for example, no CUDA.
 from collections.abc import Iterator, Mapping
 from typing import TypeVar
 
+from edge_agent.fingerprint.devices import advertised_devices
 from edge_agent.fingerprint.model import (
     Found,
-    LinkPeer,
     NodeProbes,
     NotFound,
-    NvidiaDevice,
     NvidiaInventory,
     Probe,
     Runtime,
     Software,
 )
-from intertie.model.pool import Device, NodeCapability
+from intertie.model.pool import NodeCapability
 
 T = TypeVar("T")
 
@@ -28,13 +27,13 @@ MIB = 1 << 20
 def node_capability(probes: NodeProbes) -> NodeCapability:
     """Return the capability that the agent sends to its region."""
     cpu, memory, disk = _value(probes.cpu), _value(probes.memory), _value(probes.disk)
-    host, numa = _value(probes.host), _value(probes.numa)
+    host, numa, nvidia = _value(probes.host), _value(probes.numa), _value(probes.nvidia)
     return NodeCapability(
         cpu=cpu.usable_millicores if cpu else 0,
         memory=memory.usable_mib * MIB if memory else 0,
         disk=disk.free_mib * MIB if disk else 0,
         architecture=host.architecture if host else "",
-        devices=tuple(_devices(probes.nvidia)),
+        devices=tuple(advertised_devices(nvidia)) if nvidia else (),
         software=_versions(probes.software, probes.nvidia),
         numa_nodes=len(numa) if numa else 1,
         deployment=str(_value(probes.deployment) or ""),
@@ -46,41 +45,6 @@ def node_capability(probes: NodeProbes) -> NodeCapability:
 
 def _value(probe: Probe[T]) -> T | None:
     return probe.value if isinstance(probe, Found) else None
-
-
-def _devices(nvidia: Probe[NvidiaInventory]) -> Iterator[Device]:
-    if isinstance(nvidia, NotFound):
-        return
-    for device in nvidia.value.devices:
-        yield Device(
-            index=device.index,
-            uuid=device.uuid,
-            vendor="nvidia",
-            model=device.name,
-            architecture=device.architecture,
-            memory=device.memory_bytes,
-            numa=device.numa_node.value if isinstance(device.numa_node, Found) else -1,
-            healthy=_healthy(device),
-            link=_link(device),
-        )
-
-
-def _link(device: NvidiaDevice) -> str:
-    """Classify the device's interconnect as NVSwitch, NVLink or PCIe."""
-    if isinstance(device.nvlinks, NotFound):
-        return ""
-    peers = {group.peer for group in device.nvlinks.value}
-    if LinkPeer.SWITCH in peers:
-        return "nvswitch"
-    return "nvlink" if LinkPeer.GPU in peers else "pcie"
-
-
-def _healthy(device: NvidiaDevice) -> bool:
-    """Return False after uncorrected ECC errors, or if a row remapping is pending or failed."""
-    rows = device.row_remapping
-    if isinstance(rows, Found) and (rows.value.pending or rows.value.failed):
-        return False
-    return not (isinstance(device.ecc, Found) and device.ecc.value.uncorrected_volatile > 0)
 
 
 def _versions(software: Software, nvidia: Probe[NvidiaInventory]) -> Mapping[str, str]:

@@ -219,6 +219,7 @@ class NvidiaDevice:
     ecc: Probe[Ecc]
     row_remapping: Probe[RowRemapping]
     power_limit_mw: Probe[int]
+    pcie_root: str = ""  # its root port, which the devices below one switch share; "" if unknown
 
 
 class DeviceCondition(StrEnum):

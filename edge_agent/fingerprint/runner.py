@@ -6,6 +6,8 @@ from pathlib import Path
 
 import msgspec
 
+from edge_agent.domain.settings import Settings
+from intertie.capability.simulated import with_simulated_devices
 from intertie.errors import Reason, error
 from intertie.model.pool import NodeCapability
 from intertie.values import changed
@@ -59,4 +61,16 @@ def apply_limits(
             **detected.probe_details,
             **dict.fromkeys(given, "bounded by the configuration"),
         },
+    )
+
+
+def apply_declarations(node: NodeCapability, settings: Settings) -> NodeCapability:
+    """Add what the operator declares: the node's location, its bandwidths and simulated devices."""
+    if settings.fake_gpus:
+        node = with_simulated_devices(node, settings.fake_gpus, settings.node)
+    return changed(
+        node,
+        location=settings.location,
+        network_bandwidth=settings.network_bandwidth,
+        storage_bandwidth=settings.storage_bandwidth,
     )

@@ -56,7 +56,7 @@ def derive_tags(
 ) -> Mapping[str, str]:
     """Return the tags of a node by name. `declared` supplies the operator-defined tags."""
     device = node.devices[0] if node.devices else None
-    sheet = data_sheet(device.vendor, device.model) if device else None
+    sheet = data_sheet(device.vendor, device.model) if device and not device.partition else None
     facts = _NodeFacts(node, history, sheet)
     derived = {name: value for name, rule in _RULES.items() if (value := rule(facts))}
     operator_tags = {name: value for name, value in (declared or {}).items() if TAGS[name].declared}
@@ -82,6 +82,10 @@ def _flag(value: bool) -> str:
     return "true" if value else "false"
 
 
+def _declared(value: float) -> str:
+    return f"{value:g}" if value else ""
+
+
 def _number(of: Callable[[DataSheet], float]) -> Callable[[_NodeFacts], str]:
     return lambda facts: f"{of(facts.sheet):g}" if facts.sheet else ""
 
@@ -94,6 +98,8 @@ _RULES: Mapping[str, Callable[[_NodeFacts], str]] = {
     "device_memory_bandwidth": _number(lambda sheet: sheet.memory_bandwidth),
     "device_bf16": _number(lambda sheet: sheet.bf16),
     "device_link": _number(lambda sheet: sheet.link),
+    "network_bandwidth": lambda s: _declared(s.node.network_bandwidth),
+    "storage_bandwidth": lambda s: _declared(s.node.storage_bandwidth),
     "numa_nodes": lambda s: str(s.node.numa_nodes),
     "high_concurrency": lambda s: _flag(
         s.node.cpu >= HIGH_CONCURRENCY_CPU and s.node.memory >= HIGH_CONCURRENCY_MEMORY

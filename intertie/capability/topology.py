@@ -2,6 +2,7 @@
 
 from intertie.model.pool import LEVELS, Location, ResourceRequest
 
+DOMAIN_NAME = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
 Domain = tuple[str, str]
 """The name of a domain at some level and the name of its RDMA fabric. Either may be empty."""
 

@@ -150,6 +150,21 @@ class Cluster:
                 remedy="Omit --agents to start it, or choose another --state directory.",
             )
 
+    def simulate_gpus(self, devices: str) -> None:
+        """Give every agent of a described cluster simulated devices, such as `H100:8`.
+
+        Raises:
+            IntertieError: WRONG_STATE if agents are running with other devices.
+        """
+        description = self.description
+        if devices != description.fake_gpus and description.agents.keys() & self.processes.alive():
+            raise error(
+                Reason.WRONG_STATE,
+                f"The agents are running with {description.fake_gpus or 'no simulated devices'}.",
+                remedy="Run `intertie dev down` first, or omit --fake-gpus.",
+            )
+        self.layout.save(replace(description, fake_gpus=devices))
+
     def _check_same_regions(self, plan: Plan) -> None:
         existing, requested = list(self.description.regions), [region.id for region in plan.region]
         if existing != requested:

@@ -227,9 +227,22 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
             "task_path": str(Path(interpreter()).parent),
             "uid_base": first_uid(number),
             "uid_count": UIDS_PER_AGENT,
+            "fake_gpus": description.fake_gpus,
         },
+        "topology": _topology(list(region.agents).index(name)) if description.fake_gpus else {},
         "capacity": {"cpu": AGENT_CPU, "memory": AGENT_MEMORY, "disk": AGENT_DISK},
         "timing": {"kill": "2s"},
+    }
+
+
+def _topology(position: int) -> Table:
+    """Return a simulated place in the network: two agents per rack, and two racks per block."""
+    return {
+        "rack": f"rack-{position // 2 + 1}",
+        "block": f"block-{position // 4 + 1}",
+        "fabric": "simulated",
+        "network_bandwidth": 400,
+        "storage_bandwidth": 10,
     }
 
 

@@ -101,6 +101,7 @@ class Description:
         standby_joins: Enrollment ports of the other replicas.
         postgres: PostgreSQL port. 0 selects SQLite.
         etcd_others: Ports of the other etcd members, by process name.
+        fake_gpus: The simulated devices of every agent, such as `H100:8`.
     """
 
     etcd: tuple[int, int, int]
@@ -114,6 +115,7 @@ class Description:
     standby_joins: Mapping[str, int] = field(default_factory=dict)
     postgres: int = 0
     etcd_others: Mapping[str, tuple[int, int, int]] = field(default_factory=dict)
+    fake_gpus: str = ""
     format: int = FORMAT
 
     @property
@@ -456,6 +458,7 @@ def _description(raw: Mapping[str, Any]) -> Description:
         standby_joins=raw.get("standby_joins", {}),
         postgres=raw.get("postgres", 0),
         etcd_others={name: tuple(ports) for name, ports in raw.get("etcd_others", {}).items()},
+        fake_gpus=raw.get("fake_gpus", ""),
     )
 
 

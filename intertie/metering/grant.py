@@ -116,7 +116,7 @@ def resources_of(request: ResourceRequest) -> dict[str, int]:
     per_node = {
         "cpu.held_core_ms": request.cpu,
         "mem.held_mib_ms": 1000 * -(-request.memory // (1 << 20)),
-        "accelerator.held_device_ms": 1000 * request.devices,
+        "accelerator.held_device_ms": request.device_millis,
     }
     return {meter: amount * request.nodes for meter, amount in per_node.items() if amount}
 

@@ -56,7 +56,11 @@ class Objective(StrEnum):
 
 
 class Isolation(StrEnum):
-    """Minimum isolation between tasks that share a device."""
+    """Whom a share of a device accepts as neighbors.
+
+    `none` asks for no isolation and so shares memory only within its project. `soft` also accepts
+    other projects that accept it, if the operator allows. `hw` needs a hardware partition.
+    """
 
     HW = "hw"
     SOFT = "soft"
@@ -94,7 +98,10 @@ class When(Value, frozen=True, kw_only=True):
 
 
 class Accelerators(Value, frozen=True, kw_only=True):
-    """Accelerators per node."""
+    """Accelerators per node: `count` whole devices, or a share of one.
+
+    A share is a `fraction`, or a `memory` size without a count. `min_bandwidth` is in GB/s.
+    """
 
     count: int = 0
     memory: Bytes = 0
@@ -102,6 +109,12 @@ class Accelerators(Value, frozen=True, kw_only=True):
     vendor: tuple[str, ...] = ()
     fraction: Milli = 0
     isolation: Isolation = Isolation.NONE
+    min_bandwidth: int = 0
+
+    @property
+    def is_share(self) -> bool:
+        """Whether this asks for a part of one device."""
+        return bool(self.fraction or (self.memory and not self.count))
 
 
 class Resources(Value, frozen=True, kw_only=True):

@@ -79,6 +79,8 @@ TAGS: Mapping[str, Tag] = {
     "device_link": Tag(
         Number("GB/s"), "Bidirectional link bandwidth of one device, from the vendor's data sheet."
     ),
+    "network_bandwidth": Tag(Number("Gbit/s"), "Bandwidth to other nodes, as the node declares."),
+    "storage_bandwidth": Tag(Number("GB/s"), "Read bandwidth of storage, as the node declares."),
     "numa_nodes": Tag(Number("nodes"), "Number of NUMA nodes."),
     "high_concurrency": Tag(Flag(), "The node has at least 32 cores and 64 GiB of memory."),
     "long_run": Tag(

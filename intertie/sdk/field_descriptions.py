@@ -95,11 +95,15 @@ FIELDS: Mapping[str, str] = {
     "Resources.architecture": "Allowed CPU architectures. Empty allows all.",
     "Resources.accelerators": "Accelerators, such as GPUs, on each node.",
     "Accelerators.count": "Number of whole devices.",
-    "Accelerators.memory": "Minimum memory per device.",
-    "Accelerators.model": "Allowed device models. Empty allows all.",
+    "Accelerators.memory": "Minimum memory per device. Without `count`, a share of this size.",
+    "Accelerators.model": "Allowed device models, such as `H100` or `A100-80GB`. Empty allows all.",
     "Accelerators.vendor": "Allowed vendors. Empty allows all.",
-    "Accelerators.fraction": "Fraction of one device.",
-    "Accelerators.isolation": "Minimum isolation from other tasks on the device.",
+    "Accelerators.fraction": "A share of one device, such as 0.25.",
+    "Accelerators.isolation": (
+        "For a share: `none` shares a device within the project, `soft` also with other projects "
+        "that accept it, and `hw` needs a MIG instance."
+    ),
+    "Accelerators.min_bandwidth": "Minimum GB/s between the devices of a node, such as 600.",
     "Gang.nodes": "Number of nodes. All start together or none starts.",
     "Gang.topology": "How close the nodes must be to each other.",
     "Gang.rdma": "Require RDMA between the nodes.",

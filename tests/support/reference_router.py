@@ -58,8 +58,8 @@ def _node_fits(spec: TaskSpec, variant: int, c: NodeClass) -> bool:
         return False
     if resources.disk > c.max_disk or devices.count > c.max_devices:
         return False
-    if devices.count:
-        if devices.memory > c.device_memory:
+    if devices.count or devices.memory:
+        if not c.max_devices or devices.memory > c.device_memory:
             return False
         if devices.model and c.model not in devices.model:
             return False
@@ -81,7 +81,12 @@ def _node_of(spec: TaskSpec, region: Region) -> tuple[int, NodeClass] | None:
             for c in (region.summary.classes if region.summary else ())
             if _node_fits(spec, variant, c)
         ]
-        if fitting and sum(c.nodes for c in fitting) >= _nodes(spec):
+        resources = spec.resources
+        if variant >= 0:
+            resources = spec.run.variants[variant].resources or resources
+        has_devices = resources.accelerators.count or resources.accelerators.memory
+        groups = [[c for c in fitting if c.model == o.model or not has_devices] for o in fitting]
+        if any(sum(c.nodes for c in group) >= _nodes(spec) for group in groups):
             return variant, fitting[0]
     return None
 
@@ -107,6 +112,10 @@ def _free_and_capacity(spec: TaskSpec, region: Region, variant: int) -> tuple[fl
             for size, nodes in c.free_blocks.items():
                 blocks += nodes * (size // count)
             units, per_node = min(units, blocks), min(per_node, c.max_devices // count)
+        elif resources.accelerators.memory:
+            shares = c.device_memory // resources.accelerators.memory
+            whole = sum(size * nodes for size, nodes in c.free_blocks.items())
+            units, per_node = min(units, whole * shares), min(per_node, c.max_devices * shares)
         free += units
         capacity += c.nodes * per_node
     return float(free // _nodes(spec)), float(capacity // _nodes(spec))

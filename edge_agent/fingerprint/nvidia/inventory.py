@@ -98,6 +98,7 @@ def _read(handle: Handle, index: int, uuid: str, root: Path) -> NvidiaDevice:
         ecc=_ecc(handle),
         row_remapping=_row_remapping(handle),
         power_limit_mw=query(pynvml.nvmlDeviceGetPowerManagementLimit, handle),
+        pcie_root=_pcie_root(bus_id, root),
     )
 
 
@@ -111,6 +112,13 @@ def _numa_node(bus_id: str, root: Path) -> Probe[int]:
     if isinstance(node, Found) and node.value < 0:
         return NotFound(Absence.UNSUPPORTED, "the firmware does not report it", f"/{path}")
     return node
+
+
+def _pcie_root(bus_id: str, root: Path) -> str:
+    """Read the root port from the device's path, as in /sys/devices/pci0000:00/0000:00:01.0/..."""
+    parts = (root / f"sys/bus/pci/devices/{bus_id.lower()[4:]}").resolve().parts
+    bridges = [i for i, part in enumerate(parts[:-1]) if part.startswith("pci") and ":" in part]
+    return "/".join(parts[bridges[-1] : bridges[-1] + 2]) if bridges else ""
 
 
 def _mig(handle: Handle) -> Probe[Mig]:

@@ -12,11 +12,14 @@ import math
 
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move
+from intertie.capability.matching import model_matches
 from intertie.model.pool import NodeClass, Summary
-from intertie.values import Value
+from intertie.values import Value, changed
 
 ASSUMED_BANDWIDTH = 125_000_000.0
 """Bytes per second (1 Gbit/s) to a region whose bandwidth is neither measured nor declared."""
+SPREAD_GANG_SLOWDOWN = 1.25
+"""The assumed factor on the run time of a gang that does not get the topology that it prefers."""
 RESTART_MS = 30_000
 HOUR_MS = 3_600_000.0
 
@@ -44,6 +47,12 @@ class TimeEstimate(Value, frozen=True):
         return 0.5 * (1.0 + math.erf(score))
 
 
+def without_preferred_topology(estimate: TimeEstimate) -> TimeEstimate:
+    """Return the estimate for a region that has no domain of the level that a gang prefers."""
+    assumed = (*estimate.assumed, f"{SPREAD_GANG_SLOWDOWN - 1:.0%} slower without its topology")
+    return changed(estimate, rework=estimate.rework * SPREAD_GANG_SLOWDOWN, assumed=assumed)
+
+
 def meets_deadline(scheduling_class: SchedulingClass, estimate: TimeEstimate) -> bool:
     """Return whether a run that starts now is expected to succeed before the task's deadline.
 
@@ -69,7 +78,8 @@ def speed_of(
     because some workloads run faster on an older card.
     """
     model = node.model if node is not None else ""
-    if not model or not scheduling_class.requests[0].devices or scheduling_class.work.on == model:
+    is_reference = scheduling_class.work.on and model_matches((scheduling_class.work.on,), model)
+    if not model or not scheduling_class.requests[0].devices or is_reference:
         return 1.0, False
     on_node = facts.history.speed(scheduling_class.kind, model)
     on_reference = (

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from federation.domain.regions.fleet import Member
 from federation.domain.routing.duration import estimate_time, lending_ends_ms, meets_deadline
 from federation.domain.routing.facts import RoutingInputs
-from federation.domain.routing.fitting import format_classes, format_request
+from federation.domain.routing.fitting import format_classes, format_domains, format_request
 from federation.domain.routing.latency import Estimated, round_trip
 from federation.domain.routing.lending import lending_rejection
 from federation.domain.routing.quote import Quote, quote
@@ -138,12 +138,14 @@ def _data(s: FilterInput) -> tuple[str, str, bool]:
 
 
 def _capability(s: FilterInput) -> tuple[str, str, bool]:
-    requests = s.scheduling_class.requests
+    requests, summary = s.scheduling_class.requests, s.member.summary
+    classes = summary.classes if summary is not None else ()
     if s.node is not None:
-        have = "nodes that fit" if requests[s.variant].nodes > 1 else "a node that fits"
-        return format_request(requests[s.variant]), have, True
-    summary = s.member.summary
-    have = format_classes(summary.classes) if summary is not None else "no node summary yet"
+        request = requests[s.variant]
+        have = "nodes that fit" if request.nodes > 1 else "a node that fits"
+        return format_request(request), have + format_domains(request, classes), True
+    have = format_classes(classes) if summary is not None else "no node summary yet"
+    have += format_domains(requests[0], classes)
     return format_request(requests[0]), have or "no nodes", False
 
 

@@ -7,7 +7,8 @@ requests that would be rejected.
 from collections.abc import Sequence
 
 from federation.domain.routing.scheduling_class import SchedulingClass
-from intertie.model.pool import LendingTerms, ResourceRequest
+from intertie.capability.matching import common_models
+from intertie.model.pool import WHOLE, LendingTerms, ResourceRequest
 from intertie.model.units import format_millis
 
 
@@ -45,11 +46,7 @@ def lending_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) ->
 
 def _accepts_model(request: ResourceRequest, models: Sequence[str]) -> bool:
     """Return whether a request needs no devices, or accepts one of these models."""
-    return (
-        not request.devices
-        or not request.device_models
-        or bool({*models} & {*request.device_models})
-    )
+    return not request.devices or bool(common_models(models, request.device_models))
 
 
 def _known_ms(scheduling_class: SchedulingClass) -> int:
@@ -66,5 +63,5 @@ def lendable_units(request: ResourceRequest, terms: LendingTerms) -> float:
         terms.left_memory // (request.memory * nodes),
     ]
     if request.devices:
-        bounds.append(terms.left_devices // (request.devices * nodes))
+        bounds.append(terms.left_devices * WHOLE // (request.device_millis * nodes))
     return float(max(0, min(bounds)))

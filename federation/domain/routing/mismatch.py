@@ -2,9 +2,11 @@
 
 from collections.abc import Iterator, Sequence
 
-from federation.domain.routing.fitting import fits, format_count
+from federation.domain.routing.fitting import fits, format_count, has_link, largest_domain
 from intertie.capability import software
-from intertie.model.pool import NodeClass, ResourceRequest
+from intertie.capability.matching import device_share, model_matches, needs_link, vendor_matches
+from intertie.capability.topology import required_level
+from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.requires import satisfies_requirements
 from intertie.model.units import format_bytes, format_milli
 
@@ -24,6 +26,7 @@ def capability_remedy(
             [
                 *_hardware_advice(request, c),
                 *_size_advice(request, c),
+                *_device_advice(request, c),
                 *_gang_advice(request, c, classes, region),
             ],
         )
@@ -38,13 +41,13 @@ def capability_remedy(
 
 
 def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
-    names = [("architecture", request.architectures, c.architecture)]
+    names = [("architecture", request.architectures, c.architecture, _is_listed)]
     if request.devices and c.max_devices:
-        names.append(("accelerators.vendor", request.device_vendors, c.vendor))
-        names.append(("accelerators.model", request.device_models, c.model))
-    for field, accepted, actual in names:
-        if accepted and actual not in accepted:
-            change = f"Add `{actual}` to" if actual else "Remove"
+        names.append(("accelerators.vendor", request.device_vendors, c.vendor, vendor_matches))
+        names.append(("accelerators.model", request.device_models, c.model, model_matches))
+    for field, accepted, actual, matches in names:
+        if not matches(accepted, actual):
+            change = f"Add `{actual.partition(' (')[0]}` to" if actual else "Remove"
             yield f"{change} `{field}`: the closest node is not {' or '.join(accepted)}."
     for condition in request.software:
         if not software.satisfies_software((condition,), c.software):
@@ -52,6 +55,29 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
     for condition in request.requires:
         if not satisfies_requirements((condition,), c.tags):
             yield f"The closest node does not satisfy `{condition}`: change `requires`."
+
+
+def _is_listed(accepted: Sequence[str], actual: str) -> bool:
+    return not accepted or actual in accepted
+
+
+def _device_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
+    if not request.devices or not c.max_devices or request.device_memory > c.device_memory:
+        return
+    if needs_link(request) and not has_link(request, c):
+        have = f"{c.max_linked} devices at {c.link_bandwidth} GB/s" if c.max_linked else "none"
+        field = "accelerators.min_bandwidth" if request.link_bandwidth else "gang.topology.required"
+        yield f"NVLink or the like connects {have} on the closest node: change `{field}`."
+    if device_share(request, c.device_memory, c.partition):
+        return
+    if c.partition:
+        size = format_milli(c.partition)
+        yield f"The devices are split into MIG instances: ask for `fraction: {size}` or less."
+    elif request.sharing == "hw":
+        yield "The closest node has no MIG instances: remove `accelerators.isolation`."
+    else:
+        have = _whole_mib(c.device_memory * request.fraction // WHOLE)
+        yield f"That fraction of a device has {have}: raise `fraction`, or lower `memory`."
 
 
 def _size_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
@@ -72,10 +98,18 @@ def _size_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
 def _gang_advice(
     request: ResourceRequest, c: NodeClass, classes: Sequence[NodeClass], region: str
 ) -> Iterator[str]:
-    fitting = (
-        sum(each.nodes for each in classes if fits(request, each)) if fits(request, c) else c.nodes
-    )
-    if fitting < request.nodes:
+    level = required_level(request)
+    fitting, domain = largest_domain(request, classes, level) if fits(request, c) else (c.nodes, "")
+    field = "gang.topology.required" if level else "gang.rdma"
+    if fitting < request.nodes and domain:
+        yield (
+            f"It needs {request.nodes} nodes in one domain, and the largest in {region} is {domain}"
+            f" with {fitting}: set `gang.nodes: {fitting}`, or change `{field}`."
+        )
+    elif not fitting:
+        what = " and ".join(filter(None, (level, "RDMA fabric" * request.rdma)))
+        yield f"No suitable node of {region} declares its {what}: remove `{field}`."
+    elif fitting < request.nodes:
         which = "" if fitting == sum(each.nodes for each in classes) else " of that kind"
         yield (
             f"It needs {format_count(request.nodes, 'node')}, {region} has {fitting}{which}:"

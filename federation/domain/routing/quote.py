@@ -36,7 +36,7 @@ def quote(request: ResourceRequest, prices: PriceList, run_ms: float) -> Quote:
     parts = (
         ("cpu.held_core_ms", request.cpu, 1000),
         ("mem.held_mib_ms", request.memory, _GIB),
-        ("accelerator.held_device_ms", request.devices, 1),
+        ("accelerator.held_device_ms", request.device_millis, 1000),
     )
     rates = prices.rates
     nanos = sum(

@@ -104,7 +104,7 @@ def _when_full(scheduling_class: SchedulingClass, v: Verdict, classes: Sequence[
     if request.nodes > 1:
         return f"The task starts when it fits on {request.nodes} nodes of {v.region} at once."
     free = _largest_block(request, classes)
-    if free >= request.devices or v.units_now:
+    if request.sharing or free >= request.devices or v.units_now:
         return f"{v.region} can run it but is full: the task starts when a run there ends."
     need = f"It needs {request.devices} free {_device(request)} on one node"
     if not free:

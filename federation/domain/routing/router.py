@@ -11,7 +11,11 @@ import numpy as np
 
 from federation.domain.regions.fleet import Fleet, Member
 from federation.domain.routing import fitting, sampling
-from federation.domain.routing.duration import estimate_time, lending_ends_ms
+from federation.domain.routing.duration import (
+    estimate_time,
+    lending_ends_ms,
+    without_preferred_topology,
+)
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.history import History, counts_against
 from federation.domain.routing.latency import UNMEASURED, Latencies
@@ -300,6 +304,8 @@ class Router:
         estimate = estimate_time(
             scheduling_class, region, node, facts, lending_ends_ms(member.summary)
         )
+        if fitting.misses_preference(scheduling_class.requests[variant], classes):
+            estimate = without_preferred_topology(estimate)
         price = quote(scheduling_class.requests[variant], facts.prices.of(region), estimate.run_ms)
         over = _over_budget_nanos(scheduling_class, price.nanos)
         reliability = self.history.reliability(region, scheduling_class.kind, now.utc_ms)

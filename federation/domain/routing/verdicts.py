@@ -12,6 +12,7 @@ from federation.domain.routing.duration import (
     bandwidth_of,
     estimate_time,
     lending_ends_ms,
+    without_preferred_topology,
 )
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FILTERS, FilterInput, reason_of
@@ -36,6 +37,8 @@ def verdict(scheduling_class: SchedulingClass, member: Member, facts: RoutingInp
     estimate = estimate_time(
         scheduling_class, subject.region, node, facts, lending_ends_ms(summary)
     )
+    if node is not None and fitting.misses_preference(scheduling_class.requests[variant], classes):
+        estimate = without_preferred_topology(estimate)
     price = _quote(subject, estimate)
     rtt = None
     if scheduling_class.latency is not None:

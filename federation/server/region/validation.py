@@ -196,6 +196,9 @@ def _check_summary(summary: Summary) -> None:
         numbers = (
             *(c.nodes, c.max_cpu, c.max_memory, c.max_disk, c.max_devices, c.device_memory),
             *(c.free_cpu, c.free_memory),
+            *(c.partition, c.max_linked, c.link_bandwidth),
+            *(number for item in c.free_shares.items() for number in item),
+            *(at.nodes for at in c.locations),
             *c.free_blocks.keys(),
             *c.free_blocks.values(),
         )

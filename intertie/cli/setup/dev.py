@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 from rich.console import Console
 
+from intertie.capability.simulated import simulated_devices
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_lines, print_structured, print_table
 from intertie.devcluster.cluster import AGENTS, Cluster, Store
@@ -63,12 +64,24 @@ def up(
             help="Store of a new federation: sqlite (one replica) or postgres (any number)."
         ),
     ] = None,
+    fake_gpus: Annotated[
+        str | None,
+        typer.Option(
+            metavar="MODEL:COUNT",
+            help="Give every agent simulated GPUs, such as H100:8, or A100:2/7 for MIG instances.",
+        ),
+    ] = None,
 ) -> None:
     """Create the development federation if needed, and start all stopped processes.
 
     Example: intertie dev up --regions examples/regions.toml
     """
     shared = _store(replicas, store)
+    try:
+        if fake_gpus:
+            simulated_devices(fake_gpus)
+    except ValueError as exc:
+        raise error(Reason.CONFIG_INVALID, f"--fake-gpus: {exc}.") from None
     if regions is not None and agents is not None:
         raise error(
             Reason.CONFIG_INVALID,
@@ -78,6 +91,9 @@ def up(
     plan = read_plan(regions) if regions is not None else None
     with _err.status("starting") as status:
         cluster = Cluster(state, lambda text: status.update(text))
+        if fake_gpus is not None:
+            cluster.describe(agents, plan, shared)
+            cluster.simulate_gpus(fake_gpus)
         cluster.up(agents, plan, shared)
         status.update("waiting for regions and nodes to connect")
         wait_connected(cluster)
@@ -87,6 +103,8 @@ def up(
     )
     if note := isolation_warning():
         print_lines([f"Note:     {note}"])
+    if gpus := cluster.description.fake_gpus:
+        print_lines([f"GPUs:     {gpus} on every agent. They are simulated and compute nothing."])
     print_lines([f"Use it:   export INTERTIE_CONFIG={context}"])
     print_lines(["Try:      intertie plan examples/numerical/task.yaml"])
     print_lines([f"Stop it:  intertie dev down --state {state}"])

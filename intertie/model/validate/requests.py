@@ -2,11 +2,12 @@
 
 from collections.abc import Sequence
 
-from intertie.model.pool import ResourceRequest
-from intertie.model.spec import TaskSpec, When
+from intertie.model.pool import LEVELS, ResourceRequest
+from intertie.model.spec import Gang, TaskSpec, When
 
 BASE = -1
 """Variant index of the base spec."""
+_SINGLE_NODE = Gang()
 
 
 def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
@@ -15,19 +16,25 @@ def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
     if variant != BASE:
         chosen = spec.run.variants[variant]
         resources, when = chosen.resources or resources, chosen.when
-    accelerators = resources.accelerators
+    accelerators, gang = resources.accelerators, spec.gang or _SINGLE_NODE
     return ResourceRequest(
         cpu=resources.cpu,
         memory=resources.memory,
         disk=resources.disk,
-        devices=accelerators.count,
+        devices=1 if accelerators.is_share else accelerators.count,
         device_memory=accelerators.memory,
         device_models=accelerators.model,
         device_vendors=_intersect(accelerators.vendor, when.vendor),
         architectures=_intersect(resources.architecture, when.architecture),
         software=when.software,
         requires=spec.requires,
-        nodes=spec.gang.nodes if spec.gang is not None else 1,
+        nodes=gang.nodes,
+        sharing=accelerators.isolation.value if accelerators.is_share else "",
+        fraction=accelerators.fraction,
+        link_bandwidth=accelerators.min_bandwidth,
+        topology=gang.topology.required if gang.topology.required in LEVELS else "",
+        preferred_topology=gang.topology.preferred if gang.topology.preferred in LEVELS else "",
+        rdma=gang.rdma and gang.nodes > 1,
     )
 
 

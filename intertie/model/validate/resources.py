@@ -3,13 +3,15 @@
 import re
 from collections.abc import Sequence
 
+from intertie.model.pool import LEVELS, WHOLE
 from intertie.model.requires import requirement_error
-from intertie.model.spec import Accelerators, Resources, TaskSpec, Variant, When
+from intertie.model.spec import Accelerators, Gang, Isolation, Resources, TaskSpec, Variant, When
 from intertie.model.validate import limits
 from intertie.model.validate.violations import Violations
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._/-]{0,62}")
 _SOFTWARE = re.compile(r"[a-z][a-z0-9_.-]{0,62}( ?(>=|<=|==|>|<) ?[0-9][0-9A-Za-z.+-]{0,31})?")
+_MAX_BANDWIDTH = 100_000
 
 _NO_ACCELERATORS = Resources().accelerators
 """Most specs share this default object, so an identity check can skip its validation."""
@@ -19,8 +21,8 @@ def check_resources(spec: TaskSpec, violations: Violations) -> None:
     """Check `resources`, `gang`, `requires` and `run.variants`."""
     _check_node_resources("resources", spec.resources, violations)
     _check_requires(spec.requires, violations)
-    if spec.gang is not None and not 1 <= spec.gang.nodes <= limits.MAX_GANG:
-        violations.add("gang.nodes", f"{spec.gang.nodes} is not between 1 and {limits.MAX_GANG}")
+    if spec.gang is not None:
+        _check_gang(spec.gang, violations)
     variants = spec.run.variants
     if len(variants) > limits.MAX_VARIANTS:
         violations.too_large(
@@ -39,6 +41,22 @@ def check_resources(spec: TaskSpec, violations: Violations) -> None:
                     field, f"can never be chosen because run.variants[{j}] always matches first"
                 )
                 break
+
+
+def _check_gang(gang: Gang, violations: Violations) -> None:
+    if not 1 <= gang.nodes <= limits.MAX_GANG:
+        violations.add("gang.nodes", f"{gang.nodes} is not between 1 and {limits.MAX_GANG}")
+    levels, required, preferred = ("node", *LEVELS), gang.topology.required, gang.topology.preferred
+    for name, level in (("required", required), ("preferred", preferred)):
+        if level and level not in levels:
+            message = f"{level[:40]!r} is not one of {', '.join(levels)}"
+            violations.add(f"gang.topology.{name}", message)
+    if required == "node" and gang.nodes > 1:
+        message = f"is node, but gang.nodes is {gang.nodes}; use rack or block"
+        violations.contradiction("gang.topology.required", message)
+    elif required in levels and preferred in levels[levels.index(required) + 1 :]:
+        message = f"is {preferred}, which is wider than the required {required}"
+        violations.contradiction("gang.topology.preferred", message)
 
 
 def _check_node_resources(field: str, resources: Resources, violations: Violations) -> None:
@@ -78,10 +96,32 @@ def _check_accelerators(field: str, requested: Accelerators, violations: Violati
         violations.add(f"{field}.memory", f"{requested.memory} bytes is not between 0 and 1 PiB")
     _check_name_list(f"{field}.model", requested.model, violations)
     _check_name_list(f"{field}.vendor", requested.vendor, violations)
-    if requested.count == 0:
-        for name in ("memory", "model", "vendor"):
-            if getattr(requested, name):
-                violations.contradiction(f"{field}.{name}", f"is set, but {field}.count is 0")
+    if not 0 <= requested.fraction <= WHOLE:
+        violations.add(
+            f"{field}.fraction",
+            f"{requested.fraction / WHOLE:g} is not between 0.001 and 1",
+            remedy=f"Request several devices with {field}.count.",
+        )
+    if not 0 <= requested.min_bandwidth <= _MAX_BANDWIDTH:
+        message = f"{requested.min_bandwidth} is not between 0 and {_MAX_BANDWIDTH} GB/s"
+        violations.add(f"{field}.min_bandwidth", message)
+    elif requested.min_bandwidth and requested.count < 2:
+        violations.contradiction(
+            f"{field}.min_bandwidth",
+            f"applies between the devices of a node, but {field}.count is below 2; between nodes, "
+            "use requires: [network_bandwidth>=400]",
+        )
+    if requested.is_share:
+        if requested.count > 1:
+            message = f"is a share of one device, but {field}.count is {requested.count}"
+            violations.contradiction(f"{field}.fraction", message)
+        return
+    if requested.isolation is not Isolation.NONE:
+        message = f"applies only to a share; set {field}.fraction, or remove it"
+        violations.contradiction(f"{field}.isolation", message)
+    for name in ("model", "vendor"):
+        if getattr(requested, name) and requested.count == 0:
+            violations.contradiction(f"{field}.{name}", f"is set, but {field}.count is 0")
 
 
 def _check_condition(field: str, when: When, violations: Violations) -> None:
@@ -108,7 +148,9 @@ def _check_variant_can_match(
                 f"{field}.when.{name}",
                 f"{', '.join(when)} conflicts with its resources ({', '.join(requested)})",
             )
-    if variant.when.vendor and resources.accelerators.count == 0:
+    if variant.when.vendor and not (
+        resources.accelerators.count or resources.accelerators.is_share
+    ):
         violations.contradiction(
             f"{field}.when.vendor", "is set, but the variant requests no accelerators"
         )

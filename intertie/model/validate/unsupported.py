@@ -6,7 +6,7 @@ from the table when it is implemented.
 
 from collections.abc import Callable, Mapping
 
-from intertie.model.spec import Isolation, Kind, TaskSpec
+from intertie.model.spec import Kind, TaskSpec
 from intertie.model.validate.violations import Violations
 
 _NOT_SUPPORTED = "is not supported by this version"
@@ -15,34 +15,12 @@ UNSUPPORTED: Mapping[str, tuple[Callable[[TaskSpec], object], str]] = {
     "kind": (lambda s: s.kind is Kind.SERVICE, "Use another kind."),
     "run.function": (lambda s: s.run.function, "Use run.command."),
     "resources.shm": (lambda s: s.resources.shm, "Remove it."),
-    "resources.accelerators.fraction": (
-        lambda s: s.resources.accelerators.fraction,
-        "Request whole devices with resources.accelerators.count.",
-    ),
-    "resources.accelerators.isolation": (
-        lambda s: s.resources.accelerators.isolation is not Isolation.NONE,
-        "Remove it: whole devices are never shared.",
-    ),
     "run.variants.resources": (
         lambda s: (
             s.run.variants
-            and any(
-                v.resources.shm
-                or v.resources.accelerators.fraction
-                or v.resources.accelerators.isolation is not Isolation.NONE
-                for v in s.run.variants
-                if v.resources is not None
-            )
+            and any(v.resources.shm for v in s.run.variants if v.resources is not None)
         ),
-        "Remove shm, fraction and isolation.",
-    ),
-    "gang.topology.required": (
-        lambda s: s.gang is not None and s.gang.topology.required,
-        "Remove it: regions have no network topology information.",
-    ),
-    "gang.rdma": (
-        lambda s: s.gang is not None and s.gang.rdma,
-        "Remove it: ranks communicate over TCP/IP.",
+        "Remove shm.",
     ),
     "data.mode": (
         lambda s: s.data and any(item.mode for item in s.data),

@@ -142,7 +142,11 @@ def billing_limits(run: RegionRun, now_ms: int) -> dict[str, int]:
 
 
 def _allocated_quantities(run: RegionRun, duration_ms: int) -> dict[str, int]:
-    resources = resources_of(run.resources).items()
+    request = run.resources
+    if request.sharing and not request.fraction:
+        # The grant allows a whole device, because only the placement decides the fraction.
+        request = changed(request, fraction=run.placement.share)
+    resources = resources_of(request).items()
     return {meter: rate // run.resources.nodes * duration_ms // 1000 for meter, rate in resources}
 
 

@@ -28,7 +28,8 @@ def with_devices(*links: str, model: str = "NVIDIA H100 80GB HBM3") -> NodeCapab
 
 
 def test_every_tag_is_derived_or_declared() -> None:
-    derived = set(derive_tags(with_devices("nvlink"), NodeHistory())) | {"task_isolation"}
+    node = changed(with_devices("nvlink"), network_bandwidth=400, storage_bandwidth=2.5)
+    derived = set(derive_tags(node, NodeHistory())) | {"task_isolation"}
     declared = {name for name, tag in TAGS.items() if tag.declared}
     assert derived | declared == set(TAGS)
     assert not derived & declared

@@ -18,7 +18,6 @@ from intertie.model.spec import (
     Estimate,
     FileRef,
     Gang,
-    Isolation,
     Kind,
     Latency,
     MeasuredRtt,
@@ -29,7 +28,6 @@ from intertie.model.spec import (
     RunSpec,
     TaskSpec,
     Tolerance,
-    Topology,
     TransferBasis,
     Variant,
     When,
@@ -328,17 +326,9 @@ UNSUPPORTED_SPECS: Mapping[str, TaskSpec] = {
     "kind": spec(kind=Kind.SERVICE),
     "run.function": with_run(function=SHA, command=()),
     "resources.shm": with_resources(shm=1),
-    "resources.accelerators.fraction": with_resources(
-        accelerators=Accelerators(count=1, fraction=500)
-    ),
-    "resources.accelerators.isolation": with_resources(
-        accelerators=Accelerators(count=1, isolation=Isolation.HW)
-    ),
     "run.variants.resources": with_run(
         variants=(Variant(when=When(), resources=Resources(shm=1)),)
     ),
-    "gang.topology.required": spec(gang=Gang(nodes=2, topology=Topology(required="rack"))),
-    "gang.rdma": spec(gang=Gang(nodes=2, rdma=True)),
     "data.mode": spec(data=(DataItem(name="x", uri=f"sha256:{SHA}", size=1, mode="mount"),)),
     "model_weights.mode": spec(
         model_weights=(DataItem(name="x", uri=f"sha256:{SHA}", size=1, mode="mount"),)

@@ -35,6 +35,7 @@ class Columns:
         self._max_age_ns = max_age_ms * NS_PER_MS
         self._kind_of: dict[object, int] = {}
         self._place_of: dict[str, int] = {}
+        self.classes: dict[int, tuple[NodeClass, ...]] = {}
         self.lending: dict[int, LendingTerms] = {}
         self.compatible_kinds: dict[ResourceRequest, NDArray[np.bool_]] = {}
         self.loads = 0
@@ -135,7 +136,7 @@ class Columns:
 
     def _fill(self, row: int, member: Member) -> None:
         summary = member.summary
-        classes = summary.classes if summary is not None else ()
+        classes = self.classes[row] = summary.classes if summary is not None else ()
         if len(classes) > self.width:
             self._grow(len(self.active), len(classes))
         self.active[row] = member.state is RegionState.ACTIVE
@@ -202,4 +203,4 @@ class Columns:
 def _key(c: NodeClass) -> object:
     """Return the identity of a node kind: the fields of a node class that are not numbers."""
     software, tags = frozenset(c.software.items()), frozenset(c.tags.items())
-    return c.architecture, c.vendor, c.model, software, tags
+    return c.architecture, c.vendor, c.model, c.partition, c.is_secondary, software, tags

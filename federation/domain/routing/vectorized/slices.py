@@ -7,9 +7,9 @@ fit once for each list of resource requests.
 import numpy as np
 from numpy.typing import NDArray
 
+from federation.domain.routing import fitting
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FILTERS
-from federation.domain.routing.fitting import is_compatible
 from federation.domain.routing.lending import lendable_units
 from federation.domain.routing.vectorized.columns import NO_KIND, Columns, Ints
 from federation.domain.routing.weights import Floats
@@ -74,6 +74,8 @@ class Slice:
         return fit
 
     def _fit_request(self, request: ResourceRequest) -> Fit:
+        if not fitting.is_simple(request):
+            return self._fit_row_by_row(request)
         slots, nodes = self._slots, self._slots["nodes"]
         is_compatible_kind = compatible_kinds(self._columns, request)[self._kind]
         is_compatible_kind &= slots["max_disk"] >= request.disk
@@ -95,6 +97,21 @@ class Slice:
             variant=np.where(is_feasible, 0, -1),
             slot=fits.argmax(axis=1),
         )
+
+    def _fit_row_by_row(self, request: ResourceRequest) -> Fit:
+        """Apply the rules for shares, interconnects and network domains, which have no arrays."""
+        table = np.zeros((4, len(self.rows)), np.int64)
+        for at, row in enumerate(self.rows.tolist()):
+            classes = self._columns.classes[row]
+            variant, first = fitting.choose_variant((request,), classes)
+            table[:, at] = (
+                fitting.free_units(request, classes),
+                fitting.capacity_units(request, classes),
+                variant,
+                classes.index(first) if first is not None else 0,
+            )
+        fails = np.where(table[2] >= 0, self._fails, self._fails | BIT["capability"])
+        return Fit(fails, *table)
 
     def _device_units(self, devices: int) -> Rows:
         units = self._devices.get(devices)
@@ -126,7 +143,9 @@ def compatible_kinds(columns: Columns, request: ResourceRequest) -> Flags:
     known = columns.compatible_kinds.get(request)
     if known is None or len(known) < len(columns.kinds):
         start = 0 if known is None else len(known)
-        added = np.array([is_compatible(request, kind) for kind in columns.kinds[start:]], bool)
+        added = np.array(
+            [fitting.is_compatible(request, kind) for kind in columns.kinds[start:]], bool
+        )
         known = added if known is None else np.concatenate([known, added])
         known[NO_KIND] = False
         if len(columns.compatible_kinds) >= MAX_CACHED_REQUESTS:

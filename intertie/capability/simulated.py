@@ -1,0 +1,92 @@
+"""Simulated accelerators, so that scheduling can be tried on a machine that has none.
+
+They exist only in the node's advertisement. A task is scheduled and billed for them, and finds
+their IDs in CUDA_VISIBLE_DEVICES, but no program can compute on them.
+"""
+
+import re
+
+from intertie.model.pool import Device, NodeCapability
+from intertie.values import changed
+
+LABEL = "simulated"
+"""A word in the model name and the UUID of every simulated device."""
+MAX_DEVICES = 64
+_GIB = 1 << 30
+_SYNTAX = re.compile(r"([A-Za-z0-9]+):([1-9][0-9]?)(?:/([0-9]))?")
+_PARTITION_SIZES = {2: 500, 3: 250, 4: 250, 7: 125}
+"""The size in thousandths of the MIG instances, by their number per device."""
+
+# Name, architecture, memory in GiB, link, devices per island, GB/s within the island.
+_MODELS = {
+    "B200": ("NVIDIA B200", "blackwell", 180, "nvswitch", 8, 1800),
+    "H200": ("NVIDIA H200", "hopper", 141, "nvswitch", 8, 900),
+    "H100": ("NVIDIA H100 80GB HBM3", "hopper", 80, "nvswitch", 8, 900),
+    "A100": ("NVIDIA A100-SXM4-80GB", "ampere", 80, "nvswitch", 8, 600),
+    "V100": ("Tesla V100-SXM2-32GB", "volta", 32, "nvlink", 4, 100),
+    "A30": ("NVIDIA A30", "ampere", 24, "nvlink", 2, 200),
+    "L40S": ("NVIDIA L40S", "ada", 48, "pcie", 0, 0),
+    "A10": ("NVIDIA A10", "ampere", 24, "pcie", 0, 0),
+    "L4": ("NVIDIA L4", "ada", 24, "pcie", 0, 0),
+    "T4": ("Tesla T4", "turing", 16, "pcie", 0, 0),
+}
+
+
+def simulated_devices(text: str, node: str = "") -> tuple[Device, ...]:
+    """Return the devices of `MODEL:COUNT`, or of `MODEL:COUNT/N` with N MIG instances each.
+
+    Two devices share a PCIe switch, and four share a NUMA node.
+
+    Raises:
+        ValueError: The text is invalid.
+    """
+    match = _SYNTAX.fullmatch(text)
+    if match is None:
+        raise ValueError(f"{text[:40]!r} is not MODEL:COUNT, such as H100:8, or MODEL:COUNT/PARTS")
+    if match[1].upper() not in _MODELS:
+        raise ValueError(f"{match[1][:40]} cannot be simulated; use {', '.join(_MODELS)}")
+    name, architecture, gib, link, island, bandwidth = _MODELS[match[1].upper()]
+    count, parts = int(match[2]), int(match[3] or 1)
+    if match[3] and parts not in _PARTITION_SIZES:
+        raise ValueError(f"a device is split into 2, 3, 4 or 7 MIG instances, not {parts}")
+    if count * parts > MAX_DEVICES:
+        raise ValueError(f"a node has at most {MAX_DEVICES} devices, not {count * parts}")
+    size = _PARTITION_SIZES.get(parts, 0)
+    is_linked = bool(island) and not size
+    return tuple(
+        Device(
+            index=i * parts + part,
+            uuid=f"{'MIG' if size else 'GPU'}-{LABEL}-{node}-{i * parts + part}",
+            vendor="nvidia",
+            model=f"{name} ({LABEL})",
+            architecture=architecture,
+            memory=gib * _GIB * (size or 1000) // 1000,
+            numa=i // 4,
+            link=link if is_linked else "pcie",
+            link_group=i // island if is_linked else -1,
+            link_bandwidth=bandwidth if is_linked else 0,
+            pcie_group=i // 2,
+            partition=size,
+            parent=f"GPU-{LABEL}-{node}-of-{i}" if size else "",
+        )
+        for i in range(count)
+        for part in range(parts)
+    )
+
+
+def is_simulated(device: Device) -> bool:
+    """Return whether a device exists only in the advertisement."""
+    return device.model.endswith(f"({LABEL})")
+
+
+def with_simulated_devices(node: NodeCapability, text: str, node_id: str) -> NodeCapability:
+    """Replace a node's devices, and advertise enough of the rest for a default task on each."""
+    devices = simulated_devices(text, node_id)
+    return changed(
+        node,
+        devices=devices,
+        cpu=max(node.cpu, 1000 * len(devices)),
+        memory=max(node.memory, _GIB * len(devices)),
+        disk=max(node.disk, _GIB * len(devices)),
+        probe_details={**node.probe_details, "nvidia": f"{LABEL} by the configuration: {text}"},
+    )
