@@ -25,6 +25,8 @@ from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.fingerprint.machine_id import machine_id
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
+from edge_agent.sandbox.probe import open_sandbox
+from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Checkpoints
 from edge_agent.staging.collector import Collector
@@ -38,7 +40,7 @@ from intertie.model.agent_session import AgentHello, AgentRun, StartRun, UsageSa
 from intertie.model.pool import NodeCapability
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock, IdSource, Now
-from intertie.runtime.background import wait_first
+from intertie.runtime.background import cancel_and_wait, wait_first
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime
 from intertie.store.codec import decoder, encode
@@ -92,6 +94,8 @@ class Application:
         self._dispatcher: EffectDispatcher | None = None
         self._process: SupervisorProcess | None = None
         self._trees: TreePool | None = None
+        self._refresh: asyncio.Task[None] | None = None
+        self.sandbox: Sandbox | None = None
         self.supervisor: SupervisorSession | None = None
         self.session: RegionSession | None = None
 
@@ -134,6 +138,7 @@ class Application:
         ):
             if part is not None:
                 await part.stop()
+        await cancel_and_wait(self._refresh)
         if self._trees is not None:
             await asyncio.to_thread(self._trees.stop)
         for closing in (self._channels, self._store):
@@ -147,6 +152,12 @@ class Application:
         await asyncio.to_thread(directories.prepare)
         self._store = await asyncio.to_thread(JournalStore, directories.journal)
         await asyncio.to_thread(self.directory_cache.load)
+        first_uid = settings.first_uid
+        helper_uid = None if first_uid is None else first_uid + settings.uid_count - 1
+        self.sandbox, _support = await open_sandbox(
+            settings.sandbox, directories.sandbox, helper_uid, settings.task_path
+        )
+        self._refresh = asyncio.create_task(self.sandbox.refresh_policy())
         if self._capability is None:
             self._capability = await asyncio.to_thread(probe, directories.state)
         self._capability = apply_limits(

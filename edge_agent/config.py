@@ -11,11 +11,13 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
+from edge_agent.domain.settings import SandboxSettings
 from edge_agent.domain.settings import Settings as AgentSettings
 from intertie.capability.simulated import simulated_devices
 from intertie.capability.topology import DOMAIN_NAME
 from intertie.config import NESTED, Bytes, Millis, RegionId, Section, Settings, millis
 from intertie.errors import IntertieError
+from intertie.model.egress import parse_egress_rule
 from intertie.model.jurisdiction import path_error
 from intertie.model.names import NODE
 from intertie.model.pool import Location
@@ -143,6 +145,77 @@ class TaskSection(Section):
     )
 
 
+def _egress_rule(text: str) -> str:
+    parse_egress_rule(text)
+    return text
+
+
+def _host_path(text: str) -> str:
+    path = text.removesuffix(":rw")
+    if not path.startswith("/") or os.path.normpath(path) == "/":
+        raise ValueError(f"{text[:80]!r} is not an absolute path below /, such as /opt/cuda")
+    return text
+
+
+class SandboxSection(Section):
+    """What tasks and staging can reach (docs/sandbox.md)."""
+
+    mode: str = Field(
+        default="auto",
+        pattern="^(auto|required|off)$",
+        description=(
+            "`auto` uses the sandbox if the machine supports it. With `required`, the agent does "
+            "not start without it."
+        ),
+    )
+    network: str = Field(
+        default="filtered",
+        pattern="^(filtered|host|none)$",
+        description=(
+            "The network of tasks. `filtered` is the internet and `allow_egress`. `host` is the "
+            "host's network, unfiltered."
+        ),
+    )
+    gang_host_network: bool = Field(
+        default=False,
+        description="Let gangs use the host's network, unfiltered. Otherwise no gang runs here.",
+    )
+    guests_without_sandbox: bool = Field(
+        default=False,
+        description="Run the federation's tasks even if there is no sandbox.",
+    )
+    allow_egress: list[Annotated[str, AfterValidator(_egress_rule)]] = Field(
+        default=[],
+        description=(
+            "Private destinations that tasks and staging may reach, such as `10.1.0.0/16`, "
+            "`registry.corp:443` or `127.0.0.1:5000`."
+        ),
+    )
+    host_paths: list[Annotated[str, AfterValidator(_host_path)]] = Field(
+        default=[],
+        description="Host paths that all tasks see. They are read-only, unless written `PATH:rw`.",
+    )
+    env: dict[str, str] = Field(
+        default={},
+        description="Default variables of tasks and staging, such as `https_proxy`. Not secret.",
+    )
+
+    def as_settings(self) -> SandboxSettings:
+        """Convert to plain values."""
+        paths = {
+            os.path.normpath(p.removesuffix(":rw")): p.endswith(":rw") for p in self.host_paths
+        }
+        return SandboxSettings(
+            mode=self.mode,
+            network=self.network,
+            gang_host_network=self.gang_host_network,
+            guests_without_sandbox=self.guests_without_sandbox,
+            allow_egress=tuple(map(parse_egress_rule, self.allow_egress)),
+            host_paths=paths,
+            env=self.env,
+        )
+
+
 class Config(Settings):
     """All settings of an agent."""
 
@@ -223,6 +296,7 @@ class Config(Settings):
     topology: TopologySection = TopologySection()
     timing: TimingSection = TimingSection()
     task: TaskSection = TaskSection()
+    sandbox: SandboxSection = SandboxSection()
 
     @model_validator(mode="after")
     def _check_paths_and_uids(self) -> Self:
@@ -271,4 +345,5 @@ class Config(Settings):
             network_bandwidth=self.topology.network_bandwidth,
             storage_bandwidth=self.topology.storage_bandwidth,
             fake_gpus=self.fake_gpus,
+            sandbox=self.sandbox.as_settings(),
         )

@@ -4,8 +4,23 @@ The agent process uses these so that it need not load the validation library, wh
 seventh of its memory.
 """
 
+from collections.abc import Mapping
+
+from intertie.model.egress import EgressRule
 from intertie.model.pool import Location
-from intertie.values import Value
+from intertie.values import Value, field
+
+
+class SandboxSettings(Value, frozen=True, kw_only=True):
+    """The `[sandbox]` section. `host_paths` maps a path to whether tasks may write to it."""
+
+    mode: str = "auto"
+    network: str = "filtered"
+    gang_host_network: bool = False
+    guests_without_sandbox: bool = False
+    allow_egress: tuple[EgressRule, ...] = ()
+    host_paths: Mapping[str, bool] = field(default_factory=dict)
+    env: Mapping[str, str] = field(default_factory=dict)
 
 
 class Settings(Value, frozen=True, kw_only=True):
@@ -48,3 +63,4 @@ class Settings(Value, frozen=True, kw_only=True):
     network_bandwidth: float = 0.0
     storage_bandwidth: float = 0.0
     fake_gpus: str = ""
+    sandbox: SandboxSettings

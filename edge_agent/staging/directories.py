@@ -7,6 +7,7 @@
       cache/          0700   blob cache
       trees/          0711   directory cache: images, environments, remote inputs
       spare/          0700   empty run directories, ready for reuse
+      sandbox/        0711   a mount point for sandboxes, and the files of staging helpers
       runs/NAME/      0710   owned by the agent, so a task cannot replace its entries
         work out checkpoint scratch control     0700, owned by the run's user
         passwd group  0644   mounted over the files in /etc
@@ -95,6 +96,7 @@ class Directories:
         self.trees = state / "trees"
         self.spare = state / "spare"
         self.runs = state / "runs"
+        self.sandbox = state / "sandbox"
 
     def prepare(self) -> None:
         """Create the directories that all runs share.

@@ -159,4 +159,6 @@ def remove_tree(path: str) -> None:
         except FileNotFoundError:
             raise
         except (RecursionError, OSError):
-            subprocess.run(["rm", "-rf", "--", path], check=False, capture_output=True)
+            # An agent that is not root cannot empty a directory that a task made read-only.
+            for command in (["chmod", "-R", "u+rwX"], ["rm", "-rf"]):
+                subprocess.run([*command, "--", path], check=False, capture_output=True)

@@ -22,8 +22,8 @@ def are_supported() -> bool:
         code = 1
         try:
             linux.unshare_mounts()
-            linux.mount(linux.tmpfs(_SHM, 1 << 20))
-            linux.mount(linux.bind(os.devnull, os.devnull))
+            linux.apply(linux.tmpfs(_SHM, 1 << 20))
+            linux.apply(linux.bind(os.devnull, os.devnull))
             code = 0
         finally:
             os._exit(code)
@@ -59,4 +59,4 @@ def enter(mounts: Mounts) -> None:
     if mounts.directory is not None:
         os.chdir(mounts.directory)
     for mount in mounts.mounts:
-        linux.mount(mount)
+        linux.apply(mount)

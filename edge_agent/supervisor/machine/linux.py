@@ -1,4 +1,4 @@
-"""Linux system calls that Python may lack: prctl, mount, signalfd, pidfd and timerfd.
+"""Linux system calls that Python may lack: prctl, namespaces, mount, signalfd, pidfd and timerfd.
 
 Deadlines must use CLOCK_BOOTTIME, which advances during suspend. The timeout of `select` and
 `time.monotonic` do not.
@@ -20,6 +20,7 @@ _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _PR_SET_NO_NEW_PRIVS: Final = 38
 _TFD_TIMER_ABSTIME: Final = 1
+CLONE_NEWUSER: Final = 0x10000000
 _CLONE_NEWNS: Final = 0x00020000
 _MS_NOSUID: Final = 2
 _MS_NODEV: Final = 4
@@ -31,6 +32,14 @@ _SIGSET_WORDS: Final = 128 // ctypes.sizeof(ctypes.c_ulong)
 _NO_SIGNALS: Final = ctypes.byref((ctypes.c_ulong * _SIGSET_WORDS)())
 _SIGINFO_BYTES: Final = 128
 _SYS_PIDFD_SEND_SIGNAL: Final = 424
+_SYS_OPEN_TREE: Final = 428
+_SYS_MOVE_MOUNT: Final = 429
+_SYS_MOUNT_SETATTR: Final = 442
+_AT_FDCWD: Final = -100
+_AT_EMPTY_PATH: Final = 0x1000
+_OPEN_TREE_CLONE: Final = 1
+_MOVE_MOUNT_F_EMPTY_PATH: Final = 4
+_MOUNT_ATTR_IDMAP: Final = 0x100000
 
 
 class _Timespec(ctypes.Structure):
@@ -92,15 +101,44 @@ def bind(source: str, target: str) -> Mount:
     return Mount(os.fsencode(source), os.fsencode(target), None, _MS_BIND)
 
 
-def mount(spec: Mount) -> None:
+def apply(spec: Mount) -> None:
     """Perform a mount."""
     _check(_LIBC.mount(*spec), "mount", spec.target)
 
 
+def unshare(flags: int) -> None:
+    """Move this process into new namespaces."""
+    _check(_LIBC.unshare(flags), "unshare")
+
+
 def unshare_mounts() -> None:
-    """Move this process into a new mount namespace. Requires root."""
-    _check(_LIBC.unshare(_CLONE_NEWNS), "unshare")
-    mount(_SLAVE_PROPAGATION)
+    """Enter a new mount namespace. It sees the host's later mounts, but not the reverse."""
+    unshare(_CLONE_NEWNS)
+    _check(_LIBC.mount(None, b"/", None, _MS_REC | _MS_SLAVE, None), "mount", "/")
+
+
+def enter_namespace(path: str) -> None:
+    """Move this process into the namespace of a file in /proc/PID/ns."""
+    with open(path, "rb") as file:
+        _check(_LIBC.setns(file.fileno(), 0), "setns")
+
+
+def mount(kind: str, target: str, options: str) -> None:
+    """Mount a new file system."""
+    name = kind.encode()
+    _check(_LIBC.mount(name, os.fsencode(target), name, 0, options.encode()), "mount", kind)
+
+
+def bind_idmapped(source: str, target: str, user_namespace: str) -> None:
+    """Bind a directory with the ID mapping of a user namespace (mount_setattr(2))."""
+    flags = _OPEN_TREE_CLONE | os.O_CLOEXEC
+    tree = _check(_LIBC.syscall(_SYS_OPEN_TREE, _AT_FDCWD, os.fsencode(source), flags), "open_tree")
+    with open(user_namespace, "rb") as file:
+        change = (ctypes.c_uint64 * 4)(_MOUNT_ATTR_IDMAP, 0, 0, file.fileno())
+        size = ctypes.c_size_t(ctypes.sizeof(change))
+        _check(_LIBC.syscall(_SYS_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, change, size), "idmap")
+    place = (_AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
+    _check(_LIBC.syscall(_SYS_MOVE_MOUNT, tree, b"", *place), "move_mount")
 
 
 def unblock_signals() -> None:

@@ -1,0 +1,1 @@
+"""The sandbox of tasks and staging helpers (docs/sandbox.md)."""

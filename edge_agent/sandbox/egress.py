@@ -1,0 +1,99 @@
+"""The operator's egress policy: which addresses tasks and staging may connect to. No I/O.
+
+Public addresses are allowed. The host, loopback, private, link-local and metadata addresses are
+denied, unless an allow rule names them. Documentation ranges (RFC 5737) count as public.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+
+from intertie.model.egress import EgressRule
+
+Address = IPv4Address | IPv6Address
+
+DENIED = tuple(
+    ip_network(text)
+    for text in (
+        *("0.0.0.0/8", "127.0.0.0/8", "::/96"),  # this host
+        *("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7", "fec0::/10"),  # private
+        *("100.64.0.0/10", "198.18.0.0/15"),  # RFC 6598 and RFC 2544, used as private ranges
+        *("169.254.0.0/16", "fe80::/10"),  # link-local, with most metadata services
+        *("168.63.129.16/32", "192.0.0.0/24"),  # metadata of Azure and Oracle Cloud
+        *("224.0.0.0/3", "ff00::/8", "64:ff9b:1::/48"),  # multicast, reserved, local NAT64
+    )
+)
+SUBNET = IPv4Network("169.254.200.0/24")
+"""The network between a sandbox and slirp4netns. It cannot collide with an operator's network."""
+GATEWAY, NAMESERVER = SUBNET[2], SUBNET[3]
+"""slirp4netns forwards these to the host's 127.0.0.1 and to its name server."""
+_LOCALHOST = IPv4Address("127.0.0.1")
+_NAT64 = IPv6Network("64:ff9b::/96")
+
+
+@dataclass(frozen=True, slots=True)
+class EgressPolicy:
+    """The allow rules, with the host's own addresses and the addresses of the rules' host names."""
+
+    rules: tuple[EgressRule, ...] = ()
+    host_addresses: frozenset[Address] = frozenset()
+    resolved: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+
+    def allows(self, address: str, port: int, host: str = "") -> bool:
+        """Return whether a connection is allowed. `host` is the name that resolved to `address`.
+
+        Check each address just before connecting to it, and again after every redirect.
+        """
+        target = ip_address(address.partition("%")[0])
+        if isinstance(target, IPv6Address):
+            nat64 = IPv4Address(target.packed[-4:]) if target in _NAT64 else None
+            target = target.ipv4_mapped or target.sixtofour or nat64 or target
+        if target not in self.host_addresses and not any(target in each for each in DENIED):
+            return True
+        return any(
+            rule.first_port <= port <= rule.last_port
+            and (rule.host == host.lower() or any(target in net for net in self._networks(rule)))
+            for rule in self.rules
+        )
+
+    def nftables(self) -> str:
+        """Return the policy as nft(8) rules for a sandbox's network namespace.
+
+        An allowed port of the host's 127.0.0.1 has the same address inside the sandbox.
+        """
+        forwarded, allowed = [], []
+        for rule in self.rules:
+            ports = f"meta l4proto {{ tcp, udp }} th dport {rule.first_port}-{rule.last_port}"
+            for network in self._networks(rule):
+                if network == IPv4Network(_LOCALHOST):
+                    forwarded.append(ports)
+                elif network.version == 4:
+                    allowed.append(f"ip daddr {network} {ports} accept")
+        denied = [str(each) for each in (*DENIED, *self.host_addresses) if each.version == 4]
+        rules = (
+            "ip daddr 127.0.0.0/8 oif lo accept",
+            "ip6 daddr ::1 accept",
+            f"ip daddr {SUBNET[100]} accept",
+            f"ip daddr {NAMESERVER} meta l4proto {{ tcp, udp }} th dport 53 accept",
+            *(f"ip daddr {GATEWAY} {ports} accept" for ports in forwarded),
+            f"ip daddr {{ {SUBNET}, 0.0.0.0/8, 127.0.0.0/8 }} goto deny",
+            *allowed,
+            f"ip daddr != {{ {', '.join(denied)} }} accept",
+            "goto deny",
+        )
+        deny = ("meta l4proto tcp reject with tcp reset", "reject")
+        chains = [_chain("deny", "", deny), _chain("egress", "filter hook output", rules)]
+        if forwarded:
+            dnat = (f"ip daddr {_LOCALHOST} {ports} dnat ip to {GATEWAY}" for ports in forwarded)
+            chains.append(_chain("host", "nat hook output", dnat, priority=-100))
+            chains.append(_chain("source", "nat hook postrouting", ["oif != lo masquerade"]))
+        return f"table inet intertie {{\n{''.join(chains)}}}"
+
+    def _networks(self, rule: EgressRule) -> list[IPv4Network | IPv6Network]:
+        texts = (rule.network,) if rule.network else self.resolved.get(rule.host, ())
+        return [ip_network(text) for text in texts]
+
+
+def _chain(name: str, hook: str, rules: Iterable[str], priority: int = 0) -> str:
+    lines = [f"type {hook} priority {priority}"] if hook else []
+    return f"chain {name} {{\n" + "".join(f"{line}\n" for line in (*lines, *rules)) + "}\n"

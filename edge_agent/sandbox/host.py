@@ -1,0 +1,95 @@
+"""What a sandbox needs to know about the host: its programs, system files and addresses."""
+
+import os
+import re
+import socket
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from ipaddress import IPv6Address, ip_address
+from pathlib import Path
+
+from edge_agent.sandbox.egress import NAMESERVER, EgressPolicy
+from intertie.model.egress import EgressRule
+
+SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_SYSTEM = ("usr", "bin", "sbin", "lib", "lib32", "lib64")
+_ETC = (
+    *("alternatives", "ld.so.cache", "ld.so.conf", "ld.so.conf.d", "localtime", "os-release"),
+    *("ssl/certs", "ssl/cert.pem", "ssl/openssl.cnf", "pki/tls/certs", "pki/tls/cert.pem"),
+    *("pki/ca-trust", "pki/tls/openssl.cnf", "crypto-policies", "protocols", "services"),
+    *("mime.types", "fonts", "java-*", "python3*", "R", "OpenCL", "libibverbs.d", "nccl.conf"),
+)
+"""The files of /etc that programs need and that hold no secrets."""
+
+
+def system_files() -> tuple[list[str], dict[str, str]]:
+    """Return the paths of the minimal host, and the symbolic links among its top directories."""
+    tops = [Path("/", name) for name in _SYSTEM]
+    links = {str(path): str(path.readlink()) for path in tops if path.is_symlink()}
+    paths = [*tops, *(path for pattern in _ETC for path in Path("/etc").glob(pattern))]
+    return [str(path) for path in paths if path.exists() and str(path) not in links], links
+
+
+def program_directories(directories: Iterable[str]) -> Iterator[str]:
+    """Yield what the programs in some PATH directories need, which for Python is more than `bin`.
+
+    That is the whole virtual environment and the installation that it is based on.
+    """
+    for directory in map(Path, directories):
+        yield str(directory)
+        program = directory / "python3"
+        while program.exists():
+            prefix = program.parent.parent
+            if (prefix / "pyvenv.cfg").exists():
+                yield str(prefix)
+                for package in filter(Path.is_symlink, prefix.glob("lib/*/site-packages/*")):
+                    target = package.resolve()
+                    yield str(target.parent if target.parent.name == "site-packages" else target)
+            elif any(prefix.glob("lib/python3*/os.py")):
+                # Not the whole prefix, which may be a home directory.
+                yield from (str(prefix / name) for name in ("bin", "lib", "include", "ssl"))
+            if not program.is_symlink():
+                break
+            program = Path(os.path.normpath(program.parent / program.readlink()))
+
+
+def load_policy(rules: tuple[EgressRule, ...]) -> EgressPolicy:
+    """Return the egress policy with the current addresses of the host and the rules. Blocks."""
+    local = re.findall(r"-- (\S+)\n\s+/32 host LOCAL", read_text("/proc/net/fib_trie"))
+    version6 = re.findall(r"^\w{32}", read_text("/proc/net/if_inet6"), re.MULTILINE)
+    addresses = {*map(ip_address, local), *(IPv6Address(int(each, 16)) for each in version6)}
+    resolved = {}
+    for rule in rules:
+        with suppress(OSError):
+            if rule.host is not None:
+                found = socket.getaddrinfo(rule.host, None, type=socket.SOCK_STREAM)
+                resolved[rule.host] = tuple(str(each[4][0]).partition("%")[0] for each in found)
+    return EgressPolicy(rules, frozenset(addresses), resolved)
+
+
+def name_files(policy: EgressPolicy, hostname: str | None) -> dict[str, str]:
+    """Return /etc/hosts and /etc/resolv.conf. `hostname` is None on the host's network."""
+    hosts, resolver = read_text("/etc/hosts"), read_text("/etc/resolv.conf")
+    if hostname is not None:
+        kept = [line for line in hosts.splitlines() if _is_reachable(line, policy)]
+        hosts = "\n".join([f"127.0.0.1 localhost {hostname}", "::1 ip6-localhost", *kept, ""])
+        options = re.findall(r"^(?:search|options)\s.*", resolver, re.MULTILINE)
+        resolver = "\n".join([f"nameserver {NAMESERVER}", *options, ""])
+    return {"/etc/hosts": hosts, "/etc/resolv.conf": resolver}
+
+
+def _is_reachable(hosts_line: str, policy: EgressPolicy) -> bool:
+    ports = {443, *(rule.first_port for rule in policy.rules)}
+    try:
+        return any(policy.allows(hosts_line.split()[0], port) for port in ports)
+    except (IndexError, ValueError):
+        return False
+
+
+def read_text(path: str | Path) -> str:
+    """Return the first MiB of a file, or "" if it cannot be read."""
+    try:
+        with Path(path).open(encoding="utf-8", errors="replace") as file:
+            return file.read(1 << 20)
+    except OSError:
+        return ""

@@ -1,0 +1,333 @@
+"""Describe the containers of runs, and run staging helpers in containers."""
+
+import asyncio
+import json
+import os
+import platform
+import re
+import resource
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import edge_agent
+from edge_agent.domain.settings import SandboxSettings
+from edge_agent.sandbox import host, image, oci
+from edge_agent.sandbox.egress import SUBNET, EgressPolicy
+from edge_agent.sandbox.image import User
+from edge_agent.staging.steps import Mount
+from edge_agent.staging.tree_pool import remove_tree
+from edge_agent.supervisor import container
+from edge_agent.supervisor.container.launcher import memory_file
+from edge_agent.supervisor.container.spec import ContainerSpec
+from edge_agent.supervisor.container.standalone import NOT_STARTED
+from intertie.errors import Reason, error
+
+NO_NETWORK, FILTERED, HOST_NETWORK = "none", "filtered", "host"
+TMP = "/tmp"  # noqa: S108 - a private mount point
+HOSTNAME = "intertie"
+MAX_OUTPUT_BYTES = 4 << 20
+REFRESH_S = 30
+_LAUNCHER = (sys.executable, "-I", "-S", str(Path(container.__file__).with_name("__main__.py")))
+_SLIRP = ("--configure", "--mtu=65520", f"--cidr={SUBNET}", "--enable-sandbox", "--enable-seccomp")
+_SYSCTL = {
+    "net.ipv4.conf.all.route_localnet": "1",  # for allowed ports of the host's loopback
+    "net.ipv4.ip_unprivileged_port_start": "0",
+    "net.ipv6.conf.default.disable_ipv6": "1",  # slirp4netns forwards only IPv4
+}
+_KERNEL = tuple(map(int, re.findall(r"\d+", platform.release())[:2]))
+
+
+@dataclass(frozen=True, slots=True)
+class HelperResult:
+    """A helper's exit code (128 plus the signal if it was killed), and the end of each stream."""
+
+    code: int
+    stdout: bytes
+    stderr: bytes
+
+
+class Sandbox:
+    """The sandbox of one agent. `edge_agent.sandbox.probe` finds out which parts work.
+
+    Args:
+        settings: The operator's settings.
+        directory: A directory of the agent that all users can traverse. Its content is deleted.
+        helper_uid: The user of helpers on the host, or None if the agent is not root.
+        task_path: The operator's directories for the PATH of tasks.
+    """
+
+    def __init__(
+        self,
+        settings: SandboxSettings,
+        directory: Path,
+        helper_uid: int | None,
+        task_path: Sequence[str] = (),
+    ) -> None:
+        self.settings = settings
+        self.helper_uid = helper_uid
+        self.unavailable = ""
+        """Why the node has no sandbox, or empty if it has one."""
+        self.network = FILTERED
+        """The network of helpers, and of tasks that may use the internet."""
+        self.policy: EgressPolicy = host.load_policy(settings.allow_egress)
+        """The current egress policy. Code that connects from the agent itself must obey it."""
+        self._directory = directory
+        system, self._links = host.system_files()
+        self._system = read_only([*system, *host.program_directories(task_path)])
+        self._agent_files = read_only(_agent_directories())
+        remove_tree(str(directory))
+        for path in (directory, directory / "mount"):
+            path.mkdir()
+            path.chmod(0o711)
+
+    async def refresh_policy(self) -> None:
+        """Follow changes of the host's addresses and of DNS until cancelled."""
+        while True:
+            await asyncio.sleep(REFRESH_S)
+            self.policy = await asyncio.to_thread(host.load_policy, self.settings.allow_egress)
+
+    def describe(
+        self,
+        *,
+        state_dir: str,
+        uid: int | None,
+        user: User,
+        rootfs: str | None,
+        network: str,
+        shm_bytes: int,
+        mounts: Sequence[oci.Config],
+    ) -> ContainerSpec:
+        """Return the description of a container. The caller may still edit its `config`.
+
+        Args:
+            state_dir: A private directory for the container. It is created when it starts.
+            uid: The container's user on the host, or None if the agent is not root.
+            user: Its user inside.
+            rootfs: An unpacked image whose files have one owner, or None for the minimal host.
+            network: `NO_NETWORK`, `FILTERED` or `HOST_NETWORK`.
+            shm_bytes: The size of /dev/shm.
+            mounts: Mounts in addition to those of the system.
+        """
+        config = oci.base_config(
+            root=f"{self._directory}/mount/rootfs",
+            user=(user.uid, user.gid),
+            host_id=uid or 0,
+            shm_bytes=shm_bytes,
+            host_network=network == HOST_NETWORK,
+        )
+        binds = [
+            oci.bind(program("catatonit"), oci.INIT),
+            *(() if rootfs else self._system),
+            *mounts,
+        ]
+        # A parent must be mounted before the mounts below it.
+        config["mounts"] += sorted(binds, key=lambda each: each["destination"].count("/"))
+        config["root"]["readonly"] = rootfs is None
+        if network != HOST_NETWORK:
+            config["hostname"] = HOSTNAME
+        slirp, firewall = [], []
+        if network == FILTERED:
+            sysctl = {k: v for k, v in _SYSCTL.items() if Path("/proc/sys", *k.split(".")).exists()}
+            config["linux"]["sysctl"] = sysctl
+            slirp = [program("slirp4netns"), *_SLIRP]
+            firewall = [program("nft"), self.policy.nftables()]
+        return ContainerSpec(
+            runtime=program("crun"),
+            config=config,
+            state_dir=state_dir,
+            mount_dir=f"{self._directory}/mount",
+            image=rootfs,
+            files=host.name_files(self.policy, config.get("hostname")) | _etc_files(user, rootfs),
+            links={} if rootfs else self._links,
+            network=slirp,
+            firewall=firewall,
+        )
+
+    def host_mounts(self, *, writable: bool) -> list[oci.Config]:
+        """Return the operator's `host_paths`. Unless `writable`, all of them are read-only."""
+        shared = self.settings.host_paths
+        return [
+            bind(Mount(source=path, target=path, writable=writable and is_writable))
+            for path, is_writable in shared.items()
+            if Path(path).exists()
+        ]
+
+    def enter_command(self, state_dir: str, argv: Sequence[str], *, tty: bool = False) -> list[str]:
+        """Return a host command that runs `argv` in the running container of `state_dir`.
+
+        The process has the user, environment, directory, seccomp filter, limits and cgroup of the
+        run's command, and dies with the run. Give the host command pipes as its streams, or the
+        slave side of a pseudo-terminal with `tty`. It forwards signals and window sizes. It exits
+        with the status of `argv`, or with 125 if the container is not running.
+        """
+        return [*_LAUNCHER, "enter", state_dir, program("crun"), str(int(tty)), *argv]
+
+    async def run_helper(
+        self,
+        argv: Sequence[str],
+        *,
+        mounts: Sequence[Mount] = (),
+        env: Mapping[str, str] | None = None,
+        cwd: str = TMP,
+        stdin: bytes = b"",
+        rootfs: str | None = None,
+        network: bool = True,
+        max_file_bytes: int = 0,
+        on_line: Callable[[str], None] | None = None,
+    ) -> HelperResult:
+        """Run a program in a container under the egress policy, and wait for it.
+
+        The helper sees the minimal host with the agent's Python and packages, or else an image. It
+        also gets the operator's `host_paths` and `env`, and a private /tmp, which is its home.
+        Cancelling the call kills the helper. Use `asyncio.timeout` to limit its time.
+
+        Args:
+            argv: The program and its arguments.
+            mounts: Further paths. The top directory of a writable one is given to `helper_uid`,
+                which also owns all files that the helper creates. Its umask is 022.
+            env: Further variables. They are never written to disk, so they may hold secrets.
+            cwd: The directory inside the container.
+            stdin: The helper's standard input.
+            rootfs: An unpacked image to run in. Changes to it are discarded.
+            network: Whether the helper needs the network.
+            max_file_bytes: The maximum size of one file, or 0 for none.
+            on_line: Receives each line of both streams as it is written.
+
+        Raises:
+            IntertieError: WRONG_STATE if the node has no sandbox.
+            OSError: The container or the program could not be started.
+        """
+        if self.unavailable:
+            raise error(Reason.WRONG_STATE, f"This node has no sandbox: {self.unavailable}.")
+        uid, directory = self.helper_uid, tempfile.mkdtemp(prefix="helper-", dir=self._directory)
+        try:
+            Path(directory, "tmp").mkdir()
+            mounts = [Mount(source=f"{directory}/tmp", target=TMP, writable=True), *mounts]
+            for path in (directory, *(each.source for each in mounts if each.writable)):
+                os.chown(path, uid or -1, uid or -1)
+            own = [] if rootfs else self._agent_files
+            spec = self.describe(
+                state_dir=f"{directory}/state",
+                uid=uid,
+                user=User("intertie", uid or os.geteuid(), uid or os.getegid(), TMP),
+                rootfs=rootfs,
+                network=self.network if network else NO_NETWORK,
+                shm_bytes=64 << 20,
+                mounts=[*own, *self.host_mounts(writable=False), *map(bind, mounts)],
+            )
+            defaults = {"PATH": host.SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
+            limits = {resource.RLIMIT_CORE: 0, resource.RLIMIT_NOFILE: 65_536}
+            limits |= {resource.RLIMIT_NPROC: 4_096} if uid else {}
+            limits |= {resource.RLIMIT_FSIZE: max_file_bytes} if max_file_bytes else {}
+            request = {
+                "container": spec._asdict(),
+                "command": (argv, {**defaults, **self.settings.env, **(env or {})}, cwd),
+                "uid": uid,
+                "limits": list(limits.items()),
+            }
+            return await _run(json.dumps(request), stdin, on_line)
+        finally:
+            await asyncio.to_thread(remove_tree, directory)
+
+
+def program(name: str) -> str:
+    """Return the path of a program of the sandbox. Raises FileNotFoundError."""
+    search = f"{os.environ.get('PATH', '')}:{host.SYSTEM_PATH}:/usr/libexec/podman"
+    path = shutil.which(name, path=search)
+    if path is None:
+        raise FileNotFoundError(2, f"{name} is not installed")
+    return path
+
+
+def bind(mount: Mount) -> oci.Config:
+    """Describe a bind mount. Mounts below a read-only directory become read-only too."""
+    config = oci.bind(mount.source, os.path.normpath(mount.target), writable=mount.writable)
+    if not mount.writable and _KERNEL >= (5, 12) and Path(mount.source).is_dir():
+        config["options"].append("rro")
+    return config
+
+
+def read_only(paths: Iterable[str]) -> list[oci.Config]:
+    """Describe read-only mounts of host paths at the same paths, omitting nested ones."""
+    kept: list[str] = []
+    for path in sorted(set(paths)):
+        if not path.startswith(tuple(f"{parent}/" for parent in kept)) and Path(path).exists():
+            kept.append(path)
+    return [bind(Mount(source=path, target=path)) for path in kept]
+
+
+def _agent_directories() -> list[str]:
+    """Return the directories that `sys.executable` needs to import the agent's packages."""
+    source = Path(edge_agent.__file__).parent
+    paths = [*host.program_directories([str(Path(sys.executable).parent)])]
+    paths += [path for path in sys.path[1:] if path.startswith("/") and Path(path) != source.parent]
+    paths += [str(source), str(source.with_name("intertie"))]
+    return [path for path in paths if not path.startswith("/usr/")]
+
+
+def _etc_files(user: User, rootfs: str | None) -> dict[str, str]:
+    """Return the files that give the user a name, which whoami, git and getpass need."""
+    entries = {
+        "/etc/passwd": (user.uid, f"{user.name}:x:{user.uid}:{user.gid}::{user.home}:/bin/sh\n"),
+        "/etc/group": (user.gid, f"{user.name}:x:{user.gid}:\n"),
+    }
+    files = {}
+    for path, (number, entry) in entries.items():
+        text = image.read_file(rootfs, path) if rootfs else ""
+        if not re.search(rf"^[^:\n]*:[^:\n]*:{number}:", text, re.MULTILINE):
+            files[path] = entry + text
+    if rootfs and image.resolve(rootfs, "/etc/apt/apt.conf.d").is_dir():
+        # apt checks that it has changed to its own user, which does not exist here.
+        files["/etc/apt/apt.conf.d/99intertie"] = 'APT::Sandbox::User "root";\n'
+    return files
+
+
+async def _run(request: str, stdin: bytes, on_line: Callable[[str], None] | None) -> HelperResult:
+    request_fd, stdin_fd = memory_file(request), memory_file()
+    try:
+        os.pwrite(stdin_fd, stdin, 0)
+        process = await asyncio.create_subprocess_exec(
+            *(*_LAUNCHER, "run", str(request_fd)),
+            stdin=stdin_fd,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+            pass_fds=(request_fd,),
+            env={},
+            start_new_session=True,
+        )
+    finally:
+        os.close(request_fd)
+        os.close(stdin_fd)
+    try:
+        stdout, stderr = await asyncio.gather(
+            _read(process.stdout, on_line), _read(process.stderr, on_line)
+        )
+        code = await process.wait()
+    except BaseException:
+        with suppress(ProcessLookupError):
+            process.terminate()
+        await process.wait()
+        raise
+    if code == NOT_STARTED:
+        raise OSError(5, stderr.decode(errors="replace").strip()[-1000:])
+    return HelperResult(code, stdout, stderr)
+
+
+async def _read(
+    stream: asyncio.StreamReader | None, on_line: Callable[[str], None] | None
+) -> bytes:
+    assert stream is not None, "the stream is a pipe"
+    kept, partial = bytearray(), b""
+    while data := await stream.read(1 << 16):
+        kept += data
+        del kept[:-MAX_OUTPUT_BYTES]
+        if on_line is not None:
+            *lines, partial = (partial[-(1 << 16) :] + data).split(b"\n")
+            for line in lines:
+                on_line(line.decode(errors="replace"))
+    return bytes(kept)

@@ -1,0 +1,17 @@
+"""Use containers without the supervisor. It is executed by path with `python -I -S`.
+
+    run FD                               run the request in FD as a staging helper, and wait
+    enter STATE_DIR CRUN TTY COMMAND...  run a command in a running container; TTY is 0 or 1
+
+The exit status is the command's, 128 plus its signal, or 125 if it could not be started.
+"""
+
+import os
+import sys
+
+if __name__ == "__main__":
+    sys.path.append(os.path.abspath(f"{__file__}/../../../.."))
+
+    from edge_agent.supervisor.container.standalone import main
+
+    sys.exit(main(sys.argv[1:]))

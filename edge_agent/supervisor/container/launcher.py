@@ -1,0 +1,163 @@
+"""Start a container and its command. This code runs in a short-lived child, the launcher.
+
+1. `crun run` starts the container. Its only process is an init that reaps orphans.
+2. slirp4netns connects the network namespace, and nft restricts it.
+3. `crun exec` starts the command.
+
+The launcher then exits, and its parent, a subreaper, adopts all three. The parent thus gets the
+command's true exit status, and background processes outlive the command until the init is killed.
+
+The parent also holds one end of a socket pair, the *lifeline*. When that end closes, even because
+the parent was killed, the kernel signals the init, and the whole PID namespace dies with it.
+"""
+
+import errno
+import fcntl
+import json
+import os
+import signal
+import stat
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from edge_agent.supervisor.container import rootfs
+from edge_agent.supervisor.container.spec import NAME, ContainerSpec, runtime_command
+from edge_agent.supervisor.machine import linux, programs
+
+_READY_FD: Final = 3
+
+
+class Command(NamedTuple):
+    """A program to run. `cwd` is a path inside the container."""
+
+    argv: Sequence[str]
+    env: Mapping[str, str]
+    cwd: str
+
+
+class Started(NamedTuple):
+    """The PIDs of a container's command, and of its init and network helper, in that order."""
+
+    pid: int
+    helpers: tuple[int, ...]
+
+
+class ExecError(OSError):
+    """The container works, but the command cannot be executed in it."""
+
+
+def launch(
+    spec: ContainerSpec,
+    command: Command,
+    *,
+    uid: int | None,
+    lifeline: int,
+    join: Callable[[int], None],
+) -> Started:
+    """Start a container. The command inherits this process's output streams and limits.
+
+    Args:
+        spec: The container.
+        command: What to run in it.
+        uid: The container's user on the host, or None for this process's own user.
+        lifeline: The container's end of the lifeline.
+        join: Moves a process into the run's cgroups. The setup itself is not throttled by them.
+
+    Raises:
+        ExecError: The command's program is missing or not executable.
+        OSError: The container could not be started.
+    """
+    linux.become_subreaper()
+    os.umask(0o022)
+    os.makedirs(spec.state_dir, 0o700, exist_ok=True)
+    rootfs.enter_namespace(uid)
+    rootfs.build(spec, uid or 0)
+    if uid is not None and stat.S_ISCHR(os.fstat(0).st_mode):
+        # Some versions of crun change the owner of their streams, so keep /dev/null from them.
+        os.mknod("null", stat.S_IFCHR | 0o666, os.stat(os.devnull).st_rdev)
+        os.dup2(os.open("null", os.O_RDONLY), 0)
+    init = _start_init(spec, command, lifeline)
+    helpers = (init, _connect(spec, init, lifeline)) if spec.network else (init,)
+    _check_command(command, init, "in the image" if spec.image else "on the node")
+    for pid in (*helpers, 0):
+        join(pid)
+    process = memory_file(json.dumps(process_config(spec.config, command)))
+    arguments = ("exec", "--detach", "--process", f"/proc/{os.getpid()}/fd/{process}")
+    return Started(_crun(spec, arguments, {}), helpers)
+
+
+def process_config(config: Mapping[str, dict[str, object]], command: Command) -> dict[str, object]:
+    """Return the OCI process of a command. It has the user and privileges of the init process."""
+    env = [f"{name}={value}" for name, value in command.env.items()]
+    return {**config["process"], "args": list(command.argv), "env": env, "cwd": command.cwd}
+
+
+def memory_file(text: str = "") -> int:
+    """Return a descriptor of a file that never reaches the disk, positioned at its start."""
+    fd = os.memfd_create("intertie", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    os.pwrite(fd, text.encode(), 0)
+    return fd
+
+
+def _start_init(spec: ContainerSpec, command: Command, lifeline: int) -> int:
+    """Start the container. The init keeps the command's environment for `task exec`."""
+    rootfs.write_file(f"{spec.state_dir}/config.json", json.dumps(spec.config))
+    environment = memory_file(json.dumps([command.env, command.cwd]))
+    seals = fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK
+    fcntl.fcntl(environment, fcntl.F_ADD_SEALS, seals)
+    streams = {0: lifeline, 1: environment, 2: environment}
+    init = _crun(spec, ("run", "--detach", "--bundle", spec.state_dir), streams)
+    fcntl.fcntl(lifeline, fcntl.F_SETOWN, init)
+    fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGTERM)
+    fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
+    return init
+
+
+def _crun(spec: ContainerSpec, arguments: Sequence[str], streams: Mapping[int, int]) -> int:
+    """Run a crun command that starts a process, and return that process's PID."""
+    pid_file, log = f"{spec.mount_dir}/pid", f"{spec.mount_dir}/log"
+    argv = [*runtime_command(spec.runtime, spec.state_dir), "--log-format=json", "--log", log]
+    if os.waitpid(_spawn([*argv, *arguments, "--pid-file", pid_file, NAME], streams), 0)[1]:
+        with open(log, "rb") as file:
+            last = (file.read().splitlines() or [b'{"msg": "no message"}'])[-1]
+        raise OSError(errno.EIO, f"crun {arguments[0]}: {json.loads(last, strict=False)['msg']}")
+    with open(pid_file, "rb") as file:
+        return int(file.read())
+
+
+def _connect(spec: ContainerSpec, init: int, lifeline: int) -> int:
+    """Connect the container's network and restrict it. Return the PID of slirp4netns."""
+    namespace = f"/proc/{init}/ns/net"
+    ready, ready_writer = os.pipe()
+    output = memory_file()
+    options = ("--exit-fd=0", f"--ready-fd={_READY_FD}", "--netns-type=path", namespace, "tap0")
+    streams = {0: lifeline, 1: output, 2: output, _READY_FD: ready_writer}
+    slirp = _spawn([*spec.network, *options], streams)
+    os.close(ready_writer)
+    linux.enter_namespace(namespace)
+    if os.waitpid(_spawn(spec.firewall, {1: output, 2: output}), 0)[1] or not os.read(ready, 1):
+        text = os.pread(output, 1000, 0).decode(errors="replace")
+        raise OSError(errno.EIO, f"cannot set up the network: {' '.join(text.split())}")
+    return slirp
+
+
+def _spawn(argv: Sequence[str], streams: Mapping[int, int]) -> int:
+    actions = [(os.POSIX_SPAWN_DUP2, source, target) for target, source in streams.items()]
+    defaults = (signal.SIGPIPE, signal.SIGXFSZ)  # Python ignores them, and that is inherited.
+    return os.posix_spawn(argv[0], list(argv), {}, file_actions=actions, setsigdef=defaults)
+
+
+def _check_command(command: Command, init: int, where: str) -> None:
+    """Look for the program inside the container, because crun cannot report most exec errors."""
+    host = os.open("/", os.O_PATH)
+    os.chroot(f"/proc/{init}/root")
+    try:
+        if not os.path.isdir(command.cwd):
+            raise OSError(errno.ENOENT, f"directory {command.cwd!r} does not exist {where}")
+        os.chdir(command.cwd)
+        programs.check(command.argv[0], command.env, where)
+    except OSError as error:
+        raise ExecError(error.errno, error.strerror) from None
+    finally:
+        os.fchdir(host)
+        os.chroot(".")

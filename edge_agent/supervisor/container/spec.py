@@ -1,0 +1,42 @@
+"""The description of a container. The agent builds it (`edge_agent.sandbox`)."""
+
+from typing import NamedTuple
+
+from edge_agent.supervisor.protocol import Body
+
+NAME = "sandbox"
+"""The container's ID. Each container has its own runtime state directory."""
+
+
+class ContainerSpec(NamedTuple):
+    """Everything about a container except the command, its environment and its directory."""
+
+    runtime: str
+    """Path of crun."""
+    config: Body
+    """The OCI runtime configuration. Its process is the init process. It is written to disk."""
+    state_dir: str
+    """A private directory for the bundle, the runtime's state and the image's writable layer."""
+    mount_dir: str
+    """An empty directory. The root file system is built at `rootfs` below it, in a private mount
+    namespace, so containers can share it."""
+    image: str | None
+    """The unpacked image, or None for an empty root."""
+    files: dict[str, str]
+    """Text files to add to the root, by absolute path."""
+    links: dict[str, str]
+    """Symbolic links to add to the root, by absolute path."""
+    network: list[str]
+    """The slirp4netns command without its descriptors and target, or empty."""
+    firewall: list[str]
+    """The command that installs the egress rules in the container's network namespace."""
+
+    @property
+    def writable_layer(self) -> str:
+        """The directory that receives the container's changes to its image."""
+        return f"{self.state_dir}/upper"
+
+
+def runtime_command(runtime: str, state_dir: str) -> list[str]:
+    """Return the start of a crun command line. The supervisor manages the cgroups itself."""
+    return [runtime, "--root", f"{state_dir}/runtime", "--cgroup-manager=disabled"]

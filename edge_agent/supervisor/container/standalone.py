@@ -1,0 +1,112 @@
+"""The commands of `__main__.py`: run a staging helper, and enter a running container."""
+
+import contextlib
+import errno
+import json
+import os
+import resource
+import signal
+import socket
+import sys
+from typing import Final, NoReturn
+
+from edge_agent.supervisor.container import launcher, rootfs
+from edge_agent.supervisor.container.spec import NAME, ContainerSpec, runtime_command
+from edge_agent.supervisor.machine import linux, procfs
+from edge_agent.supervisor.machine.cgroup import read_mounts
+
+NOT_STARTED: Final = 125
+_LIMITS: Final = (
+    resource.RLIMIT_CORE,
+    resource.RLIMIT_FSIZE,
+    resource.RLIMIT_NOFILE,
+    resource.RLIMIT_NPROC,
+    procfs.MARK_LIMIT,
+)
+
+
+def main(arguments: list[str]) -> int:
+    """Run a command and return the exit status."""
+    try:
+        if arguments[0] == "run":
+            return _run(int(arguments[1]))
+        _enter(arguments[1], arguments[2], arguments[4:], tty=arguments[3] == "1")
+    except OSError as error:
+        sys.stderr.write(f"{error if error.filename else error.strerror}\n")
+        return NOT_STARTED
+
+
+def _run(request_fd: int) -> int:
+    """Run a container to its end. SIGTERM kills it. No process of it outlives this function."""
+    with open(request_fd, "rb") as file:
+        request = json.load(file)
+    linux.die_with_parent(signal.SIGKILL)
+    rootfs.write_file("/proc/self/oom_score_adj", "1000")
+    for which, limit in request["limits"]:
+        hard = resource.getrlimit(which)[1]
+        bound = limit if hard == resource.RLIM_INFINITY else min(limit, hard)
+        resource.setrlimit(which, (bound, bound))
+    if request["uid"] is not None:
+        for pipe in (1, 2):
+            os.fchown(pipe, request["uid"], -1)
+    own_end, lifeline = socket.socketpair()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
+    try:
+        started = launcher.launch(
+            ContainerSpec(**request["container"]),
+            launcher.Command(*request["command"]),
+            uid=request["uid"],
+            lifeline=lifeline.fileno(),
+            join=lambda _pid: None,
+        )
+        code = os.waitstatus_to_exitcode(os.waitpid(started.pid, 0)[1])
+    finally:
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        own_end.close()
+        with contextlib.suppress(ChildProcessError):
+            while True:
+                for child in procfs.children_of_self():
+                    os.kill(child, signal.SIGKILL)
+                os.wait()
+    return code if code >= 0 else 128 - code
+
+
+def _enter(state_dir: str, runtime: str, argv: list[str], *, tty: bool) -> NoReturn:
+    """Become `crun exec`, with the cgroups, limits and environment of the container's command."""
+    try:
+        with open(f"{state_dir}/runtime/{NAME}/status", "rb") as file:
+            status = json.load(file)
+        init = status["pid"]
+        if procfs.start_ticks(init) != status["process-start-time"]:
+            raise ProcessLookupError
+        saved = os.open(f"/proc/{init}/fd/1", os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
+        env, cwd = json.loads(os.read(saved, 4 << 20))
+    except (OSError, ValueError):
+        raise OSError(errno.ESRCH, "the run's sandbox is not running") from None
+    mountinfo = procfs.read("/proc/self/mountinfo").decode(errors="replace")
+    own = read_mounts(mountinfo, procfs.cgroups_of(os.getpid()))
+    for mount in read_mounts(mountinfo, procfs.cgroups_of(init)):
+        if mount not in own and "/intertie-" in mount.own:
+            rootfs.write_file(f"{mount.path}/{mount.own}/cgroup.procs", "0")
+    for which in _LIMITS:
+        with contextlib.suppress(PermissionError, ValueError):
+            resource.setrlimit(which, _limit_of(init, which))
+    rootfs.write_file("/proc/self/oom_score_adj", "500")
+    with open(f"{state_dir}/config.json", "rb") as file:
+        config = json.load(file)
+    command = launcher.Command(argv, {"TERM": "xterm", **env} if tty else env, cwd)
+    process = {**launcher.process_config(config, command), "terminal": tty}
+    path = f"/proc/{os.getpid()}/fd/{launcher.memory_file(json.dumps(process))}"
+    os.set_inheritable(int(os.path.basename(path)), True)
+    os.umask(0o022)
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(number, signal.SIG_DFL)
+    arguments = [*runtime_command(runtime, state_dir), "exec", "--process", path, NAME]
+    os.execve(runtime, arguments, {})  # noqa: S606 - the container runtime, without a shell
+
+
+def _limit_of(pid: int, which: int) -> tuple[int, int]:
+    """Read a limit from /proc, because prlimit(2) on another user's process needs a capability."""
+    line = procfs.read(f"/proc/{pid}/limits").splitlines()[which + 1]
+    soft, hard = (int(word) if word.isdigit() else -1 for word in line[26:].split()[:2])
+    return soft, hard
