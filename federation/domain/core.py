@@ -3,6 +3,8 @@
 A task passes through these components:
 
     tasks.requests     accepts it and adds it to the task store (tasks.store)
+    tasks.dependencies keeps it waiting until its upstream tasks have succeeded
+    tasks.arrays       creates the members, if it is an array
     tasks.enqueuer     puts it into the queue of its scheduling class
     routing.offers     asks regions for offers and picks the best one
     tasks.assignment   creates a run with a grant and sends it to the region
@@ -43,9 +45,11 @@ from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
 from federation.domain.rows import LIVE, SPEC
 from federation.domain.tasks.admission import Admission
+from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.assignment import Assigner
 from federation.domain.tasks.blobs import BlobOwners, BlobUsage
 from federation.domain.tasks.deadlines import Deadlines
+from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.explain import Explainer
 from federation.domain.tasks.fence import FenceCheck
@@ -139,6 +143,8 @@ class FederationCore:
         self._resync = ResyncTracker(effects, timing, fleet, registry, tasks, self.generations)
         self._region_resync = RegionResync(effects, timing, fleet)
 
+        self.arrays = Arrays(effects, tasks, lambda task: self._enqueuer.release(task), max_open)
+        self._dependencies = Dependencies(effects, tasks)
         breaker = new_breaker(timing)
         self._deadlines = Deadlines(effects, tasks, self._resync.blocks, is_clock_confirmed)
         self._init_placement(timing, rng, breaker, spec_digest, price_version, shard_epochs)
@@ -160,7 +166,15 @@ class FederationCore:
         effects, fleet, tasks = self.effects, self.fleet, self.tasks
         queue, router = self.queue, self.router
         self._enqueuer = Enqueuer(
-            effects, rng, tasks, queue, router, self._deadlines, self._resync, breaker.try_release
+            effects,
+            rng,
+            tasks,
+            queue,
+            router,
+            self._deadlines,
+            self._resync,
+            breaker.try_release,
+            self.arrays.awaits_turn,
         )
         self._assigner = assigner = Assigner(
             effects,
@@ -228,7 +242,15 @@ class FederationCore:
             resend=self._assigner.resend,
         )
         self._federation_resync = FederationResync(
-            effects, registry, tasks, ledger, router, runs, resync, inventory.request
+            effects,
+            registry,
+            tasks,
+            ledger,
+            router,
+            runs,
+            resync,
+            inventory.request,
+            self.arrays.recover_member,
         )
         self._unreachable = UnreachableRegions(
             effects, timing, fleet, tasks, enqueuer, breaker.try_release
@@ -254,11 +276,18 @@ class FederationCore:
         registry, router = self.registry, self.router
         self.admission = Admission(effects, tasks, registry, router, self.projects, max_open)
         self.explainer = Explainer(
-            effects, fleet, registry, tasks, self.queue, router, self.projects
+            effects, fleet, registry, tasks, self.arrays, self.queue, router, self.projects
         )
         fence_check = FenceCheck(timing, fleet, self._inventory.is_missing)
         self._requests = TaskRequests(
-            effects, tasks, self.admission, fence_check, self.generations, router
+            effects,
+            tasks,
+            self.admission,
+            fence_check,
+            self.generations,
+            router,
+            self.arrays,
+            self._dependencies,
         )
         self._blob_owners = BlobOwners(effects, tasks, self.blob_usage)
         self._price_announcer = PriceAnnouncer(effects, tasks, router.prices)
@@ -270,6 +299,8 @@ class FederationCore:
         tasks.watch(self.ledger.on_task_change)
         tasks.watch(self._unreachable.on_task_change)
         tasks.watch(self.blob_usage.on_task_change)
+        tasks.watch(self.arrays.on_task_change)
+        tasks.watch(self._dependencies.on_task_change)
         # The history affects a task's scheduling class, so update it before the task is queued.
         tasks.watch(self._history_writer.on_task_change)
         tasks.watch(self._moves.on_task_change)
@@ -322,6 +353,7 @@ class FederationCore:
             self.region_states.deadline,
             self._history_writer.deadline,
             self._deadlines.deadline,
+            self.arrays.deadline,
             self.circuit_breaker.deadline,
         )
 
@@ -336,9 +368,16 @@ class FederationCore:
         if self._price_announcer.is_pending:
             self._price_announcer.announce()
         self._dispatch(event)
+        self._reconcile_pipelines()
         for task_id in self.ledger.take_woken():
             self._enqueuer.requeue(task_id)
         return effects
+
+    def _reconcile_pipelines(self) -> None:
+        """Pass on the changes of members to their arrays, and of tasks to their dependents."""
+        self.arrays.reconcile()
+        while self._dependencies.reconcile():
+            self.arrays.reconcile()
 
     def _dispatch(self, event: events.Event | Tick) -> None:  # noqa: C901 - one case per type
         # Cases are tried in order, so the most frequent events come first.
@@ -459,7 +498,7 @@ class FederationCore:
 
 
 def _load_order(row: LoadedRow) -> tuple[int, str, int]:
-    """Sort the generation first and tasks last, with the members of an array by index."""
+    """Sort the generation first and tasks last, with an array before its members."""
     if isinstance(row.value, Task):
-        return 2, row.value.group or row.key, row.value.index
+        return 2, row.value.group or row.key, row.value.index if row.value.group else -1
     return int(row.kind != GENERATION), "", 0

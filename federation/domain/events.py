@@ -18,21 +18,20 @@ from intertie.values import Value
 
 
 class CreateTask(Value, frozen=True, kw_only=True):
-    """Submit a task or an array. The reply is the first task.
+    """Submit a task or an array. The reply is the task.
 
     Attributes:
-        ids: New task IDs: one for each member of an array, otherwise exactly one.
-        spec_sha256: Identifies the shared spec of an array.
+        id: A new task ID. The ID of an array is derived from it.
         principal: Opaque ID of the submitter, for usage records.
         actor: Identity of the submitter, for the task's events.
         source: The task that `spec.resume_from` names.
+        upstream: The tasks that the spec depends on, as the server has read them.
     """
 
     correlation_id: int
     project: str
-    ids: tuple[str, ...]
+    id: str
     spec: TaskSpec
-    spec_sha256: str
     principal: str
     actor: str
     request_id: str
@@ -40,6 +39,7 @@ class CreateTask(Value, frozen=True, kw_only=True):
     fail_if_unmatched: bool = False
     relays: tuple[str, ...] = ()
     source: Task | None = None
+    upstream: tuple[Task, ...] = ()
 
 
 class TaskRequest(Value, frozen=True, kw_only=True):
@@ -63,9 +63,21 @@ class CancelTask(TaskRequest, frozen=True, kw_only=True):
 
 
 class RetryTask(TaskRequest, frozen=True, kw_only=True):
-    """Retry a task. `failed` is the stored row of a FAILED task, which is no longer in memory."""
+    """Retry a task, or the failed and held members of an array.
+
+    Final tasks are not in memory, so the server reads their rows.
+
+    Attributes:
+        failed: The task, if it is FAILED.
+        array: The array that the task is a member of.
+        members: FAILED members of the task, if it is an array.
+        upstream: The tasks in `waits_for` of a FAILED task.
+    """
 
     failed: Task | None = None
+    array: Task | None = None
+    members: tuple[Task, ...] = ()
+    upstream: tuple[Task, ...] = ()
     limits: RetryLimits = RetryLimits()
     previous_checkpoint: bool = False
 

@@ -15,3 +15,8 @@ PROJECT = "project"
 
 REQUESTS = "request"
 """The namespace of request IDs. A name in it is `project/request_id`."""
+
+
+def scope_of(project: str, group: str = "") -> str:
+    """Return the scope of task rows. The members of an array are listed apart from other tasks."""
+    return f"{project}/{group}" if group else project

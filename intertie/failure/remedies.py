@@ -20,6 +20,7 @@ _BY_CLASS: Mapping[FailureClass | None, str] = {
     FailureClass.USER: "fix the program",
     FailureClass.TIME_LIMIT: "allow more time (run.timeout, tolerance.deadline)",
     FailureClass.BUDGET: "raise the budget (budget.total)",
+    FailureClass.UPSTREAM: "retry the task that it depends on",
     FailureClass.UNKNOWN: "check the logs of the task and of the listed nodes to see what stopped "
     "it",
 }

@@ -25,6 +25,7 @@ _REGION = r"[a-z][a-z0-9-]{1,30}"
 PROJECT = re.compile(_PROJECT)
 REGION = re.compile(_REGION)
 NODE = re.compile(r"[a-z0-9][a-z0-9.-]{0,62}")
+TASK_ID = re.compile(_TASK_ID)
 REQUEST_ID = re.compile(_UUID)
 LABEL_KEY = re.compile(r"[a-z][a-z0-9_.-]{0,62}")
 DISPLAY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.-]{0,62}")

@@ -271,6 +271,7 @@ class Tolerance(Value, frozen=True, kw_only=True):
     on_disconnect: OnDisconnect = OnDisconnect.STAY
     move_after: Millis = 600_000
     max_attempts: int = 3
+    retry_on_exit_codes: tuple[int, ...] = ()
     deadline: Millis = 0
 
 
@@ -288,6 +289,13 @@ class Estimate(Value, frozen=True, kw_only=True):
     on: str = ""
 
 
+class Parameter(Value, frozen=True, kw_only=True):
+    """One dimension of an array's matrix: an environment variable and its values."""
+
+    name: str
+    values: tuple[str, ...]
+
+
 class TaskSpec(Value, frozen=True, kw_only=True):
     """Describes what to run, which resources it needs and where it may run (docs/tasks.md)."""
 
@@ -295,6 +303,10 @@ class TaskSpec(Value, frozen=True, kw_only=True):
     project: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     array: int = 0
+    indexes: str = ""
+    matrix: tuple[Parameter, ...] = ()
+    max_parallel: int = 0
+    depends_on: tuple[str, ...] = ()
     kind: Kind = Kind.GENERIC
     run: RunSpec
     resources: Resources = Resources()

@@ -14,6 +14,8 @@ Task:
 - SUCCEEDED, FAILED, CANCELLED: final. No report or timer changes them (invariant I3). The one
   exception, which the table omits, is `intertie task retry`: it resets a FAILED task to PENDING.
 
+An array has no runs and does not follow the table: its state summarizes those of its members.
+
 Run: one attempt in one region. The normal path is QUEUED -> STAGING -> STARTING -> RUNNING ->
 STOPPING -> ENDED. When the region places a run again, it returns to QUEUED with a higher sub-epoch.
 ENDED is final and has one outcome.
@@ -101,6 +103,7 @@ class FailureClass(StrEnum):
     TIME_LIMIT = "TIME_LIMIT"
     UNKNOWN = "UNKNOWN"
     BUDGET = "BUDGET"
+    UPSTREAM = "UPSTREAM"
 
 
 class WaitReason(StrEnum):
@@ -119,6 +122,8 @@ class WaitReason(StrEnum):
     NO_MATCHING_REGION = "NO_MATCHING_REGION"
     STARTING = "STARTING"
     STOPPING = "STOPPING"
+    DEPENDENCY = "DEPENDENCY"
+    ARRAY_LIMIT = "ARRAY_LIMIT"
 
 
 class OnDisconnect(StrEnum):

@@ -150,13 +150,50 @@ class Run(Value, frozen=True, kw_only=True):
         return ", ".join(filter(None, self.nodes)) or self.node
 
 
+class ArrayStatus(Value, frozen=True, kw_only=True):
+    """Progress of an array: the number of members by state.
+
+    The first `created` members exist as tasks, and so do those with an index in `skipped`, which
+    were cancelled before their turn. `pending` includes the members that are still to be created.
+    `regions` and `output_bytes` describe the outputs of the members that succeeded.
+    """
+
+    size: int
+    created: int = 0
+    skipped: tuple[int, ...] = ()
+    pending: int = 0
+    running: int = 0
+    held: int = 0
+    succeeded: int = 0
+    failed: int = 0
+    cancelled: int = 0
+    regions: tuple[str, ...] = ()
+    output_bytes: int = 0
+
+    @property
+    def uncreated(self) -> int:
+        """The number of members that do not exist as tasks."""
+        return self.size - self.created - len(self.skipped)
+
+
+class Producer(Value, frozen=True, kw_only=True):
+    """An upstream task (by ID) that has succeeded, and the place and size (bytes) of its outputs."""
+
+    task: str
+    regions: tuple[str, ...] = ()
+    size: int = 0
+
+
 class Task(Value, frozen=True, kw_only=True):
     """A task. `state` and `region` describe the last entry of `runs`.
 
-    `epoch` is the latest epoch issued. `group` and `index` locate the task in an array. The tasks
-    of an array share one stored spec and set `spec_ref` instead of `spec`. Failures up to run
-    `retried_run` are ignored because a user retried the task. `relays` lists the jurisdictions of
-    replicas that store the payload only because of `allow_relay`.
+    `epoch` is the latest epoch issued. Failures up to run `retried_run` are ignored because a user
+    retried the task. `relays` lists the jurisdictions of replicas that store the payload only
+    because of `allow_relay`.
+
+    An array has `members`; a member has the array's ID in `group`, and its `index`. They share one
+    stored spec, so their rows have `spec_ref` instead of `spec`. `waits_for` has the IDs of the
+    upstream tasks that have not succeeded yet, and `producers` describes the others.
     """
 
     project: str
@@ -187,12 +224,21 @@ class Task(Value, frozen=True, kw_only=True):
     retried_run: int = 0
     relays: tuple[str, ...] = ()
     resumed_from: CheckpointOrigin | None = None
+    members: ArrayStatus | None = None
+    waits_for: tuple[str, ...] = ()
+    producers: tuple[Producer, ...] = ()
     version: int = 0
 
     @property
     def name(self) -> TaskName:
         """The full name."""
         return TaskName(self.project, self.id)
+
+    @property
+    def display_name(self) -> str:
+        """The name from the spec, with the index appended for a member of an array."""
+        name = self.spec.name if self.spec else ""
+        return f"{name}[{self.index}]" if self.group else name
 
     @property
     def is_final(self) -> bool:

@@ -15,20 +15,23 @@ from contextlib import aclosing
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
+from uuid import UUID, uuid5
 
 from intertie.api.federation.v1 import region_service_pb2, region_service_pb2_grpc
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import IntertieError, Reason, error
 from intertie.latency import Stats
+from intertie.model.arrays import member_id
 from intertie.model.condition import ServiceStatus
+from intertie.model.dependencies import upstreams_of
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import TaskName, full_name
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.ports import IdSource
-from intertie.residency import constraints_of
+from intertie.residency import Policy, constraints_of
 from intertie.residency.payload import without_payload
 from intertie.sdk.calls.batches import BatchSubmitter
 from intertie.sdk.calls.checkpoints import Checkpoint, read_blob, read_checkpoint
@@ -38,10 +41,12 @@ from intertie.sdk.calls.latency import measure, needs_measuring, with_measuremen
 from intertie.sdk.calls.log_follow import follow
 from intertie.sdk.calls.log_gaps import mark_gaps
 from intertie.sdk.calls.log_read import STREAMS, read_log
+from intertie.sdk.calls.names import find_task
 from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
+from intertie.sdk.calls.pipelines import PIPELINE_LABEL, link, standalone, with_ids
 from intertie.sdk.calls.status import get_status
-from intertie.sdk.calls.upload import OnProgress, Uploader
+from intertie.sdk.calls.upload import OnProgress, Progress, Uploader
 from intertie.sdk.calls.watch import OnTask, wait_all, watch
 from intertie.sdk.connection import Endpoint, OnRetry, Timeouts
 from intertie.sdk.contexts import Context, load_contexts
@@ -55,6 +60,7 @@ from intertie.sdk.resources import (
     TaskOutput,
 )
 from intertie.sdk.resources import WatchBatch as WatchBatch
+from intertie.values import changed
 from intertie.wire.canonical import encode_spec
 from intertie.wire.tasks import (
     RETRY_LIMITS,
@@ -199,6 +205,67 @@ class Client(ServiceClient):
             return spec
         return with_measurements(spec, await self.measure_rtts())
 
+    async def _resolve(self, spec: TaskSpec) -> TaskSpec:
+        """Fill in what needs the network: upstream tasks and measured latency."""
+        if upstreams_of(spec):
+            (spec,) = await link(self, [spec], self._get_policy, must_be_viable=False)
+        return await self.measure_latency(spec)
+
+    async def _get_policy(self) -> Policy:
+        from intertie.sdk.policy.client import current_policy  # slow to import
+
+        return await current_policy(self.connection)
+
+    async def link_pipeline(self, specs: Sequence[TaskSpec]) -> list[TaskSpec]:
+        """Check the dependencies of a pipeline or a single task. Nothing is submitted.
+
+        A name refers to another of the specs, or else to an existing task of the project.
+
+        Returns:
+            The specs with upstream tasks first, with IDs for existing tasks, and with the residency
+            that they inherit through `task:` inputs.
+
+        Raises:
+            IntertieError: INVALID_FIELD for a cycle; NOT_FOUND for an unknown upstream task;
+                WRONG_STATE if it has failed or was cancelled; RESIDENCY_VIOLATION.
+        """
+        return await link(self, specs, self._get_policy, must_be_viable=True)
+
+    async def create_pipeline(
+        self,
+        specs: Sequence[TaskSpec],
+        *,
+        base: Path | None = None,
+        request_id: str = "",
+        fail_if_unmatched: bool = False,
+        on_progress: OnProgress | None = None,
+        on_task: OnTask | None = None,
+    ) -> list[Task]:
+        """Validate all tasks of a pipeline, then submit them and return them, upstream first.
+
+        The arguments and errors are those of `create_task` and `link_pipeline`. `on_task` receives
+        each task as it is created. If a call is interrupted, repeating it with the same
+        `request_id` submits only the missing tasks. All tasks get the same `pipeline` label.
+        """
+        pipeline_id = UUID(request_id or self._ids.uuid7())
+        linked = await self.link_pipeline(specs)
+        for spec in linked:
+            await self.validate_task(
+                standalone(spec), base=base, fail_if_unmatched=fail_if_unmatched
+            )
+        created: dict[str, Task] = {}
+        for spec in linked:
+            labels = {PIPELINE_LABEL: pipeline_id.hex[-8:], **spec.labels}
+            created[spec.name] = await self.create_task(
+                with_ids(changed(spec, labels=labels), created),
+                base=base,
+                request_id=str(uuid5(pipeline_id, spec.name)),
+                on_progress=on_progress,
+            )
+            if on_task is not None:
+                on_task(created[spec.name])
+        return list(created.values())
+
     async def create_task(
         self,
         spec: TaskSpec,
@@ -221,13 +288,13 @@ class Client(ServiceClient):
             on_progress: Called as the upload proceeds.
 
         Returns:
-            The new task, or the first member of an array.
+            The new task or array.
 
         Raises:
             IntertieError: INVALID_FIELD for an invalid spec; RESIDENCY_VIOLATION if the federation
                 may not store the task's payload.
         """
-        packed = pack(await self.measure_latency(spec), base or Path())
+        packed = pack(await self._resolve(spec), base or Path())
         await self.upload(packed, on_progress)
         request = pb.CreateTaskRequest(
             parent=self._parent,
@@ -245,7 +312,7 @@ class Client(ServiceClient):
         Returns:
             The spec as the federation would accept it.
         """
-        packed = pack(await self.measure_latency(spec), base or Path())
+        packed = pack(await self._resolve(spec), base or Path())
         await self._check_residency(packed.spec)
         request = pb.CreateTaskRequest(
             parent=self._parent,
@@ -306,13 +373,31 @@ class Client(ServiceClient):
         request = pb.GetTaskRequest(name=name)
         return task_from_pb(await self.connection.unary(TaskServiceStub, "GetTask", request))
 
+    async def find_task(self, text: str) -> Task:
+        """Return a task by full name, ID, display name, or a unique prefix of an ID or name.
+
+        `[INDEX]` after any of these selects a member of an array.
+
+        Raises:
+            IntertieError: NOT_FOUND if none matches; INVALID_FIELD if several do.
+        """
+        return await find_task(self, text)
+
+    def list_members(self, array: Task, *, created_only: bool = False) -> AsyncIterator[Task]:
+        """Yield the members of an array by index. `created_only` omits those that are yet to come."""
+        assert array.members is not None, "the task is not an array"
+        limit = array.members.created if created_only else None
+        return self.list_tasks(f'group = "{array.id}"', limit=limit)
+
     async def list_tasks(
         self,
         filter: str = "",  # noqa: A002 - the AIP-160 name
         *,
         limit: int | None = None,
     ) -> AsyncIterator[Task]:
-        """Yield the project's tasks, newest first. Array members are ordered by index.
+        """Yield the project's tasks, newest first. An array counts as one task.
+
+        The filter `group = "ID"` lists the members of that array instead, by index.
 
         Args:
             filter: An AIP-160 filter expression. Empty matches all tasks.
@@ -354,6 +439,9 @@ class Client(ServiceClient):
         previous_checkpoint: bool = False,
     ) -> Task:
         """Restart a FAILED or HELD task from its checkpoint, reset its attempts and return it.
+
+        For an array, this retries its failed and held members. Tasks that failed because they
+        depend on this one wait for it again.
 
         Args:
             name: Full name of the task. The task keeps this name.
@@ -412,7 +500,7 @@ class Client(ServiceClient):
         Returns:
             The chosen region, if any, and the checks for each region.
         """
-        packed = pack(await self.measure_latency(spec), base or Path())
+        packed = pack(await self._resolve(spec), base or Path())
         what_if = pb.WhatIf(
             regions_down=regions_down,
             reclaims=[WHAT_IF_RECLAIM.to_pb(reclaim) for reclaim in reclaims],
@@ -589,9 +677,18 @@ class Client(ServiceClient):
         return follow(self.connection, TaskName.parse(name), streams)
 
     async def list_outputs(self, name: str) -> AsyncIterator[TaskOutput]:
-        """Yield the declared outputs of a task, of all its runs and ranks, sorted by path."""
-        for output in await list_outputs(self.connection, await self.get_task(name)):
-            yield output
+        """Yield the declared outputs of a task, of all its runs and ranks, sorted by path.
+
+        The outputs of an array are those of its members, each below a directory named `INDEX`.
+        """
+        task = await self.get_task(name)
+        if task.members is None:
+            for output in await list_outputs(self.connection, task):
+                yield output
+            return
+        async for member in self.list_members(task, created_only=True):
+            for output in await list_outputs(self.connection, member) if member.runs else ():
+                yield changed(output, path=f"{member.index}/{output.path}")
 
     async def download_outputs(
         self,
@@ -617,10 +714,34 @@ class Client(ServiceClient):
         """
         task = await self.get_task(name)
         if outputs is None:
-            outputs = await list_outputs(self.connection, task)
+            outputs = [output async for output in self.list_outputs(name)]
+        if task.members is not None:
+            return await self._download_members(name, directory, outputs, force, on_progress)
         return await download_outputs(
             self.connection, task, outputs, directory, on_progress, force=force
         )
+
+    async def _download_members(
+        self,
+        name: str,
+        directory: Path,
+        outputs: Sequence[TaskOutput],
+        force: bool,
+        on_progress: OnProgress | None,
+    ) -> list[Path]:
+        by_index: dict[str, list[TaskOutput]] = {}
+        for output in outputs:
+            index, _, path = output.path.partition("/")
+            by_index.setdefault(index, []).append(changed(output, path=path))
+        paths: list[Path] = []
+        done, total = 0, sum(output.size for output in outputs)
+        for index, own in by_index.items():
+            member = member_id(name, int(index))
+            paths += await self.download_outputs(member, directory / index, own, force=force)
+            done += sum(output.size for output in own)
+            if on_progress is not None:
+                on_progress(Progress(done, total))
+        return paths
 
     async def download_output(
         self,

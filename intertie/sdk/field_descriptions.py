@@ -10,7 +10,21 @@ FIELDS: Mapping[str, str] = {
     "TaskSpec.name": "Display name. Does not have to be unique.",
     "TaskSpec.project": "Project that owns the task. Defaults to the project in your certificate.",
     "TaskSpec.labels": "Key-value pairs for filtering tasks.",
-    "TaskSpec.array": "Number of copies to run. Each gets an INTERTIE_ARRAY_INDEX (0, 1, ...).",
+    "TaskSpec.array": (
+        "Run an array of this many members. Each gets an INTERTIE_ARRAY_INDEX (0, 1, ...). Ranges "
+        "such as 0-99:2,200%4 are short for indexes and max_parallel."
+    ),
+    "TaskSpec.indexes": (
+        "Run an array with these indexes, such as 0-99:2,200. With matrix, selects combinations."
+    ),
+    "TaskSpec.matrix": (
+        "Run an array with one member per combination, such as {LR: [0.1, 0.01], SEED: [1, 2]}. "
+        "The values become environment variables, and replace ${NAME} in the command."
+    ),
+    "TaskSpec.max_parallel": "Maximum number of members that run at once. 0 means no limit.",
+    "TaskSpec.depends_on": "Names or IDs of the tasks or arrays that must succeed first.",
+    "Parameter.name": "Name of the environment variable.",
+    "Parameter.values": "Its values.",
     "TaskSpec.kind": "Kind of workload. Only affects defaults.",
     "TaskSpec.run": "The program to run and its files.",
     "TaskSpec.resources": "Resources requested on each node.",
@@ -170,6 +184,7 @@ FIELDS: Mapping[str, str] = {
     ),
     "Tolerance.move_after": "How long the node may be unreachable before the task moves.",
     "Tolerance.max_attempts": "Maximum number of attempts, including the first.",
+    "Tolerance.retry_on_exit_codes": "Exit codes after which to retry, up to max_attempts.",
     "Tolerance.deadline": (
         "Time limit from submission. Regions that are not expected to finish in time are excluded. "
         "At the deadline, the task ends as FAILED (TIME_LIMIT)."

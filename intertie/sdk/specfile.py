@@ -25,7 +25,7 @@ from intertie.model.spec import Accelerators, Budget, Bytes, Millis, TaskSpec, U
 from intertie.model.units import parse_bytes, parse_milli, parse_millis
 from intertie.model.validate import validate
 from intertie.model.validate.violations import Violations
-from intertie.sdk.strictyaml import MAX_BYTES, Node, Scalar, from_python, parse
+from intertie.sdk.strictyaml import MAX_BYTES, Node, Scalar, from_python, parse, parse_documents
 from intertie.values import fields, is_value
 
 RESERVED = frozenset({"run.network", "data.credentials", "model_weights.credentials"})
@@ -46,6 +46,7 @@ _RETRY_LIMITS: Mapping[str, object] = {
 }
 T = TypeVar("T")
 
+_RANGES = re.compile(r"([0-9]+[-,][^%]*)(?:%([0-9]{1,9}))?")
 _INVALID = object()
 """Placeholder for a value whose error has been recorded."""
 
@@ -91,11 +92,41 @@ def parse_spec(
     data: bytes, source: str = "task.yaml", changes: Mapping[str, str] | None = None
 ) -> TaskSpec:
     """Parse and validate YAML bytes, as `load_spec` does. `source` names the file in errors."""
-    root = parse(data, source)
-    for path, text in (changes or {}).items():
+    return _spec(_with_changes(parse(data, source), changes or {}), source)
+
+
+def load_pipeline(path: Path | str, changes: Mapping[str, str] | None = None) -> list[TaskSpec]:
+    """Read a file with one task per YAML document, as `load_spec` does.
+
+    A key of `changes` applies to all tasks, or to one if it has the form `NAME:FIELD`.
+    """
+    return parse_pipeline(_read(Path(path)), str(path), changes)
+
+
+def parse_pipeline(
+    data: bytes, source: str = "pipeline.yaml", changes: Mapping[str, str] | None = None
+) -> list[TaskSpec]:
+    """Parse and validate YAML bytes, as `load_pipeline` does."""
+    specs, unused = [], dict(changes or {})
+    for root in parse_documents(data, source):
+        name = root.value.get("name") if isinstance(root.value, dict) else None
+        own = {}
+        for key, text in (changes or {}).items():
+            target, _, path = key.rpartition(":")
+            if not target or (name is not None and target == name.value):
+                own[path] = text
+                unused.pop(key, None)
+        specs.append(_spec(_with_changes(root, own), source))
+    for key in unused:
+        raise invalid(key, f"{source} has no task named {key.rpartition(':')[0]!r}")
+    return specs
+
+
+def _with_changes(root: Node, changes: Mapping[str, str]) -> Node:
+    for path, text in changes.items():
         value = parse(text.encode() or b'""', f"--set {path}")
         root = _with_override(root, path, replace(value, typed=text))
-    return _spec(root, source)
+    return root
 
 
 def parse_retry_limits(changes: Mapping[str, str]) -> RetryLimits:
@@ -134,7 +165,7 @@ def _spec(root: Node, source: str) -> TaskSpec:
     if isinstance(root.value, dict):
         _wrap_shell_command(root.value.get("run"))
         _expand_python(root.value.get("run"))
-    spec = _Converter(violations).value(TaskSpec, root, "")
+    spec = _Converter(violations).value(TaskSpec, _long_array(root), "")
     try:
         violations.raise_if_any()
         assert isinstance(spec, TaskSpec)
@@ -162,6 +193,36 @@ def _long_accelerators(node: Node) -> Node:
     amount = {"fraction" if re.fullmatch(r"0\.[0-9]+", count) else "count": Node(number, node.line)}
     names = [Node(name.strip(), node.line) for name in models.split(",") if models]
     return Node({**amount, "model": Node(names, node.line)}, node.line)
+
+
+def _long_array(root: Node) -> Node:
+    """Expand `array: RANGES[%MAX_PARALLEL]`, and `matrix` as a mapping of names to values."""
+    if not isinstance(root.value, dict):
+        return root
+    parts = dict(root.value)
+    array, matrix = parts.get("array"), parts.get("matrix")
+    if array and "indexes" not in parts and (short := _RANGES.fullmatch(_describe(array))):
+        del parts["array"]
+        parts["indexes"] = Node(short[1], array.line)
+        if short[2]:
+            parts.setdefault("max_parallel", Node(int(short[2]), array.line))
+    if "indexes" in parts:
+        parts["indexes"] = _as_text(parts["indexes"])
+    if matrix and isinstance(matrix.value, dict) and matrix.value:
+        parameters = []
+        for name, node in matrix.value.items():
+            values = list(map(_as_text, node.value if isinstance(node.value, list) else [node]))
+            parameter = {"name": Node(name, node.line), "values": Node(values, node.line)}
+            parameters.append(Node(parameter, node.line))
+        parts["matrix"] = Node(parameters, matrix.line)
+    return Node(parts, root.line)
+
+
+def _as_text(node: Node) -> Node:
+    """Turn a number or boolean into the text that the user wrote."""
+    if isinstance(node.value, Decimal):
+        return Node(f"{node.value:f}", node.line)
+    return Node(_describe(node), node.line) if isinstance(node.value, int) else node
 
 
 def _wrap_shell_command(run: Node | None) -> None:

@@ -1,6 +1,6 @@
 """Parse a strict subset of YAML 1.2 into nodes with line numbers.
 
-The subset has one document, no tags, no duplicate keys, and limits on size and depth. `NO`, `on`,
+The subset has no tags, no duplicate keys, and limits on size and depth. `NO`, `on`,
 `1:30` and dates stay strings (YAML 1.1 converts them to false, true, 90 and dates). Decimal numbers
 stay exact. An alias counts toward the limit with its expanded size. The input can never construct
 arbitrary objects.
@@ -54,6 +54,15 @@ class Node:
 
 def parse(data: bytes, source: str) -> Node:
     """Parse one document. Raise INVALID_FIELD or TOO_LARGE, naming `source` and the line."""
+    first, *others = parse_documents(data, source)
+    if others:
+        message = "found a second document; a file may contain only one"
+        raise _syntax_error(source, others[0].line, message)
+    return first
+
+
+def parse_documents(data: bytes, source: str) -> list[Node]:
+    """Parse one or more documents, as `parse` does. The limits apply to all of them together."""
     if len(data) > MAX_BYTES:
         raise error(Reason.TOO_LARGE, f"{source} has {len(data)} bytes; the limit is {MAX_BYTES}.")
     try:
@@ -63,7 +72,7 @@ def parse(data: bytes, source: str) -> Node:
         raise _syntax_error(source, line, f"byte {exc.start} is not valid UTF-8") from None
     loader = _LOADER(text)
     try:
-        return _Reader(loader, source).document()
+        return _Reader(loader, source).documents()
     except yaml.MarkedYAMLError as exc:
         mark = exc.problem_mark or exc.context_mark
         last = text.count("\n") + 1
@@ -104,20 +113,16 @@ class _Reader:
         self._anchors: dict[str, Node] = {}
         self._count = 0
 
-    def document(self) -> Node:
+    def documents(self) -> list[Node]:
         self._loader.get_event()
-        event = self._loader.get_event()
-        if isinstance(event, yaml.StreamEndEvent):
+        roots = []
+        while not isinstance(self._loader.get_event(), yaml.StreamEndEvent):
+            roots.append(self._node(self._loader.get_event(), 0))
+            self._loader.get_event()
+        if not roots:
             raise _syntax_error(self._source, 1, "the file is empty")
-        root = self._node(self._loader.get_event(), 0)
-        self._loader.get_event()
-        event = self._loader.get_event()
-        if not isinstance(event, yaml.StreamEndEvent):
-            line = event.start_mark.line + 1
-            raise _syntax_error(
-                self._source, line, "found a second document; a file may contain only one"
-            )
-        return root
+        # A separator at the end of a file starts an empty document.
+        return [root for root in roots if root.value is not None] or roots[:1]
 
     def _node(self, event: _Event, depth: int) -> Node:
         line = event.start_mark.line + 1

@@ -118,6 +118,9 @@ def _object(model: Any, definitions: dict[str, Any]) -> dict[str, Any]:  # noqa:
             {"type": "number"},
             {"type": "array", "items": {"type": "string"}},
         ]
+    if model is TaskSpec:
+        properties["array"]["type"] = properties["indexes"]["type"] = ["integer", "string"]
+        properties["matrix"]["type"] = ["object", "array"]
     if model.__name__ == "PythonSpec":
         for name, short_form in (("requirements", "string"), ("version", "number")):
             long_form = properties[name]

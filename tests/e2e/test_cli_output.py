@@ -41,16 +41,13 @@ async def test_a_task_cannot_control_the_terminal(
 
 async def test_an_array_is_listed_by_index_with_its_total(cluster: RealCluster, user: User) -> None:
     spec = user.spec("true", name="listed", array=120)
-    first = await user.create(changed(spec, resources=changed(SMALL, cpu=900_000)))
-    members = f'group = "{first.group}"'
-    names = cluster.cli("task", "list", "--all", "--filter", members, "-o", "name").stdout.split()
-    user.names[:] = names
+    await user.create(changed(spec, resources=changed(SMALL, cpu=900_000)))
+    names = cluster.cli("task", "list", "listed", "--all", "-o", "name").stdout.split()
 
-    listed = cluster.cli("task", "list", "--filter", members, "-o", "json")
+    listed = cluster.cli("task", "list", "listed", "-o", "json")
     assert [task.get("index", 0) for task in json.loads(listed.stdout)["tasks"]] == [*range(100)]
     assert "100 of 120" in listed.stderr
-    total = len([task async for task in user.client.list_tasks()])
-    assert f"100 of {total}" in cluster.cli("task", "list").stderr
+    assert cluster.cli("task", "list").stdout.count("120 members: 120 pending") == 1
     assert cluster.cli("task", "show", "listed[119]", "-o", "name").stdout.split() == names[119:]
     assert "is empty" in cluster.cli("task", "cancel", "").stderr
 

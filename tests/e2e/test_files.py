@@ -37,7 +37,7 @@ async def test_a_tree_makes_the_round_trip_without_declared_outputs(
 async def test_globs_select_the_outputs_of_a_failed_task(each_user: User, tmp_path: Path) -> None:
     script = "mkdir -p d/e; echo 9 | tee a.pt d/b.pt d/e/c.json 'x[1]'; ln -s $PWD/d/b.pt last"
     task = await each_user.submit(
-        f"{OUT}{script}; exit 1", outputs=["*.pt", "**/*.json", "x[1]", "last"], array=2
+        f"{OUT}{script}; exit 1", outputs=["*.pt", "**/*.json", "x[1]", "last"]
     )
     assert "1 path(s) that `outputs` does not select" in (await each_user.wait(task)).message
     paths = await each_user.client.download_outputs(str(task.name), tmp_path)

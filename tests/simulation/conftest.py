@@ -33,16 +33,13 @@ def submit(world: SingleRegion) -> Submit:
 
     def _submit(spec: TaskSpec) -> Task:
         n = next(created)
-        count = max(1, spec.array)
-        ids = tuple(_id(n * 1000 + i) for i in range(count))
 
         def event(correlation_id: int) -> CreateTask:
             return CreateTask(
                 correlation_id=correlation_id,
                 project="vision",
-                ids=ids,
+                id=_id(n * 1000),
                 spec=spec,
-                spec_sha256="0" * 64,
                 principal="p",
                 actor="p",
                 request_id=str(n),

@@ -75,11 +75,10 @@ def test_tasks_beyond_capacity_all_run_eventually(
 
 
 def test_an_array_runs_each_index_once(world: SingleRegion, submit: Submit) -> None:
-    first = submit(TaskSpec(run=RunSpec(command=("x",)), array=4))
+    submit(TaskSpec(run=RunSpec(command=("x",)), array=4))
     world.run(500)
     indices = [command.index for node in world.nodes.values() for command in node.runs.values()]
     assert sorted(indices) == [0, 1, 2, 3]
-    assert first.group == first.id
 
 
 def test_a_move_run_waits_for_the_lease_and_resumes_from_its_checkpoint(

@@ -14,15 +14,18 @@ from federation.domain.events import (
     Event,
     GrantRead,
     MessageReceived,
+    RetryTask,
     SessionClosed,
     SessionOpened,
 )
 from federation.domain.routing.prices import NO_PRICES, Prices
-from federation.domain.rows import DONE, GRANT, LIVE
+from federation.domain.rows import DONE, GRANT, LIVE, SPEC
 from federation.domain.tasks.blobs import blobs_of
 from federation.domain.tasks.lifecycle import needs_duplicate
 from federation.domain.timing import Timing
 from intertie.billing.prices import PriceList
+from intertie.model.arrays import array_id_of, uncreated_member
+from intertie.model.dependencies import upstreams_of
 from intertie.model.federation_session import (
     AssignAck,
     FederationHello,
@@ -44,6 +47,7 @@ from intertie.model.task import Task, TaskEvent, Wait
 from intertie.model.token import Token
 from intertie.runtime.effects import Erase, Record, Reply, Tick, Write
 from intertie.runtime.runtime import LoadedRow
+from intertie.values import changed
 from intertie.wire.canonical import spec_sha256
 from tests.support.clock import FakeClock, SeededIds
 
@@ -102,6 +106,7 @@ class CoreHarness:
     _ids: SeededIds = field(init=False)
     sessions: dict[str, int] = field(default_factory=dict)
     _answered: set[str] = field(default_factory=set)
+    _started_at: int = 0
     _count: int = 0
     _revision: int = 0
 
@@ -115,6 +120,8 @@ class CoreHarness:
         """Create a new core from the stored rows. All sessions are lost."""
         loaded = [LoadedRow(kind, key, value) for (kind, key), value in self.rows.items()]
         self.sessions.clear()
+        self._answered.clear()  # A new core numbers its requests from the start.
+        self._started_at = len(self.effects)
         self.core = FederationCore(
             [row for row in loaded if row.kind != DONE],
             self.clock.now(),
@@ -172,24 +179,23 @@ class CoreHarness:
     ) -> list[object]:
         spec = spec or make_spec()
         self._count += 1
-        ids = tuple(task_id(1, self._ids.uuid7()) for _ in range(max(1, spec.array)))
         return self.handle(
             CreateTask(
                 correlation_id=self._count,
                 project=project,
-                ids=ids,
+                id=task_id(1, self._ids.uuid7()),
                 spec=spec,
-                spec_sha256="5" * 64,
                 principal="p-1",
                 actor="ann",
                 request_id=f"request-{self._count}",
                 request_digest="d",
+                upstream=tuple(map(self.read, upstreams_of(spec))),
                 **more,
             )
         )
 
     def submit(self, spec: TaskSpec | None = None, **more: Any) -> Task:
-        """Create a task and return it. For an array, return the first member."""
+        """Create a task or an array and return it."""
         return reply(self.create(spec, **more), Task)
 
     def cancel(self, task: Task, *, etag: str = "", project: str = PROJECT) -> list[object]:
@@ -204,6 +210,28 @@ class CoreHarness:
                 request_id=f"request-{self._count}",
                 request_digest="d",
                 etag=etag,
+            )
+        )
+
+    def retry(self, task: Task, **more: Any) -> list[object]:
+        """Retry a task, with the final rows that the server would read."""
+        self._count += 1
+        task = self.read(task.id)
+        failed = (self.read(m.id) for m in self.members(task) if m.state is TaskState.FAILED)
+        return self.handle(
+            RetryTask(
+                correlation_id=self._count,
+                id=task.id,
+                project=task.project,
+                reason="fixed",
+                actor="ann",
+                request_id=f"request-{self._count}",
+                request_digest="d",
+                failed=task if task.state is TaskState.FAILED else None,
+                array=self.read(task.group) if task.group else None,
+                members=tuple(failed),
+                upstream=tuple(map(self.read, task.waits_for)),
+                **more,
             )
         )
 
@@ -270,7 +298,7 @@ class CoreHarness:
         """Answer the region's open offer requests, and return the resulting assignments."""
         self.advance(0.001)
         effects: list[object] = []
-        for to, request in messages(self.effects, OfferRequest):
+        for to, request in messages(self.effects[self._started_at :], OfferRequest):
             if to == region and request.id not in self._answered:
                 self._answered.add(request.id)
                 effects += self.offer(request, region)
@@ -342,6 +370,18 @@ class CoreHarness:
         assert isinstance(done, Task)
         return done
 
+    def read(self, id_: str) -> Task:
+        """Return a task as the server reads it: with its spec, even if it is not created yet."""
+        task = self.rows.get((LIVE, id_)) or self.rows.get((DONE, id_))
+        if not isinstance(task, Task):
+            return present(uncreated_member(self.read(array_id_of(id_)), id_))
+        return task if task.spec else changed(task, spec=self.row(SPEC, task.spec_ref, TaskSpec))
+
+    def members(self, array: Task) -> list[Task]:
+        """Return the members of an array that have been created, by index."""
+        rows = (row for row in self.rows.values() if isinstance(row, Task))
+        return sorted((self.task(t) for t in rows if t.group == array.id), key=lambda t: t.index)
+
     def row(self, kind: str, key: str, of: type[T]) -> T:
         """Return a stored row, which must have the given type."""
         value = self.rows[kind, key]
@@ -367,8 +407,17 @@ class CoreHarness:
         assert not stored & {key for kind, key in self.rows if kind == DONE}
         for task in core.tasks.live.values():
             assert not task.is_final
-            waits = task.state is TaskState.PENDING
+            is_blocked = task.members or task.waits_for or core.arrays.awaits_turn(task)
+            waits = task.state is TaskState.PENDING and not is_blocked
             assert (task.id in core.queue) == waits or needs_duplicate(task)
+            assert not any(self.read(id_).is_final for id_ in task.waits_for)
+            if task.members is not None and task.spec is not None:
+                states = Counter(member.state for member in self.members(task))
+                assert states.total() == task.members.size - task.members.uncreated
+                assert states[TaskState.SUCCEEDED] == task.members.succeeded
+                assert states[TaskState.FAILED] == task.members.failed
+                started = [m for m in core.arrays.live_members(task) if m.region]
+                assert len(started) <= (task.spec.max_parallel or task.members.size)
         held = {(region, task.id) for task in core.tasks.live.values() for region in task.regions}
         assert held == {
             (region, id_) for region, ids in core.tasks.at_region.items() for id_ in ids

@@ -18,8 +18,8 @@ async def submit(demo: Demo) -> None:
     for example in demo.examples:
         task = await demo.client.create_task(example.spec, base=example.directory)
         demo.names[example.name] = [str(task.name)]
-        if example.spec.array:
-            members = [t async for t in demo.client.list_tasks(f'group = "{task.group}"')]
+        if task.members is not None:
+            members = [t async for t in demo.client.list_members(task)]
             demo.names[example.name] = sorted(str(t.name) for t in members)
     count = sum(len(demo.names[example.name]) for example in demo.examples)
     specs = ", ".join(example.name for example in demo.examples)

@@ -26,7 +26,10 @@ from intertie.model.validate import resource_requests
 
 
 class FederationResync:
-    """Applies resync pages. `request_next` asks a region for its next page or its inventory."""
+    """Applies resync pages. `request_next` asks a region for its next page or its inventory.
+
+    `recover_member` creates the array member with a given ID, if the backup predates it.
+    """
 
     def __init__(
         self,
@@ -38,6 +41,7 @@ class FederationResync:
         runs: RunTracker,
         tracker: ResyncTracker,
         request_next: Callable[[str], None],
+        recover_member: Callable[[str], None],
     ) -> None:
         self._effects = effects
         self._registry = registry
@@ -47,6 +51,7 @@ class FederationResync:
         self._runs = runs
         self._tracker = tracker
         self._request_next = request_next
+        self._recover_member = recover_member
 
     def on_page(self, region: str, page: ResyncPage) -> None:
         """Recover the runs of a page that predate the restore, and request what comes next."""
@@ -61,6 +66,8 @@ class FederationResync:
     def _recover(self, region: str, reported: ResyncRun) -> None:
         update, epoch = reported.update, reported.update.token.epoch
         task_id = TaskName.parse(update.task).id
+        if reported.grant:
+            self._recover_member(task_id)
         task = self._tasks.live.get(task_id)
         if reported.grant:
             store_grant(self._effects, task_id, reported.grant)

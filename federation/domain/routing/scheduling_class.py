@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 from federation.domain.routing.history import History
+from intertie.model.dependencies import with_input_locations
 from intertie.model.money import Money
 from intertie.model.pool import ResourceRequest
 from intertie.model.spec import (
@@ -147,6 +148,8 @@ class SchedulingClasses:
         assert task.spec is not None, "a live task has its spec"
         ran_ms = max(run.ran_ms for run in task.runs) if task.runs else 0
         spec, origin = task.spec, task.checkpoint_origin
+        if task.producers:
+            spec = with_input_locations(spec, task)
         if origin is not None and not spec.placement.prefer:
             # Resuming in the checkpoint's region needs no transfer.
             spec = changed(spec, placement=changed(spec.placement, prefer=(origin.region,)))

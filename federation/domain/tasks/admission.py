@@ -67,9 +67,9 @@ class Admission:
             )
         return self._unmatched_error(project, spec) if must_match else None
 
-    def check_reopen(self, task: Task) -> None:
-        """Raise an `IntertieError` unless a FAILED task may become live again."""
-        if rejection := self.check(task.project, spec_of(task), 1, must_match=False):
+    def check_reopen(self, task: Task, count: int = 1) -> None:
+        """Raise an `IntertieError` unless `count` FAILED tasks like this may be live again."""
+        if rejection := self.check(task.project, spec_of(task), count, must_match=False):
             raise rejection
         if is_past_deadline(task, self._effects.now.utc_ms):
             raise invalid(

@@ -67,6 +67,8 @@ class Deadlines:
             task = self._tasks.live.get(heapq.heappop(self._timers)[1])
             if task is None or task.state is not TaskState.PENDING:
                 continue
+            if task.members is not None and not task.waits_for:
+                continue  # An array ends through its members.
             if _time_left_ms(task, now.utc_ms) > 0:  # The wall clock was set back.
                 self.track(task)
             elif self._is_blocked(task):  # A region may yet report that it finished in time.
@@ -76,13 +78,8 @@ class Deadlines:
 
     def _fail(self, task: Task) -> None:
         message = "its deadline passed while it waited"
-        after = lifecycle.transition(
-            task,
-            TaskState.FAILED,
-            self._effects.now.utc_ms,
-            failure_class=FailureClass.TIME_LIMIT,
-            message=message,
-        )
+        now_ms = self._effects.now.utc_ms
+        after = lifecycle.fail_pending(task, FailureClass.TIME_LIMIT, message, now_ms)
         self._tasks.update(task, after, "DEADLINE", message)
 
 

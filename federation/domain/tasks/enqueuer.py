@@ -1,8 +1,9 @@
 """Decide which tasks are in the routing queue, and when routing may start for each of them.
 
 A PENDING task is queued at once, after a backoff if it came back from a region, or after the resync
-if the store was restored. A task with `on_disconnect: duplicate` is also queued while its only run
-is unreachable (see `duplicates.py`).
+if the store was restored. It first waits for its upstream tasks and for its turn in its array.
+A task with `on_disconnect: duplicate` is also queued while its only run is unreachable
+(see `duplicates.py`).
 """
 
 import random
@@ -30,6 +31,7 @@ class Enqueuer:
     """Adds tasks to the queue and removes them as tasks and regions change.
 
     `may_reschedule` takes the time (boot_ns) and asks the circuit breaker for one more run.
+    `awaits_turn` returns whether a member of an array must wait for other members.
     """
 
     def __init__(
@@ -42,6 +44,7 @@ class Enqueuer:
         deadlines: Deadlines,
         resync: ResyncTracker,
         may_reschedule: Callable[[int], bool],
+        awaits_turn: Callable[[Task], bool],
     ) -> None:
         self._effects = effects
         self._rng = rng
@@ -51,6 +54,7 @@ class Enqueuer:
         self._deadlines = deadlines
         self._resync = resync
         self._may_reschedule = may_reschedule
+        self._awaits_turn = awaits_turn
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Queue a task that now needs a region, and remove one that no longer does."""
@@ -91,10 +95,15 @@ class Enqueuer:
         if self.is_duplicate_due(task) and self._may_reschedule(now.boot_ns):
             self._enqueue(task, duplicate_class(task, self._router, now))
 
+    def release(self, task: Task) -> None:
+        """Queue a pending task, unless it is an array or must wait for other tasks."""
+        if task.members is None and not task.waits_for and not self._awaits_turn(task):
+            self._enqueue(task, self._router.classes.of_task(task))
+
     def _enqueue_if_pending(self, task: Task) -> None:
         if task.state is TaskState.PENDING:
             self._deadlines.track(task)
-            self._enqueue(task, self._router.classes.of_task(task))
+            self.release(task)
 
     def _enqueue(self, task: Task, scheduling_class: SchedulingClass) -> None:
         if self._resync.blocks(task):
@@ -134,5 +143,7 @@ class Enqueuer:
 def _keeps_waiting(before: Task, after: Task) -> bool:
     """Return whether a change leaves the task's place in the queue as it is."""
     if after.state is not before.state or after.excluded != before.excluded:
+        return False
+    if before.waits_for and not after.waits_for:
         return False
     return after.state is TaskState.PENDING or lifecycle.needs_duplicate(after)

@@ -8,10 +8,13 @@ from federation.domain.routing.decisions import changed_inputs, replay_differenc
 from federation.domain.routing.remedies import remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.tasks.admission import unknown_region_warnings
+from federation.domain.tasks.arrays import Arrays
+from federation.domain.tasks.dependencies import dependency_wait
 from federation.domain.tasks.lifecycle import is_movable, spec_of
 from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.store import TaskStore
+from intertie.model.arrays import format_summary
 from intertie.model.decision import Decision
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run, Task, Wait
@@ -31,6 +34,7 @@ class Explainer:
         fleet: Fleet,
         registry: RegionRegistry,
         tasks: TaskStore,
+        arrays: Arrays,
         queue: TaskQueue,
         router: Router,
         projects: Projects,
@@ -39,14 +43,20 @@ class Explainer:
         self._fleet = fleet
         self._registry = registry
         self._tasks = tasks
+        self._arrays = arrays
         self._queue = queue
         self._router = router
         self._projects = projects
 
     def wait_of(self, task: Task, now: Now) -> Wait | None:
         """Return what a live task is waiting for, or None."""
+        if task.waits_for:
+            return dependency_wait(task, self._tasks.live)
+        if task.members is not None:
+            first = self._arrays.first_member(task) if task.state is TaskState.PENDING else None
+            return None if first is None else self.wait_of(first, now)
         if task.state is TaskState.PENDING:
-            return self._queue.wait_of(task.id)
+            return self._arrays.wait_of(task) or self._queue.wait_of(task.id)
         run = task.run
         if run is not None and (task.duplicate_run is not None or task.id in self._queue):
             return self._duplicate_wait(task, run)
@@ -196,6 +206,8 @@ def _stranded_wait(task: Task) -> Wait:
 
 def _progress(task: Task, now: Now) -> str:
     """Compare the time since the start of a running task with its estimate."""
+    if task.members is not None:
+        return format_summary(task.members)
     if task.held is not None:
         return task.held.reason
     run = task.run

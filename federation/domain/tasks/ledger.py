@@ -165,7 +165,7 @@ class Ledger:
                 self.settle(reservation, now, run_ms=None, retroactive=False)
 
     def _track(self, task: Task) -> None:
-        if spec_of(task).budget is None:
+        if spec_of(task).budget is None or task.members is not None:
             return
         account = self._account(_account_of(task))
         if task.is_final:
@@ -175,14 +175,14 @@ class Ledger:
         else:
             account.tasks.add(task.id)
 
-    def purge(self, tasks: Iterable[str], arrays: Iterable[str]) -> None:
-        """Delete the accounts of purged tasks and arrays, given by task ID and group ID."""
-        for name in (*tasks, *(f"{group}/array" for group in arrays)):
+    def purge(self, tasks: Iterable[str]) -> None:
+        """Delete the accounts of purged tasks and arrays, given by ID."""
+        for name in tasks:
             account = self._accounts.get(name)
             if account is not None and not account.tasks and not account.reserved:
                 del self._accounts[name]
                 if account.spent:
-                    self._effects.erase_with_task(name.partition("/")[0], SPENT, name)
+                    self._effects.erase_with_task(name, SPENT, name)
 
     def find(self, region: str, task: str, epoch: Epoch) -> Reservation | None:
         """Return the open reservation of a run."""
@@ -385,7 +385,7 @@ class Ledger:
 
 
 def _account_of(task: Task) -> str:
-    return f"{task.group}/array" if task.group else task.id
+    return task.group or task.id
 
 
 def _total(task: Task) -> Money | None:
@@ -411,7 +411,7 @@ def _total_shortfall(task: Task, total: Money, account: _Account) -> Shortfall:
         return Shortfall(f"{name}: {spent} is spent and other runs reserve {reserved}", final=False)
     return Shortfall(
         f"{name} is exhausted: {spent} is spent, and the rest is too little to run and stop "
-        f"gracefully. To continue: intertie task retry {task.id} "
+        f"gracefully. To continue: intertie task retry {_account_of(task)} "
         f"--set 'budget.total=AMOUNT {total.currency}'",
         final=True,
     )

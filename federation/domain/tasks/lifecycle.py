@@ -126,6 +126,7 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
         now_ms,
         epoch=run.token.epoch,
         region=run.region,
+        waits_for=(),  # It was assigned, so they had succeeded.
         runs=(*runs[1 - MAX_RUNS :], run),
         attempts=task.attempts + 1,
     )
@@ -241,6 +242,12 @@ def fail_for_budget(task: Task, message: str, now_ms: int) -> Task:
     )
 
 
+def fail_pending(task: Task, failure: FailureClass, message: str, now_ms: int) -> Task:
+    """Fail a pending task. An array stops creating members, and fails when none is live."""
+    state = TaskState.FAILED if task.members is None else task.state
+    return transition(task, state, now_ms, failure_class=failure, message=message)
+
+
 def exclude_region(task: Task, region: str) -> Task:
     """Exclude a region for this task, until a manual retry clears the exclusions."""
     return changed(task, excluded=tuple(sorted({*task.excluded, region})))
@@ -341,19 +348,25 @@ def _after_end(
     if outcome is Outcome.TIMED_OUT:
         changes["failure_class"] = FailureClass.TIME_LIMIT
         return _finish(task, TaskState.FAILED, now_ms, changes)
-    if outcome is Outcome.FAILED and failure not in RETRYABLE_FAILURES:
+    is_own_failure = outcome is Outcome.FAILED and failure not in RETRYABLE_FAILURES
+    if is_own_failure and not _asks_for_retry(task, changes.get("exit_code")):
         return _finish(task, TaskState.FAILED, now_ms, changes)
     changes["backoff"] = task.backoff + 1
     if task.duplicate_run is not None:
         return _continue_with_other_run(task, now_ms, changes)
     changes["region"] = ""
-    if outcome not in UNCOUNTED_OUTCOMES:
+    if outcome not in UNCOUNTED_OUTCOMES and not is_own_failure:
         held = holds.evaluate_hold(changed(task, **changes), failure, now_ms)
         if held is not None:
             changes |= {"held": held, "message": holds.format_hold(held), "backoff": 0}
             return transition(task, TaskState.HELD, now_ms, **changes)
     changes["exit_code"] = None
     return transition(task, TaskState.PENDING, now_ms, **changes)
+
+
+def _asks_for_retry(task: Task, exit_code: object) -> bool:
+    tolerance = spec_of(task).tolerance
+    return exit_code in tolerance.retry_on_exit_codes and task.attempts < tolerance.max_attempts
 
 
 def retry(task: Task, now_ms: int) -> Task:
@@ -371,6 +384,12 @@ def retry(task: Task, now_ms: int) -> Task:
         backoff=0,
         retried_run=task.epoch.n,
     )
+
+
+def reopen_array(array: Task, now_ms: int) -> Task:
+    """Return the next version of an array whose members are retried. It is not final."""
+    state = TaskState.PENDING if array.is_final else array.state
+    return transition(changed(array, state=state, ended_ms=0), state, now_ms)
 
 
 def clear_exclusions(task: Task, now_ms: int) -> Task:

@@ -30,7 +30,7 @@ def purge_tasks(event: PurgeTasks, tasks: TaskStore, ledger: Ledger, effects: Ef
     specs = [ref for ref in event.specs if ref not in in_use]
     for ref in specs:
         effects.emit(Erase(event.shard, SPEC, ref))
-    ledger.purge(event.tasks, (ref.partition("/")[0] for ref in specs))
+    ledger.purge(task_id for task_id in event.tasks if task_id not in tasks.live)
     effects.reply(event.correlation_id, len(event.tasks) + len(specs))
 
 

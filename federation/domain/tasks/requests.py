@@ -11,17 +11,22 @@ from federation.domain.routing.router import Router
 from federation.domain.rows import REQUESTS
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.admission import Admission
+from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.assignment import send_cancel
+from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.fence import FenceCheck
 from federation.domain.tasks.resume import resume_from
-from federation.domain.tasks.retries import apply_retry
+from federation.domain.tasks.retries import apply_retry, retry_array, retry_member
 from federation.domain.tasks.store import TaskStore
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.arrays import new_array_id
+from intertie.model.dependencies import upstreams_of
 from intertie.model.failure import Attestation
 from intertie.model.names import shard_of_id
 from intertie.model.states import TaskState
-from intertie.model.task import Task
+from intertie.model.task import ArrayStatus, Task
 from intertie.runtime.effects import Reserve
+from intertie.values import changed
 
 _STATES_WITH_RUN = frozenset({TaskState.ASSIGNED, TaskState.RUNNING, TaskState.UNKNOWN})
 
@@ -37,6 +42,8 @@ class TaskRequests:
         fence_check: FenceCheck,
         generations: Generations,
         router: Router,
+        arrays: Arrays,
+        dependencies: Dependencies,
     ) -> None:
         self._effects = effects
         self._tasks = tasks
@@ -44,58 +51,109 @@ class TaskRequests:
         self._fence_check = fence_check
         self._generations = generations
         self._router = router
+        self._arrays = arrays
+        self._dependencies = dependencies
 
     def create(self, event: CreateTask) -> None:
-        """Create a task, or all members of an array."""
-        rejection = self._admission.check(
-            event.project, event.spec, len(event.ids), must_match=event.fail_if_unmatched
-        )
-        if rejection is not None:
+        """Create a task or an array."""
+        must_match = event.fail_if_unmatched
+        try:
+            if refusal := self._admission.check(
+                event.project, event.spec, 1, must_match=must_match
+            ):
+                raise refusal
+            task = self._dependencies.link(self._new_task(event), event.upstream)
+        except IntertieError as rejection:
             self._effects.fail(event.correlation_id, rejection)
             return
-        assert len(event.ids) == max(1, event.spec.array), "each task needs exactly one ID"
-        tasks = [self._new_task(event, index, id_) for index, id_ in enumerate(event.ids)]
         if event.source is not None:
-            tasks = resume_from(tasks, event.source, self._router, self._effects.now)
-        self._tasks.add(tasks, event.actor)
-        self._reserve_request_id(event, tasks[0])
-        self._effects.reply(event.correlation_id, tasks[0])
+            task = resume_from(task, event.source, self._router, self._effects.now)
+        if task.members is not None:
+            task = self._tasks.share_spec(task)
+        self._tasks.add(task, event.actor)
+        self._reserve_request_id(event, task)
+        self._effects.reply(event.correlation_id, self._dependencies.check(task, event.upstream))
 
     def cancel(self, event: CancelTask) -> None:
         """Cancel a task. If it has a run, it stays CANCELLING until the region reports the end."""
+        try:
+            self._arrays.create_early(event.project, event.id)
+        except IntertieError as rejection:
+            self._effects.fail(event.correlation_id, rejection)
+            return
         task = self._find_or_fail(event)
         if task is None:
             return
         self._reserve_request_id(event, task)
-        if task.state is TaskState.CANCELLING:
-            self._effects.reply(event.correlation_id, task)
+        if task.members is None:
+            self._effects.reply(event.correlation_id, self._cancel(task, event))
             return
+        for member in self._arrays.live_members(task):
+            self._cancel(member, event)
+        after = self._arrays.cancel(task, event.reason, event.actor)
+        self._effects.reply(event.correlation_id, after)
+
+    def _cancel(self, task: Task, event: CancelTask) -> Task:
+        if task.state is TaskState.CANCELLING:
+            return task
         state = TaskState.CANCELLING if task.state in _STATES_WITH_RUN else TaskState.CANCELLED
         now_ms = self._effects.now.utc_ms
         after = lifecycle.transition(task, state, now_ms, cancel_reason=event.reason)
         self._tasks.update(task, after, "CANCEL", event.reason, actor=event.actor)
         for region in task.regions:
             send_cancel(self._effects, after, region)
-        self._effects.reply(event.correlation_id, after)
+        return after
 
     def retry(self, event: RetryTask) -> None:
-        """Queue a failed, held or excluded task again."""
+        """Queue a failed, held or excluded task again, or such members of an array."""
         task = self._find_or_fail(event, event.failed)
         if task is None:
             return
         try:
-            after = apply_retry(task, event, self._effects.now.utc_ms)
-            if task.is_final:
-                self._admission.check_reopen(after)
+            after = (
+                self._retry(task, event) if task.members is None else self._retry_array(task, event)
+            )
         except IntertieError as rejection:
             self._effects.fail(event.correlation_id, rejection)
             return
         self._reserve_request_id(event, task)
-        if task.is_final:
-            self._tasks.reopen(task, after, event.reason, actor=event.actor)
-        else:
-            self._tasks.update(task, after, "RETRY", event.reason, actor=event.actor)
         self._effects.reply(event.correlation_id, after)
+
+    def _retry(self, task: Task, event: RetryTask) -> Task:
+        after = apply_retry(task, event, self._effects.now.utc_ms)
+        if task.is_final:
+            self._admission.check_reopen(after)
+            after = self._dependencies.link(after, event.upstream, must_not_fail=True)
+            if task.group:
+                self._arrays.reopen_for(task, event.array, event.actor)
+        self._store_retry(task, after, event)
+        return after
+
+    def _retry_array(self, array: Task, event: RetryTask) -> Task:
+        """Check everything first, so that a rejected request changes nothing."""
+        now_ms = self._effects.now.utc_ms
+        members = [member for member in event.members if member.id not in self._tasks.live]
+        held = [m for m in self._arrays.live_members(array) if m.state is TaskState.HELD]
+        after = retry_array(array, event, now_ms, has_members=bool(members or held))
+        self._admission.check_reopen(after, len(members))
+        if array.is_final:
+            after = self._dependencies.link(after, event.upstream, must_not_fail=True)
+        retried = [(m, retry_member(m, after, event, now_ms)) for m in (*members, *held)]
+        if after.spec != array.spec:
+            after = self._tasks.share_spec(after)
+        self._store_retry(array, after, event)
+        for member, pending in retried:
+            ref = after.spec_ref if pending.spec is after.spec else ""
+            self._store_retry(member, changed(pending, spec_ref=ref), event)
+        return self._arrays.refresh(after)
+
+    def _store_retry(self, task: Task, after: Task, event: RetryTask) -> None:
+        if not task.is_final:
+            self._tasks.update(task, after, "RETRY", event.reason, actor=event.actor)
+            return
+        self._tasks.reopen(task, after, event.reason, actor=event.actor)
+        if task.group:
+            self._arrays.on_member_reopened(task)
 
     def fence(self, event: FenceRun) -> None:
         """Mark the primary run as lost on an administrator's attestation, which the run keeps."""
@@ -134,16 +192,15 @@ class TaskRequests:
         shard = shard_of_id(task.id)
         self._effects.emit(Reserve(shard, REQUESTS, name, event.request_digest, str(task.name)))
 
-    def _new_task(self, event: CreateTask, index: int, id_: str) -> Task:
-        is_array, now_ms = event.spec.array > 0, self._effects.now.utc_ms
+    def _new_task(self, event: CreateTask) -> Task:
+        size, now_ms = event.spec.array, self._effects.now.utc_ms
         return Task(
             epoch=self._generations.first_epoch,
             project=event.project,
-            id=id_,
+            id=new_array_id(event.id) if size else event.id,
             spec=event.spec,
-            spec_ref=f"{event.ids[0]}/{event.spec_sha256}" if is_array else "",
-            group=event.ids[0] if is_array else "",
-            index=index,
+            members=ArrayStatus(size=size, pending=size) if size else None,
+            waits_for=upstreams_of(event.spec),
             principal=event.principal,
             relays=event.relays,
             request_id=event.request_id,

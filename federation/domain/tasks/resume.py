@@ -1,7 +1,5 @@
 """Start a task from the checkpoint of another task (`resume_from`)."""
 
-from collections.abc import Sequence
-
 from federation.domain.routing.router import Router
 from intertie.errors import Reason, error
 from intertie.model.inputs import FEDERATION
@@ -36,13 +34,11 @@ def _classes(constraints: Constraints) -> set[str]:
     return {constraints.data_class, *(item.data_class for item in constraints.sources)} - {""}
 
 
-def resume_from(tasks: Sequence[Task], source: Task, router: Router, now: Now) -> list[Task]:
-    """Give new tasks of one spec the source's checkpoint, and exclude regions it may not enter."""
+def resume_from(task: Task, source: Task, router: Router, now: Now) -> Task:
+    """Give a new task the source's checkpoint, and exclude the regions that it may not enter."""
     assert source.checkpoint is not None, "the server refuses a source without a checkpoint"
     checkpoint = changed(source.checkpoint, token=Token(FIRST_EPOCH, 0))
-    tasks = [
-        changed(t, checkpoint=checkpoint, resumed_from=source.checkpoint_origin) for t in tasks
-    ]
+    task = changed(task, checkpoint=checkpoint, resumed_from=source.checkpoint_origin)
     regions = router.places.keys() - {FEDERATION}
-    forbidden = sorted(r for r in regions if not router.checkpoint_for(tasks[0], r, now))
-    return [changed(task, excluded=tuple(forbidden)) for task in tasks]
+    forbidden = sorted(r for r in regions if not router.checkpoint_for(task, r, now))
+    return changed(task, excluded=tuple(forbidden))

@@ -34,6 +34,33 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
     return _roll_back_checkpoint(after) if event.previous_checkpoint else after
 
 
+def retry_array(array: Task, event: RetryTask, now_ms: int, *, has_members: bool) -> Task:
+    """Return an array with the request's new limits, and allow it to create members again.
+
+    Raises:
+        IntertieError: There is nothing to retry, or the request is invalid.
+    """
+    if event.previous_checkpoint:
+        raise invalid("previous_checkpoint", "applies to one task", remedy="Retry NAME[INDEX].")
+    if array.state is TaskState.CANCELLING or not (has_members or array.failure_class):
+        raise error(
+            Reason.WRONG_STATE,
+            f"{array.name} is {array.state.value} and has no failed or held member to retry.",
+            remedy=f"List its members: intertie task list {array.id}",
+            metadata={"resource": str(array.name), "state": array.state.value},
+        )
+    spec = event.limits.applied_to(lifecycle.spec_of(array))
+    validate(spec)
+    return changed(lifecycle.reopen_array(array, now_ms), spec=spec, failure_class=None, message="")
+
+
+def retry_member(member: Task, array: Task, event: RetryTask, now_ms: int) -> Task:
+    """Return a member as PENDING with the spec of its retried array, unless it has its own."""
+    if member.spec_ref:
+        return changed(lifecycle.retry(member, now_ms), spec=array.spec)
+    return apply_retry(member, event, now_ms)
+
+
 def _roll_back_checkpoint(task: Task) -> Task:
     if task.checkpoint is None or (previous := task.checkpoint.previous) is None:
         raise invalid(

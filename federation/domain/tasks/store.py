@@ -4,10 +4,10 @@ A task leaves memory in the commit that makes it final. So a task that is not he
 never existed, and a region that still reports a run of it may close that run.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.rows import DONE, LIVE, SPEC
+from federation.domain.rows import DONE, LIVE, SPEC, scope_of
 from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.states import RunState
 from intertie.model.task import Task, TaskEvent
@@ -54,15 +54,18 @@ class TaskStore:
         for watcher in self._watchers:
             watcher(None, task)
 
-    def add(self, tasks: Sequence[Task], actor: str) -> None:
-        """Store a new task, or all members of a new array."""
-        first, effects = tasks[0], self._effects
-        if first.spec_ref:
-            effects.write_with_task(first.id, SPEC, first.spec_ref, first.spec, first.project)
-        for task in tasks:
-            self.load(task)
-            self._write(task)
-            self.record_event(None, task, "SUBMITTED", actor=actor)
+    def add(self, task: Task, actor: str | None = None) -> None:
+        """Store a new task."""
+        effects = self._effects
+        self.load(task)
+        self._write(task)
+        self.record_event(None, task, "SUBMITTED", actor=actor)
+
+    def share_spec(self, array: Task) -> Task:
+        """Store the spec of a new or changed array, and return the array with a reference to it."""
+        ref = f"{array.id}/{array.version}"
+        self._effects.write_with_task(array.id, SPEC, ref, array.spec, array.project)
+        return changed(array, spec_ref=ref)
 
     def update(
         self, before: Task, after: Task, reason: str, message: str = "", *, actor: str | None = None
@@ -136,11 +139,12 @@ class TaskStore:
     def _write(self, task: Task) -> None:
         effects, order = self._effects, order_of_id(task.id)
         stored = changed(task, spec=None) if task.spec_ref else task  # An array shares its spec.
+        scope = scope_of(task.project, task.group)
         if task.is_final:
             effects.erase_with_task(task.id, LIVE, task.id)
-            effects.write_with_task(task.id, DONE, task.id, stored, task.project, order)
+            effects.write_with_task(task.id, DONE, task.id, stored, scope, order)
         else:
-            effects.write_with_task(task.id, LIVE, task.id, stored, task.project, order)
+            effects.write_with_task(task.id, LIVE, task.id, stored, scope, order)
 
 
 def _progress(task: Task) -> tuple[object, ...]:

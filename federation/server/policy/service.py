@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from federation.domain.regions.registry import RegionRecord
-from federation.domain.rows import LIVE, REGION
+from federation.domain.rows import LIVE, REGION, SPEC
 from federation.server.policy.store import PolicyStore, Version
 from intertie.api.federation.v1 import policy_service_pb2 as pb
 from intertie.api.federation.v1 import policy_service_pb2_grpc as pb_grpc
@@ -16,6 +16,7 @@ from intertie.residency import Policy, constraints_of, day_of, decide
 from intertie.residency.parser import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
+from intertie.values import changed
 from intertie.wire.scalars import fill_timestamp
 from intertie.wire.tokens import Tokens
 
@@ -87,7 +88,12 @@ class PolicyServicer(pb_grpc.PolicyServiceServicer):
         self, request: pb.RehearsePolicyRequest, context: Context
     ) -> pb.RehearsePolicyResponse:
         policy, limit = decode_policy(request.body), _size("limit", request.limit)
-        tasks = [t for t in self._commit_loop.runtime.view.values(LIVE) if isinstance(t, Task)]
+        view = self._commit_loop.runtime.view
+        tasks = [
+            task if task.spec else changed(task, spec=view.get(SPEC, task.spec_ref))
+            for task in view.values(LIVE)
+            if isinstance(task, Task)
+        ]
         response = pb.RehearsePolicyResponse(tasks=len(tasks))
         for task in tasks:
             for change in self._changes(task, policy):

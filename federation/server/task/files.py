@@ -99,6 +99,8 @@ class FileReader:
         """Return the requested run. With `follow`, wait for the task's first run."""
         task = await self._tasks.get(name)
         while request.follow and not request.run and task.run is None and not task.is_final:
+            if task.members is not None:
+                break
             await self._event_feed.wait(FOLLOW_WAIT_MS / 1000)
             task = await self._tasks.get(name)
         return run_of(task, request.run)

@@ -4,13 +4,15 @@ A page token holds the position and is bound to the other request arguments. Eac
 limited number of tasks, so a selective filter returns short pages instead of slow ones.
 """
 
+from bisect import bisect_right
 from collections.abc import Sequence
 
-from federation.domain.rows import DONE, LIVE
+from federation.domain.rows import DONE, LIVE, scope_of
 from federation.server.task.filters import Filter, parse_filter
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import CallerError, Reason, error, invalid
+from intertie.model.arrays import index_of, indexes_of, new_member
 from intertie.model.names import RunName, TaskName, order_of_id
 from intertie.model.tags import suggestion
 from intertie.model.task import Run, StoredFile, Task, TaskEvent
@@ -37,18 +39,19 @@ class TaskLister:
         self._tokens = tokens
 
     async def tasks(self, request: pb.ListTasksRequest) -> pb.ListTasksResponse:
-        """List matching tasks, newest first."""
+        """List matching tasks, newest first, or the members of the array that `group` names."""
         project = parse_project(request.parent)
         filter_ = parse_filter(request.filter)
         self._check_names(project, filter_)
+        array = await self._array(project, filter_)
         size = page_size(request.page_size, 50)
         bound = (project, request.filter)
         before = self._tokens.open_page("tasks", bound, request.page_token)
         if request.count_only:
-            count, before = await self._count(project, filter_, before)
+            count, before = await self._count(project, array, filter_, before)
             token = self._tokens.seal_page("tasks", bound, before)
             return pb.ListTasksResponse(count=count, next_page_token=token)
-        events, before = await self._matching(project, filter_, size, before)
+        events, before = await self._matching(project, array, filter_, size, before)
         tasks = take_batch(task_to_pb(self._tasks.with_wait_reason(task)) for task in events)
         if len(tasks) < len(events):
             before = order_of_id(events[len(tasks) - 1].id)
@@ -74,22 +77,52 @@ class TaskLister:
                         "filter", f"{value[:60]!r} is not a group", remedy=remedy
                     ) from None
 
-    async def _count(self, project: str, filter_: Filter, before: str) -> tuple[int, str]:
+    async def _array(self, project: str, filter_: Filter) -> Task | None:
+        """Return the array whose members the filter selects. Raises NOT_FOUND."""
+        for comparison in filter_.comparisons:
+            if comparison.field == "group" and comparison.value and not comparison.negated:
+                return await self._tasks.get(TaskName(project, comparison.value))
+        return None
+
+    async def _count(
+        self, project: str, array: Task | None, filter_: Filter, before: str
+    ) -> tuple[int, str]:
         """Return the number of matches in one page, and the position of the next page."""
-        if not filter_.comparisons and not before:
-            return await self._store.count_rows((LIVE, DONE), project), ""
-        events, before = await self._matching(project, filter_, MAX_PAGE, before)
-        return len(events), before
+        status = array.members if array is not None else None
+        if len(filter_.comparisons) == (array is not None) and not before:
+            count = await self._store.count_rows(
+                (LIVE, DONE), scope_of(project, array.id if array else "")
+            )
+            return count + (status.uncreated if status else 0), ""
+        events, before = await self._matching(
+            project, array, filter_, MAX_PAGE, before, stored=True
+        )
+        # The members that do not exist yet are alike, so the last page counts them all.
+        is_counted = status and array and not before and filter_.matches(new_member(array, 0))
+        return len(events) + (status.uncreated if status and is_counted else 0), before
 
     async def _matching(
-        self, project: str, filter_: Filter, size: int, before: str
+        self,
+        project: str,
+        array: Task | None,
+        filter_: Filter,
+        size: int,
+        before: str,
+        *,
+        stored: bool = False,
     ) -> tuple[Sequence[Task], str]:
-        """Return up to `size` tasks and the position of the next page, empty at the end."""
+        """Return up to `size` tasks and the position of the next page, empty at the end.
+
+        Members that have not been created are included, unless `stored` is set.
+        """
         events: list[Task] = []
-        scanned = 0
+        scanned, scope = 0, scope_of(project, array.id if array else "")
         while scanned < MAX_SCANNED:
             limit = _SCAN_PAGE if filter_.comparisons else size - len(events) + 1
-            page = await self._tasks.page(project, before, limit)
+            page = await self._tasks.page(scope, before, limit)
+            if array is not None and not stored and filter_.matches(new_member(array, 0)):
+                merged = _uncreated_members(array, before, limit) | dict(page)
+                page = [(order, merged[order]) for order in sorted(merged, reverse=True)[:limit]]
             for order, task in page:
                 if len(events) == size:
                     return events, before
@@ -165,6 +198,16 @@ class TaskLister:
         )
 
 
+def _uncreated_members(array: Task, before: str, limit: int) -> dict[str, Task]:
+    """Return the next members after the array's cursor and the page position, by sort key."""
+    if array.members is None or array.spec is None:
+        return {}
+    indexes = indexes_of(array.spec)
+    start = max(array.members.created, bisect_right(indexes, index_of(before)) if before else 0)
+    members = (new_member(array, indexes[i]) for i in range(start, len(indexes))[:limit])
+    return {order_of_id(member.id): member for member in members}
+
+
 def outputs_of(task: Task) -> Sequence[tuple[StoredFile, Run]]:
     """Return the latest output for each path and rank, with its run, sorted by path."""
     newest = {_position(file): (file, run) for run in task.runs for file in run.outputs}
@@ -178,6 +221,9 @@ def _position(file: StoredFile) -> str:
 def run_of(task: Task, n: int) -> Run:
     """Return run `n` of a task, or the latest run if `n` is 0. Raises NOT_FOUND."""
     run = task.run if n == 0 else next((run for run in task.runs if run.n == n), None)
+    if task.members is not None:
+        remedy = f"Name one member, such as {task.display_name or task.id}[0]."
+        raise error(Reason.NOT_FOUND, f"{task.name} is an array, which has no runs.", remedy=remedy)
     if run is None:
         missing = f"run {n}" if n else "run" if task.is_final else "run yet"
         raise error(

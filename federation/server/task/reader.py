@@ -1,14 +1,16 @@
 """Read tasks: live ones from the committed in-memory view, finished ones from the store."""
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 
 from federation.domain.core import FederationCore
 from federation.domain.routing.decisions import DECISION
 from federation.domain.rows import DONE, LIVE, SPEC
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.arrays import array_id_of, uncreated_member
 from intertie.model.decision import Decision
 from intertie.model.names import PROJECT, TaskName, shard_of_id
 from intertie.model.spec import TaskSpec
+from intertie.model.states import TaskState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
@@ -18,6 +20,8 @@ from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import commit_unconfirmed_error
 from intertie.store.codec import decoder
 from intertie.values import changed
+
+_SCAN_PAGE = 500
 
 decode_task = decoder(Task)
 decode_spec = decoder(TaskSpec)
@@ -42,14 +46,32 @@ class TaskReader:
 
     async def get(self, name: TaskName) -> Task:
         """Return the committed state of a task. Raises NOT_FOUND."""
-        task = self._live(name.id)
-        if task is None and name.shard in self._commit_loop.heads:
-            body = await self._commit_loop.store.get(name.shard, DONE, name.id)
-            # The task may have ended, or been retried, between the two reads.
-            task = self._with_spec(decode_task(body)) if body is not None else self._live(name.id)
+        task = await self._stored(name.id)
+        if task is None and (array := await self._stored(array_id_of(name.id))) is not None:
+            # The member may have been created between the reads.
+            task = uncreated_member(array, name.id) or await self._stored(name.id)
         if task is None or task.project != name.project:
             raise not_found(name)
         return task
+
+    async def _stored(self, id_: str) -> Task | None:
+        task, shard = self._live(id_), shard_of_id(id_)
+        if task is None and shard in self._commit_loop.heads:
+            body = await self._commit_loop.store.get(shard, DONE, id_)
+            # The task may have ended, or been retried, between the two reads.
+            task = self._with_spec(decode_task(body)) if body is not None else self._live(id_)
+        return task
+
+    async def failed(self, scope: str, after: str = "") -> AsyncIterator[Task]:
+        """Yield the FAILED tasks of a scope (see `scope_of`) above a sort key, oldest first."""
+        store = self._commit_loop.store
+        while rows := await store.list_rows(DONE, scope, after=after, limit=_SCAN_PAGE):
+            after = rows[-1].ord
+            for row in rows:
+                # The search is much faster than decoding every row.
+                task = decode_task(row.body) if b"FAILED" in row.body else None
+                if task is not None and task.state is TaskState.FAILED:
+                    yield self._with_spec(task)
 
     async def get_for(self, name: TaskName, caller: Identity, consumer: str = "") -> Task:
         """Return a task whose data the caller wants to read. Raises NOT_FOUND.
@@ -100,12 +122,12 @@ class TaskReader:
             return task
         return changed(task, wait=core.explainer.wait_of(task, self._clock.now()))
 
-    async def page(self, project: str, before: str, limit: int) -> Sequence[tuple[str, Task]]:
-        """Return a page of live and finished tasks with their sort keys, newest first."""
+    async def page(self, scope: str, before: str, limit: int) -> Sequence[tuple[str, Task]]:
+        """Return a page of a scope's live and finished tasks with their sort keys, newest first."""
         store = self._commit_loop.store
         found: dict[str, Row] = {}
         for kind in (LIVE, DONE):  # In this order, a task that ends meanwhile is not missed.
-            rows = await store.list_rows(kind, project, before=before, limit=limit, descending=True)
+            rows = await store.list_rows(kind, scope, before=before, limit=limit, descending=True)
             found.update((row.ord, row) for row in rows)
         newest = sorted(found.values(), key=lambda row: row.ord, reverse=True)[:limit]
         return [(row.ord, self._read(row)) for row in newest]

@@ -7,24 +7,28 @@ import asyncio
 from weakref import WeakValueDictionary
 
 from federation.domain.events import FenceRun, RetryTask
-from federation.domain.rows import REQUESTS
+from federation.domain.rows import REQUESTS, scope_of
 from federation.domain.tasks.blobs import digests_of
+from federation.domain.tasks.purge import created_ms_of
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reader import TaskReader
 from federation.server.task.submit import MAX_REASON, Uploads
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.names import TaskName
-from intertie.model.states import TaskState
+from intertie.errors import CallerError, IntertieError, Reason, error, invalid
+from intertie.model.arrays import array_id_of
+from intertie.model.names import TaskName, order_at_ms
+from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
 from intertie.runtime.commit_loop import CommitLoop, EventFactory
 from intertie.runtime.effects import Replayed
 from intertie.transport.layers.authorization import denied
+from intertie.values import changed
 from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.tasks import RETRY_LIMITS
 
+_MEMBERS_PER_COMMIT = 500
 MIN_ATTESTATION = 8
 """Minimum length of an attestation, which must explain how the run is known to be dead."""
 
@@ -49,7 +53,7 @@ class ManualRecovery:
         self._retrying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def retry(self, request: pb.RetryTaskRequest, caller: Identity) -> Task:
-        """Retry a failed or held task."""
+        """Retry a failed or held task, and the tasks that failed because they depend on it."""
         name = TaskName.parse(request.name)
         check_request_id(request.request_id)
         if len(request.reason) > MAX_REASON:
@@ -57,27 +61,85 @@ class ManualRecovery:
         limits = RETRY_LIMITS.from_pb(request.limits)
         if request.limits.ListFields() and caller.role is not Role.PROJECT:
             raise denied(f"Only project {name.project}, which pays, may raise a task's limits.")
-        digest = request_digest(request)
+        event = RetryTask(
+            correlation_id=0,
+            id=name.id,
+            project=name.project,
+            reason=request.reason,
+            actor=str(caller),
+            request_id=request.request_id,
+            request_digest=request_digest(request),
+            etag=request.etag,
+            limits=limits,
+            previous_checkpoint=request.previous_checkpoint,
+        )
+        task = await self._retry(event)
+        await self._retry_dependents(task, event)
+        return task
 
-        def make_event(correlation_id: int) -> RetryTask:
-            return RetryTask(
-                correlation_id=correlation_id,
-                id=name.id,
-                project=name.project,
-                reason=request.reason,
-                actor=str(caller),
-                request_id=request.request_id,
-                request_digest=digest,
-                etag=request.etag,
+    async def _retry(self, event: RetryTask) -> Task:
+        """Retry a task. The failed members of an array are retried in several commits."""
+        # The core trusts the rows that are read here, so retries must be serialized per array.
+        async with self._retrying.setdefault(array_id_of(event.id), asyncio.Lock()):
+            task = await self._tasks.get(TaskName(event.project, event.id))
+            first_id = event.request_id
+            claim = (REQUESTS, f"{event.project}/{first_id}")
+            if task.members is None or await self._commit_loop.store.claims([claim]):
+                return await self._submit_retry(event)
+            members: list[Task] = []
+            async for member in self._tasks.failed(scope_of(task.project, task.id)):
+                if len(members) == _MEMBERS_PER_COMMIT:
+                    await self._submit_retry(changed(event, members=tuple(members[::-1])))
+                    members = []
+                    event = changed(event, request_id=f"{first_id}/{member.id}", etag="")
+                members.append(member)
+            return await self._submit_retry(changed(event, members=tuple(members[::-1])))
+
+    async def _submit_retry(self, event: RetryTask) -> Task:
+        name = TaskName(event.project, event.id)
+        if (failed := await self._failed(name)) is not None:
+            related = [TaskName(name.project, id_) for id_ in failed.waits_for]
+            event = changed(
+                event,
                 failed=failed,
-                limits=limits,
-                previous_checkpoint=request.previous_checkpoint,
+                upstream=tuple([await self._tasks.get(other) for other in related]),
+                array=await self._tasks.get(TaskName(name.project, failed.group))
+                if failed.group
+                else None,
             )
+        return await self._submit(
+            name,
+            lambda correlation_id: changed(event, correlation_id=correlation_id),
+            event.request_id,
+            event.request_digest,
+        )
 
-        # The core trusts the row that is read here, so retries of one task must be serialized.
-        async with self._retrying.setdefault(name.id, asyncio.Lock()):
-            failed = await self._failed(name)
-            return await self._submit(name, make_event, request.request_id, digest)
+    async def _retry_dependents(self, task: Task, event: RetryTask) -> None:
+        """Retry the tasks that failed only because this one did, and theirs in turn.
+
+        A task is newer than its upstream tasks, so one pass in order of creation finds them all.
+        """
+        retried = {array_id_of(task.id)}
+        async for other in self._tasks.failed(task.project, order_at_ms(created_ms_of(task.id))):
+            if other.failure_class is not FailureClass.UPSTREAM:
+                continue
+            if retried.isdisjoint(map(array_id_of, other.waits_for)):
+                continue
+            try:
+                await self._retry(
+                    RetryTask(
+                        correlation_id=0,
+                        id=other.id,
+                        project=other.project,
+                        reason=f"{task.display_name or task.id} was retried",
+                        actor=event.actor,
+                        request_id=f"{event.request_id}/{other.id}",
+                        request_digest=event.request_digest,
+                    )
+                )
+            except CallerError:
+                continue  # It stays FAILED, for example because another upstream task failed too.
+            retried.add(array_id_of(other.id))
 
     async def _failed(self, name: TaskName) -> Task | None:
         """Return the task if it is FAILED. Raises NOT_FOUND if its files or checkpoint expired."""

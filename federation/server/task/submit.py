@@ -16,14 +16,17 @@ from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.bare import bare
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
-from intertie.model.names import REQUEST_ID, TaskName, shard_of, task_id
+from intertie.model.dependencies import references, upstreams_of
+from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.model.validate import validate, with_defaults
 from intertie.pki.identity import Identity
 from intertie.ports import Clock, IdSource
+from intertie.residency.inheritance import inherit_residency
 from intertie.residency.spec_checks import check_against
 from intertie.runtime.commit_loop import CommitLoop, EventFactory, RequestKey
 from intertie.runtime.effects import Replayed
@@ -34,7 +37,6 @@ from intertie.wire.canonical import (
     encode_spec,
     read_spec,
     request_digest,
-    spec_sha256,
 )
 from intertie.wire.tasks import spec_from_pb
 
@@ -97,7 +99,7 @@ class Submissions:
         check_against(self._ingress.policy(), spec)
 
     async def create(self, request: pb.CreateTaskRequest, caller: Identity, principal: str) -> Task:
-        """Create a task or an array. Return the (first) task after it is committed."""
+        """Create a task or an array. Return it after it is committed."""
         project = parse_project(request.parent)
         if request.submitter_signature:
             raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Omit it.")
@@ -110,6 +112,7 @@ class Submissions:
         if isinstance(spec, IntertieError):
             raise spec
         source = await self._resume_source(project, request.request_id, spec)
+        upstream = await self._upstream(project, request.request_id, spec)
         if request.validate_only:
             return self._dry_run_task(request, project, spec, principal)
         digest = request_digest(request)
@@ -123,6 +126,7 @@ class Submissions:
             principal,
             relays,
             source,
+            upstream,
             must_match,
         )
         return await self._task_of_reply(await self._commit_loop.call(make_event, claim))
@@ -251,6 +255,28 @@ class Submissions:
             return None
         return await self._checkpoints.source(project, spec)
 
+    async def _upstream(self, project: str, request_id: str, spec: TaskSpec) -> tuple[Task, ...]:
+        """Return the tasks that a spec depends on, or none for a repeated request."""
+        if not upstreams_of(spec):
+            return ()
+        check_request_id(request_id)
+        if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
+            return ()
+        upstream = {}
+        for field, id_ in references(spec):
+            if not TASK_ID.fullmatch(id_):
+                remedy = "Use a task ID. The intertie command and the SDK look up names for you."
+                raise invalid(field, f"{id_!r} is not the ID of a task", remedy=remedy)
+            upstream[id_] = await self._tasks.get(TaskName(project, id_))
+        specs = {id_: task.spec for id_, task in upstream.items() if task.spec is not None}
+        if (needed := inherit_residency(spec, specs, self._ingress.policy())) != spec:
+            raise error(
+                Reason.RESIDENCY_VIOLATION,
+                "residency: the outputs that this task reads are more restricted than the task.",
+                remedy=f"Set residency to {bare(needed.residency)}, as the SDK does for you.",
+            )
+        return tuple(upstream.values())
+
     async def _batch_item(
         self,
         item: pb.BatchCreateTasksItem,
@@ -265,8 +291,9 @@ class Submissions:
             relays = await self._ingress.check(project, spec)
             digest = request_digest(item)
             source = await self._resume_source(project, item.request_id, spec)
+            upstream = await self._upstream(project, item.request_id, spec)
             return self._core_request(
-                project, item.request_id, digest, spec, actor, principal, relays, source
+                project, item.request_id, digest, spec, actor, principal, relays, source, upstream
             )
         except IntertieError as exc:
             return exc
@@ -281,25 +308,18 @@ class Submissions:
         principal: str,
         relays: tuple[str, ...],
         source: Task | None,
+        upstream: tuple[Task, ...],
         must_match: bool = False,
     ) -> CoreRequest:
         check_request_id(request_id)
-        shard = shard_of(project, request_id)
-        uuid7 = self._ids.uuid7
-        if spec.array:
-            # Lists sort by descending ID, so this order lists the array by ascending index.
-            ids = tuple(sorted((task_id(shard, uuid7()) for _ in range(spec.array)), reverse=True))
-            sha256 = spec_sha256(spec)
-        else:
-            ids, sha256 = (task_id(shard, uuid7()),), ""
+        id_ = task_id(shard_of(project, request_id), self._ids.uuid7())
 
         def make_event(correlation_id: int) -> CreateTask:
             return CreateTask(
                 correlation_id=correlation_id,
                 project=project,
-                ids=ids,
+                id=id_,
                 spec=spec,
-                spec_sha256=sha256,
                 principal=principal,
                 actor=actor,
                 request_id=request_id,
@@ -307,6 +327,7 @@ class Submissions:
                 fail_if_unmatched=must_match,
                 relays=relays,
                 source=source,
+                upstream=upstream,
             )
 
         return make_event, (REQUESTS, f"{project}/{request_id}", digest)
@@ -316,9 +337,8 @@ class Submissions:
     ) -> Task:
         """Return the task that a `validate_only` request would create, without an ID."""
         check_request_id(request.request_id)
-        count = max(1, spec.array)
         refusal = self._tasks.core.admission.check(
-            project, spec, count, must_match=request.fail_if_unmatched
+            project, spec, 1, must_match=request.fail_if_unmatched
         )
         if refusal is not None:
             raise refusal

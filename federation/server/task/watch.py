@@ -12,11 +12,14 @@ from federation.server.task.event_feed import EventFeed
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.arrays import array_id_of, index_of
 from intertie.model.names import TaskName
+from intertie.model.states import TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.ports import NS_PER_MS, Clock
 from intertie.runtime.runtime import LogEntry
 from intertie.transport.outbox import MAX_BATCH_BYTES, take_batch
+from intertie.values import changed
 from intertie.wire.tasks import event_to_pb, task_to_pb
 from intertie.wire.tokens import Tokens, invalid_token
 
@@ -78,6 +81,7 @@ class TaskWatcher:
         entries: list[LogEntry] = []
         for shard in self._behind(cursor):
             page = await self._event_feed.after(shard, cursor[shard], PAGE)
+            page = [each for entry in page for each in (*_ends_of_members(entry, named), entry)]
             if page:
                 cursor[shard] = page[-1].seq
             entries += [
@@ -142,6 +146,16 @@ class TaskWatcher:
 
     def _token(self, bound: Sequence[str], cursor: Cursor) -> str:
         return self._tokens.seal(_PURPOSE, bound, msgspec.msgpack.encode(cursor))
+
+
+def _ends_of_members(entry: LogEntry, named: Mapping[str, TaskName]) -> list[LogEntry]:
+    """Repeat the end of an array for its watched members, because some may never be created."""
+    event = entry.value
+    if index_of(entry.key) >= 0 or not isinstance(event, TaskEvent):
+        return []
+    if event.after not in (TaskState.FAILED, TaskState.CANCELLED):
+        return []
+    return [changed(entry, key=id_) for id_ in named if array_id_of(id_) == entry.key != id_]
 
 
 def _named(names: Sequence[str], project: str) -> dict[str, TaskName]:

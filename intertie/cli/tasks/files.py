@@ -11,13 +11,15 @@ from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn
 
 from intertie.cli.clients import open_client, run
-from intertie.cli.options import Format, Output, Project, TaskId
+from intertie.cli.options import Format, Output, Project, TaskId, reject_options
 from intertie.cli.printing import print_lines, print_notice, should_show_progress, write_log
 from intertie.cli.tasks.log_tail import Chunks, last_lines
+from intertie.cli.tasks.merged_logs import print_logs
 from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.views import OUTPUTS
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.outputs import is_declared
+from intertie.model.task import Task
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.log_read import STREAMS
@@ -54,6 +56,7 @@ def logs(
 ) -> None:
     """Print the logs of a task: its stdout to stdout, and its stderr to stderr.
 
+    For an array, each line starts with the name of its member.
     If the middle of a long log was dropped, a marker line gives the number of omitted bytes.
 
     Example: intertie task logs finetune --follow
@@ -72,10 +75,27 @@ def logs(
         if follow or not tail:
             await _copy(read_chunks(offset=offset, follow=follow), write)
 
+    async def member_log(client: Client, member: Task) -> AsyncGenerator[LogChunk, None]:
+        if follow:
+            async for chunk in client.follow_logs(str(member.name), streams):
+                yield chunk if len(streams) > 1 else changed(chunk, stream="stdout")
+        for stream in streams if not follow and member.run and member.run.node else ():
+            read_chunks = partial(client.log_chunks, str(member.name), stream=stream, rank=rank)
+            target = stream if len(streams) > 1 else "stdout"
+            if tail:
+                yield LogChunk(0, target, 0, (await last_lines(read_chunks, tail))[0])
+                continue
+            async for chunk in read_chunks():
+                yield changed(chunk, stream=target)
+
     async def read() -> None:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
-            if follow and not number and not tail and not rank:
+            task = await resolve(client, task_id)
+            name = str(task.name)
+            if task.members is not None:
+                reject_options(ctx, "--run", *["--tail", "--rank"] * follow, why="for an array")
+                await print_logs(client, [task], partial(member_log, client), follow=follow)
+            elif follow and not number and not tail and not rank:
                 await _copy(client.follow_logs(name, streams), write)
             elif follow:
                 await run_concurrently(copy(client, name, stream) for stream in streams)
@@ -120,7 +140,7 @@ def outputs(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List the outputs of a task, or download them.
+    """List the outputs of a task, or download them. An array has one directory per member.
 
     Example: intertie task outputs ID --path '*.pt' --download results/
     """

@@ -8,12 +8,18 @@ import typer
 
 from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project, reject_options
+from intertie.cli.printing import print_lines, print_structured
 from intertie.cli.tasks.plan_view import show_plan
-from intertie.cli.tasks.specs import Changes, TaskFile, read_task
+from intertie.cli.tasks.specs import Changes, TaskFile, read_tasks
+from intertie.model.arrays import indexes_of
+from intertie.model.dependencies import upstreams_of
 from intertie.model.lending import WhatIfReclaim
+from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan
 from intertie.model.units import parse_bytes, parse_milli
+from intertie.sdk.calls.pipelines import standalone
 from intertie.sdk.policy.file import load_policy
+from intertie.sdk.protojson import json_of
 
 CHANGES = "region-down=ID, reclaim=ID:DEVICES, reclaim=ID:cpu=N, reclaim=ID:memory=N, policy=FILE"
 
@@ -80,23 +86,45 @@ def plan(
 ) -> None:
     """Show where a task could run, when it would start and what it would cost.
 
-    Each region that cannot run it is listed with the reason. Nothing is submitted.
+    Each region that cannot run it is listed with the reason. Nothing is submitted. Each task of a
+    pipeline is planned as if it could start now.
 
     Example: intertie plan task.yaml --what-if region-down=eu
     """
     if wide and output is not Format.WIDE:
         reject_options(ctx, "--output", why="with --wide")
-    loaded = read_task(file, changes)
+    specs, base = read_tasks(file, changes)
     what_if_changes = parse_what_if(what_if or [])
 
-    async def call() -> Plan:
+    async def call() -> list[tuple[TaskSpec, Plan]]:
         async with open_client(ctx, project) as client:
-            return await client.plan_task(
-                loaded.spec,
-                base=loaded.base,
-                regions_down=what_if_changes.regions_down,
-                reclaims=what_if_changes.reclaims,
-                policy=what_if_changes.policy,
-            )
+            return [
+                (
+                    spec,
+                    await client.plan_task(
+                        standalone(spec) if len(specs) > 1 else spec,
+                        base=base,
+                        regions_down=what_if_changes.regions_down,
+                        reclaims=what_if_changes.reclaims,
+                        policy=what_if_changes.policy,
+                    ),
+                )
+                for spec in await client.link_pipeline(specs)
+            ]
 
-    show_plan(run(call()), Format.WIDE if wide else output)
+    _show_plans(run(call()), Format.WIDE if wide else output)
+
+
+def _show_plans(plans: list[tuple[TaskSpec, Plan]], output: Format) -> None:
+    if len(plans) > 1 and output in (Format.JSON, Format.YAML):
+        named = [{"name": spec.name, **json_of(plan)} for spec, plan in plans]
+        print_structured({"plans": named}, output)
+        return
+    for number, (spec, plan) in enumerate(plans):
+        size, upstream = len(indexes_of(spec)), ", ".join(upstreams_of(spec))
+        notes = [f"{size} members; times and quotes are per member"] * (size > 0)
+        notes += [f"starts after {upstream}"] * bool(upstream)
+        if output in (Format.TABLE, Format.WIDE) and (notes or len(plans) > 1):
+            title = "; ".join([spec.name or "the task", *notes])
+            print_lines([*[""] * (number > 0), f"== {title}"])
+        show_plan(plan, output)

@@ -35,8 +35,9 @@ def retry(
 ) -> None:
     """Restart a failed, timed-out or held task from its checkpoint, and reset its attempts.
 
-    For a pending task that is excluded from a region, lift all exclusions. With --wait, exit as
-    `submit --wait` does.
+    For an array, retry its failed and held members. Tasks that failed because they depend on this
+    one wait for it again. For a pending task that is excluded from a region, lift all exclusions.
+    With --wait, exit as `submit --wait` does.
 
     Example: intertie task retry finetune --set run.timeout=8h --wait
     """

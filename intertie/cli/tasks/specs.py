@@ -10,7 +10,7 @@ import typer
 
 from intertie.errors import invalid
 from intertie.model.spec import TaskSpec
-from intertie.sdk.specfile import load_spec, parse_spec
+from intertie.sdk.specfile import load_pipeline, parse_pipeline
 from intertie.sdk.strictyaml import MAX_BYTES
 
 TaskFile = Annotated[
@@ -19,7 +19,10 @@ TaskFile = Annotated[
 Changes = Annotated[
     list[str] | None,
     typer.Option(
-        "--set", metavar="KEY=VALUE", help="Override a field, such as resources.cpu=2. Repeatable."
+        "--set",
+        metavar="KEY=VALUE",
+        help="Override a field, such as resources.cpu=2, or NAME:resources.cpu=2 for one task of a "
+        "pipeline. Repeatable.",
     ),
 ]
 
@@ -32,16 +35,26 @@ class LoadedTask:
     base: Path
 
 
-def read_task(file: str, changes: Sequence[str] | None) -> LoadedTask:
-    """Read and validate a task file, or stdin if `file` is `-`, or only `changes` if empty."""
+def read_tasks(file: str, changes: Sequence[str] | None) -> tuple[list[TaskSpec], Path]:
+    """Read the tasks of a file, of stdin if `file` is `-`, or only `changes` if it is empty.
+
+    Returns:
+        The valid specs, and the directory that their paths are relative to.
+    """
     pairs = parse_changes(changes)
     if not file:
-        return LoadedTask(parse_spec(b"{}", "command line", pairs), Path())
+        return parse_pipeline(b"{}", "command line", pairs), Path()
     if file == "-":
-        data = sys.stdin.buffer.read(MAX_BYTES + 1)
-        return LoadedTask(parse_spec(data, "stdin", pairs), Path())
-    path = Path(file)
-    return LoadedTask(load_spec(path, pairs), path.parent)
+        return parse_pipeline(sys.stdin.buffer.read(MAX_BYTES + 1), "stdin", pairs), Path()
+    return load_pipeline(file, pairs), Path(file).parent
+
+
+def read_task(file: str, changes: Sequence[str] | None) -> LoadedTask:
+    """Read a file that must have exactly one task. See `read_tasks`."""
+    specs, base = read_tasks(file, changes)
+    if len(specs) > 1:
+        raise invalid("TASK.yaml", f"has {len(specs)} tasks, but this command takes only one")
+    return LoadedTask(specs[0], base)
 
 
 def parse_changes(changes: Sequence[str] | None) -> dict[str, str]:

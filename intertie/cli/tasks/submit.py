@@ -1,8 +1,10 @@
 """`intertie submit`: pack, upload and create a task, then optionally follow or wait for it."""
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import ExitStack, aclosing, suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Annotated
 from uuid import UUID
 
@@ -10,7 +12,7 @@ import typer
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
-from intertie.cli.clients import open_client, run
+from intertie.cli.clients import call_api, open_client, run
 from intertie.cli.options import (
     Format,
     Output,
@@ -25,10 +27,11 @@ from intertie.cli.printing import print_lines, print_notice, print_structured, s
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.files import write_chunk
 from intertie.cli.tasks.log_tail import failed_rank, show_stderr_tail
+from intertie.cli.tasks.merged_logs import print_logs
 from intertie.cli.tasks.plan_view import warn_about
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
 from intertie.cli.tasks.resolve import resolve
-from intertie.cli.tasks.specs import Changes, LoadedTask, TaskFile, read_task
+from intertie.cli.tasks.specs import Changes, TaskFile, read_tasks
 from intertie.cli.tasks.views import TASK, TASKS
 from intertie.cli.tasks.waiting import (
     combined_exit_code,
@@ -37,22 +40,28 @@ from intertie.cli.tasks.waiting import (
     state_line,
     wait_for,
 )
-from intertie.errors import IntertieError, invalid
+from intertie.errors import CallerError, IntertieError, invalid
+from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
+from intertie.runtime.background import cancel_and_wait
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.packing import pack
+from intertie.sdk.calls.pipelines import PIPELINE_LABEL, standalone
 from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.calls.upload import Progress as Sent
 from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of
 from intertie.values import changed
 
+_LAST_LOGS_TIMEOUT_S = 5
+
 
 @dataclass(slots=True)
 class Submission:
     """The options of one `submit` command. `names` collects the tasks as they are created."""
 
-    loaded: LoadedTask
+    specs: list[TaskSpec]
+    base: Path
     count: int
     wait: bool
     follow: bool
@@ -100,7 +109,7 @@ def submit(
     request_id: RequestId = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Upload a task's files and submit it.
+    """Upload a task's files and submit it. A file with several YAML documents is a pipeline.
 
     With --wait, the exit code is 0 (succeeded), 10 (failed), 11 (cancelled), 12 (held) or 13 (timed
     out). Ctrl-C leaves the task running.
@@ -115,22 +124,19 @@ def submit(
     fields = {"resources.accelerators": gpus, "resources.cpu": cpu, "resources.memory": memory}
     fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
     options = inline.inline_changes(ctx, file, fields, env or (), workdir)
-    loaded = read_task(file, [*options, *(changes or ())])
-    if follow and (count > 1 or loaded.spec.array > 1):
-        raise invalid(
-            "--follow",
-            "works only with a single task",
-            remedy="Use intertie task logs for each task.",
-        )
-    if source := resume_from or loaded.spec.resume_from:
-        source = run(_full_name(ctx, project, source))
-        loaded = LoadedTask(changed(loaded.spec, resume_from=source), loaded.base)
+    specs, base = read_tasks(file, [*options, *(changes or ())])
+    if len(specs) > 1:
+        reject_options(ctx, "--count", "--name", "--resume-from", why="for a pipeline")
+    if follow and count > 1:
+        remedy = "Use `array` in the task file instead of --count."
+        raise invalid("--follow", "works only with a single task", remedy=remedy)
+    specs = [_with_source(ctx, project, spec, resume_from) for spec in specs]
     if validate_only:
-        _validate(ctx, loaded, project, output, must_match=fail_if_unmatched)
+        _validate(ctx, specs, base, project, output, must_match=fail_if_unmatched)
         return
     request_id = request_id or new_request_id()
     submission = Submission(
-        loaded, count, wait or follow, follow, timeout, quiet, fail_if_unmatched, request_id
+        specs, base, count, wait or follow, follow, timeout, quiet, fail_if_unmatched, request_id
     )
 
     async def call() -> list[Task]:
@@ -151,32 +157,48 @@ def _check_options(ctx: typer.Context, *, validate_only: bool, wait: bool) -> No
         reject_options(ctx, "--timeout", "--propagate-exit-code", why="without --wait")
 
 
-async def _full_name(ctx: typer.Context, project: str, task: str) -> str:
-    async with open_client(ctx, project) as client:
-        return str((await resolve(client, task)).name)
+def _with_source(ctx: typer.Context, project: str, spec: TaskSpec, option: str) -> TaskSpec:
+    """Replace `resume_from`, or the option that overrides it, with the task's full name."""
+    if not (source := option or spec.resume_from):
+        return spec
+    task = call_api(open_client(ctx, project), lambda client: resolve(client, source))
+    return changed(spec, resume_from=str(task.name))
 
 
 def _validate(
-    ctx: typer.Context, loaded: LoadedTask, project: str, output: Format, *, must_match: bool
+    ctx: typer.Context,
+    specs: Sequence[TaskSpec],
+    base: Path,
+    project: str,
+    output: Format,
+    *,
+    must_match: bool,
 ) -> None:
-    async def check() -> None:
-        async with open_client(ctx, project) as client:
-            spec = await client.validate_task(
-                loaded.spec, base=loaded.base, fail_if_unmatched=must_match
+    async def check(client: Client) -> list[TaskSpec]:
+        accepted = []
+        for spec in await client.link_pipeline(specs):
+            spec = standalone(spec) if len(specs) > 1 else spec
+            accepted.append(
+                await client.validate_task(spec, base=base, fail_if_unmatched=must_match)
             )
-            warn_about(await client.plan_task(spec))
-        if output in (Format.JSON, Format.YAML):
-            print_structured(json_of(spec), output)
-        else:
-            print_lines([f"{spec.name or 'the task'} is valid"])
+            warn_about(await client.plan_task(spec, base=base))
+        return accepted
 
-    run(check())
+    accepted = call_api(open_client(ctx, project), check)
+    if output in (Format.JSON, Format.YAML):
+        values = [json_of(spec) for spec in accepted]
+        print_structured(values[0] if len(values) == 1 else {"specs": values}, output)
+    else:
+        print_lines(f"{spec.name or 'the task'} is valid" for spec in accepted)
 
 
 async def _submit(client: Client, submission: Submission, output: Format) -> list[Task]:
     with retry_hint(submission.request_id), ExitStack() as stack:
         on_progress = upload_progress(stack)
-        if submission.count == 1:
+        submission.specs = await client.link_pipeline(submission.specs)
+        if len(submission.specs) > 1:
+            created = await _create_pipeline(client, submission, on_progress)
+        elif submission.count == 1:
             created = await _create_one(client, submission, on_progress)
         else:
             created = []
@@ -184,7 +206,8 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
     if not submission.quiet:
         # The task already exists, so an error here could make the user submit it twice.
         with suppress(IntertieError):
-            warn_about(await client.explain_task(submission.names[0]))
+            for name in submission.names[: len(submission.specs)]:
+                warn_about(await client.explain_task(name))
     if not submission.wait:
         _print_submitted(created, submission, output)
         return []
@@ -193,7 +216,11 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             f"submitted {', '.join(submission.names[:3])}"
             f"{', ...' if len(submission.names) > 3 else ''}"
         )
-    ended = await (_follow if submission.follow else _wait)(client, submission)
+    is_single = len(created) == 1 and created[0].members is None
+    if submission.follow and not is_single:
+        ended = await _follow_all(client, submission, created)
+    else:
+        ended = await (_follow if submission.follow else _wait)(client, submission)
     if not submission.follow or output is not Format.TABLE:
         _print_ended(ended, submission, output)
     return ended
@@ -229,28 +256,65 @@ async def _follow(client: Client, submission: Submission) -> list[Task]:
     return ended
 
 
+async def _follow_all(client: Client, submission: Submission, tasks: Sequence[Task]) -> list[Task]:
+    """Stream the logs of an array or a pipeline while waiting for it."""
+    logs = asyncio.create_task(
+        print_logs(client, tasks, lambda task: client.follow_logs(str(task.name)), follow=True)
+    )
+    try:
+        ended = await _wait(client, submission)
+        # The logs of tasks that wait for a held task would never end.
+        is_over = all(task.is_final for task in ended)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(logs, None if is_over else _LAST_LOGS_TIMEOUT_S)
+        return ended
+    finally:
+        await cancel_and_wait(logs)
+
+
 async def _create_one(
     client: Client, submission: Submission, on_progress: OnProgress | None
 ) -> list[Task]:
-    """Create one task, or all members of one array."""
-    first = await client.create_task(
-        submission.loaded.spec,
-        base=submission.loaded.base,
+    task = await client.create_task(
+        submission.specs[0],
+        base=submission.base,
         request_id=str(submission.request_id),
         fail_if_unmatched=submission.fail_if_unmatched,
         on_progress=on_progress,
     )
-    created = [first]
-    if first.group:
-        created = [task async for task in client.list_tasks(f'group = "{first.group}"')]
-    submission.names += [str(task.name) for task in created]
-    return created
+    submission.names.append(str(task.name))
+    return [task]
+
+
+async def _create_pipeline(
+    client: Client, submission: Submission, on_progress: OnProgress | None
+) -> list[Task]:
+    try:
+        tasks = await client.create_pipeline(
+            submission.specs,
+            base=submission.base,
+            request_id=str(submission.request_id),
+            fail_if_unmatched=submission.fail_if_unmatched,
+            on_progress=on_progress,
+            on_task=lambda task: submission.names.append(str(task.name)),
+        )
+    except CallerError:
+        if submission.names:
+            print_notice(
+                f"only {len(submission.names)} of {len(submission.specs)} tasks were submitted; "
+                f"to submit the rest, add --request-id {submission.request_id}"
+            )
+        raise
+    if not submission.quiet and tasks[0].spec is not None:
+        selector = f"{PIPELINE_LABEL}={tasks[0].spec.labels[PIPELINE_LABEL]}"
+        print_notice(f"to list, wait for or cancel this pipeline, use --label {selector}")
+    return tasks
 
 
 async def _create_many(
     client: Client, submission: Submission, on_progress: OnProgress | None
 ) -> None:
-    packed = pack(await client.measure_latency(submission.loaded.spec), submission.loaded.base)
+    packed = pack(await client.measure_latency(submission.specs[0]), submission.base)
     await client.upload(packed, on_progress)
     # The first task is created alone, because a batch does not support fail_if_unmatched.
     first = await client.create_task(
@@ -262,11 +326,6 @@ async def _create_many(
     results = await client.create_tasks([packed.spec] * len(request_ids), request_ids=request_ids)
     submission.names.append(str(first.name))
     submission.names += [result.task for result in results if result.task]
-    if first.group:  # `names` has only the first member of each array so far.
-        filters = [f'group = "{name.rpartition("/")[2]}"' for name in submission.names]
-        submission.names = [
-            str(task.name) for each in filters async for task in client.list_tasks(each)
-        ]
     refused = [result.error for result in results if result.error is not None]
     if refused:
         print_notice(
@@ -283,6 +342,8 @@ def _print_submitted(created: Sequence[Task], submission: Submission, output: Fo
         TASKS.print_list(created, output)
     elif structure:
         print_structured({"tasks": [{"name": name} for name in submission.names]}, output)
+    elif len(created) > 1 and output is not Format.NAME and not submission.quiet:
+        TASKS.print_list(created, output)
     elif output is Format.NAME or submission.quiet or len(submission.names) > 1:
         print_lines(submission.names)
     else:

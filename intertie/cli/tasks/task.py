@@ -21,10 +21,10 @@ from intertie.cli.options import (
 from intertie.cli.printing import print_json_line, print_lines, print_notice, print_structured
 from intertie.cli.tasks import checkpoint, recovery
 from intertie.cli.tasks.plan_view import show_plan
-from intertie.cli.tasks.resolve import quoted, resolve
-from intertie.cli.tasks.views import EVENTS, RUNS, TASK, TASKS, event_line
+from intertie.cli.tasks.resolve import Selector, TaskIds, label_filter, resolve, select
+from intertie.cli.tasks.views import EVENTS, MEMBERS, RUNS, TASK, TASKS, event_line
 from intertie.cli.tasks.waiting import combined_exit_code, interrupted_message, wait_for
-from intertie.errors import invalid
+from intertie.errors import IntertieError, Reason, invalid
 from intertie.model.states import TaskState
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.calls.watch import is_settled
@@ -55,16 +55,14 @@ app.command("fence")(recovery.fence)
 @app.command("list")
 def list_(
     ctx: typer.Context,
+    array: Annotated[
+        str, typer.Argument(metavar="[ARRAY]", help="List the members of this array.")
+    ] = "",
     states: Annotated[
         list[TaskState] | None,
         typer.Option("--state", help="Only tasks in this state. Repeatable."),
     ] = None,
-    label: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--label", metavar="KEY=VALUE", help="Only tasks with this label. Repeatable."
-        ),
-    ] = None,
+    selector: Selector = None,
     expression: Annotated[
         str,
         typer.Option(
@@ -76,27 +74,28 @@ def list_(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List tasks, newest first. Array members are ordered by index.
+    """List tasks, newest first, or the members of one array, by index.
 
     If there are more than --limit, a notice on stderr gives their number.
 
     Example: intertie task list --state RUNNING --label team=vision
+
+    Example: intertie task list sweep --state FAILED
     """
     if list_all:
         reject_options(ctx, "--limit", why="with --all")
     # The filter syntax has no OR, so exclude the other states.
     parts = [f'state != "{other}"' for other in TaskState if states and other not in states]
-    for pair in label or []:
-        key, equals, value = pair.partition("=")
-        if not equals:
-            raise invalid(
-                "--label", f"{pair!r} is not KEY=VALUE", remedy="Example: --label team=vision."
-            )
-        parts.append(f"labels.{key} = {quoted(value)}")
-    full_filter = " AND ".join([*([expression] if expression else []), *parts])
+    parts += [*label_filter(selector), *([expression] if expression else [])]
 
     async def call() -> tuple[list[Task], int]:
         async with open_client(ctx, project) as client:
+            if array:
+                parent = await resolve(client, array)
+                if parent.members is None:
+                    raise invalid("ARRAY", f"{array} is not an array", remedy="Use task show.")
+                parts.append(f'group = "{parent.id}"')
+            full_filter = " AND ".join(parts)
             items = [
                 t async for t in client.list_tasks(full_filter, limit=None if list_all else limit)
             ]
@@ -105,7 +104,8 @@ def list_(
             )
 
     tasks, total = run(call())
-    TASKS.print_list(tasks, output)
+    has_matrix = any(task.group and task.spec and task.spec.matrix for task in tasks)
+    (MEMBERS if has_matrix else TASKS).print_list(tasks, output)
     if total > len(tasks):
         print_notice(f"Showing {len(tasks)} of {total} tasks. Use --all or --limit N to see more.")
 
@@ -166,18 +166,22 @@ def _print_event(event: TaskEvent, output: Format) -> None:
 @app.command()
 def wait(
     ctx: typer.Context,
-    task_ids: Annotated[list[str], typer.Argument(metavar="ID...")],
+    task_ids: TaskIds = None,
+    selector: Selector = None,
     timeout: WaitTimeout = None,
     propagate: PropagateExitCode = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Wait until tasks have ended. Exit codes are the same as for `submit --wait`."""
+    """Wait until tasks have ended. Exit codes are the same as for `submit --wait`.
+
+    Example: intertie task wait --label team=vision
+    """
     names: list[str] = []
 
     async def call() -> list[Task]:
         async with open_client(ctx, project) as client:
-            names.extend([str((await resolve(client, text)).name) for text in task_ids])
+            names.extend(str(task.name) for task in await select(client, task_ids, selector))
             return await wait_for(client, names, timeout_s=timeout, quiet=False)
 
     ended = run(call(), lambda: interrupted_message(names))
@@ -248,20 +252,33 @@ def explain(
 @app.command()
 def cancel(
     ctx: typer.Context,
-    task_id: TaskId,
+    task_ids: TaskIds = None,
+    selector: Selector = None,
     reason: TaskReason = "",
     wait_: Annotated[bool, typer.Option("--wait", help="Wait until the task has stopped.")] = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Cancel a task. It stays CANCELLING until its region confirms that it has stopped."""
+    """Cancel tasks or arrays. A task stays CANCELLING until its region confirms the stop.
 
-    async def call() -> Task:
+    Example: intertie task cancel --label team=vision
+    """
+
+    async def call() -> list[Task]:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
-            updated = await client.cancel_task(name, reason)
+            tasks = await select(client, task_ids, selector)
+            # Newest first, so that a task is cancelled before its upstream task can fail it.
+            for i in sorted(range(len(tasks)), key=lambda i: -tasks[i].created_ms):
+                name = str(tasks[i].name)
+                try:
+                    if len(tasks) == 1 or not tasks[i].is_final:
+                        tasks[i] = await client.cancel_task(name, reason)
+                except IntertieError as exc:
+                    if exc.reason is not Reason.WRONG_STATE or (task_ids and len(tasks) == 1):
+                        raise
+                    tasks[i] = await client.get_task(name)  # It has already ended.
             if not wait_:
-                return updated
-            return (await wait_for(client, [name], timeout_s=None, quiet=False))[0]
+                return tasks
+            return await wait_for(client, [str(t.name) for t in tasks], timeout_s=None, quiet=False)
 
-    TASKS.print_list([run(call())], output)
+    TASKS.print_list(run(call()), output)

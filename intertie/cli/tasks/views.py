@@ -1,5 +1,8 @@
 """Table columns for tasks, runs, events and outputs."""
 
+from collections.abc import Mapping
+from dataclasses import replace
+
 from intertie.cli.formatting import (
     format_age,
     format_duration,
@@ -9,23 +12,23 @@ from intertie.cli.formatting import (
     with_due_time,
 )
 from intertie.cli.printing import Column, View
+from intertie.model.arrays import format_summary, parameters_of
+from intertie.model.dependencies import upstreams_of
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.sdk.protojson import json_of
 from intertie.sdk.resources import TaskOutput
 
-
-def display_name(task: Task) -> str:
-    """Return the display name, with the index appended for an array member."""
-    name = task.spec.name if task.spec else ""
-    return f"{name}[{task.index}]" if task.group else name
-
-
 _ACTIVE_STATES = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
 
 
 def state_reason(task: Task) -> str:
-    """Describe why a task is waiting or how it ended. Earlier runs are not considered."""
+    """Describe why a task is waiting or how it ended. For an array, start with its summary."""
+    summary = format_summary(task.members) if task.members else ""
+    return "; ".join(filter(None, dict.fromkeys((summary, _own_reason(task)))))
+
+
+def _own_reason(task: Task) -> str:
     if task.wait is not None:
         return f"{task.wait.reason}: {task.wait.detail}" if task.wait.detail else task.wait.reason
     if task.state in _ACTIVE_STATES:
@@ -60,13 +63,23 @@ def _checkpoint(task: Task) -> str:
     return f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}" if checkpoint else ""
 
 
+def _pairs(values: Mapping[str, str]) -> str:
+    return " ".join(f"{name}={value}" for name, value in values.items())
+
+
+def _parameters(task: Task) -> str:
+    return _pairs(parameters_of(task.spec, task.index)) if task.group and task.spec else ""
+
+
 TASKS: View[Task] = View(
     "tasks",
     (
-        Column("NAME", display_name),
+        Column("NAME", lambda task: task.display_name),
         Column("ID", lambda task: task.id),
         Column("STATE", lambda task: task.state),
-        Column("REGION", lambda task: task.region),
+        Column(
+            "REGION", lambda task: ",".join(task.members.regions) if task.members else task.region
+        ),
         Column("AGE", lambda task: format_age(task.created_ms)),
         Column("EXIT", lambda task: format_number(task.exit_code)),
         Column("REASON", state_reason, brief=True),
@@ -81,11 +94,16 @@ TASKS: View[Task] = View(
     json_of,
 )
 
+MEMBERS = replace(
+    TASKS, columns=(TASKS.columns[0], Column("PARAMETERS", _parameters), *TASKS.columns[1:])
+)
+"""The view of the members of an array that has a matrix."""
+
 TASK: View[Task] = View(
     "tasks",
     (
         Column("task", lambda task: str(task.name)),
-        Column("display name", display_name),
+        Column("display name", lambda task: task.display_name),
         Column("state", lambda task: task.state),
         Column("reason", state_reason),
         Column("next", _next),
@@ -102,7 +120,10 @@ TASK: View[Task] = View(
         Column("created", lambda task: format_time(task.created_ms)),
         Column("updated", lambda task: format_time(task.updated_ms)),
         Column("ended", lambda task: format_time(task.ended_ms)),
-        Column("group", lambda task: task.group),
+        Column("array", lambda task: task.group),
+        Column("parameters", _parameters),
+        Column("depends on", lambda task: ", ".join(upstreams_of(task.spec) if task.spec else ())),
+        Column("labels", lambda task: _pairs(task.spec.labels if task.spec else {})),
         Column("cancel reason", lambda task: task.cancel_reason),
     ),
     lambda task: str(task.name),

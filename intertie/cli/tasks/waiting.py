@@ -1,13 +1,16 @@
 """Wait for tasks, print their state changes and map their final states to exit codes."""
 
+import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 
 from intertie.cli.printing import print_notice
 from intertie.cli.tasks.log_tail import show_stderr_tail
-from intertie.cli.tasks.views import display_name, state_reason
-from intertie.errors import Exit
+from intertie.cli.tasks.views import state_reason
+from intertie.errors import Exit, IntertieError
 from intertie.model.states import FailureClass, RunState, TaskState
 from intertie.model.task import Task
+from intertie.runtime.background import cancel_and_wait
 from intertie.sdk.client import Client
 
 _CODES: Mapping[TaskState, int] = {
@@ -15,9 +18,11 @@ _CODES: Mapping[TaskState, int] = {
     TaskState.FAILED: Exit.TASK_FAILED,
     TaskState.CANCELLED: Exit.TASK_CANCELLED,
     TaskState.HELD: Exit.TASK_HELD,
+    TaskState.PENDING: Exit.TASK_HELD,  # It waits for a held task.
 }
 _SIGNALLED = 128
 _MAX_EXCERPTS = 3
+_PROGRESS_INTERVAL_S = 2
 
 
 def exit_code(task: Task, *, propagate: bool = False) -> int:
@@ -53,11 +58,17 @@ class StatePrinter:
         self._quiet = quiet
         self._print_final = print_final
         self._last_state: dict[str, tuple[object, ...]] = {}
+        self.arrays: dict[str, Task] = {}
 
     def __call__(self, task: Task) -> None:
         """Print the task's state if it has changed."""
+        if task.members is not None:
+            if task.version < self.arrays.get(task.id, task).version:
+                return
+            self.arrays[task.id] = task
         run = task.run
         state_key = (
+            task.members and state_reason(task),
             task.state,
             run.n if run else 0,
             run.state if run else None,
@@ -81,7 +92,7 @@ def state_line(task: Task) -> str:
     if run is not None and not task.is_final:
         where = f" run {run.n} {run.state.lower()} at {run.region}"
         where += f" on {run.node_names}" if run.node_names else ""
-    name = display_name(task) or task.id
+    name = task.display_name or task.id
     reason = state_reason(task)
     return f"{name}: {task.state}{where}{f' ({reason})' if reason else ''}"
 
@@ -96,15 +107,44 @@ async def wait_for(
 ) -> list[Task]:
     """Wait until all tasks are final or held, printing changes. Return them in the given order."""
     printer = StatePrinter(quiet=quiet, print_final=print_final)
-    by_name = await client.wait_all(names, timeout_s=timeout_s, on_task=printer)
+    progress = asyncio.create_task(_report_progress(client, printer))
+    try:
+        by_name = await client.wait_all(names, timeout_s=timeout_s, on_task=printer)
+    finally:
+        await cancel_and_wait(progress)
     tasks = [by_name[name] for name in names]
     if print_final and not quiet:
-        failed = [task for task in tasks if has_failed(task)]
+        failed = [task for task in tasks if has_failed(task) and task.run]
         for task in failed[:_MAX_EXCERPTS]:
             await show_stderr_tail(client, task)
         if len(failed) > _MAX_EXCERPTS:
             print_notice(f"stderr is shown for {_MAX_EXCERPTS} of {len(failed)} failed tasks")
+        for task in tasks:
+            await _show_failed_members(client, task)
     return tasks
+
+
+async def _report_progress(client: Client, printer: StatePrinter) -> None:
+    """Poll the counts of arrays, because a watch reports only changes of their state."""
+    while True:
+        await asyncio.sleep(_PROGRESS_INTERVAL_S)
+        for array in [array for array in printer.arrays.values() if not array.is_final]:
+            with suppress(IntertieError):  # The watch reports any lasting error.
+                printer(await client.get_task(str(array.name)))
+
+
+async def _show_failed_members(client: Client, array: Task) -> None:
+    if array.members is None or not (count := array.members.failed + array.members.held):
+        return
+    state = TaskState.FAILED if array.members.failed else TaskState.HELD
+    matching = f'group = "{array.id}" AND state = "{state}"'
+    async for member in client.list_tasks(matching, limit=min(count, _MAX_EXCERPTS)):
+        print_notice(state_line(member))
+        await show_stderr_tail(client, member)
+    print_notice(
+        f"to list them: intertie task list {array.id} --state {state}; "
+        f"to retry them: intertie task retry {array.id}"
+    )
 
 
 def has_failed(task: Task) -> bool:

@@ -8,6 +8,7 @@ available regions: a task that no region can run today is valid and waits.
 from intertie.model.spec import TaskSpec
 from intertie.model.validate.data import check_data
 from intertie.model.validate.defaults import with_defaults
+from intertie.model.validate.pipelines import check_array, check_dependencies
 from intertie.model.validate.places import check_places
 from intertie.model.validate.requests import resource_request, resource_requests
 from intertie.model.validate.resources import check_resources
@@ -34,6 +35,8 @@ def validate(spec: TaskSpec, *, packed: bool = True) -> None:
     check_task(spec, violations)
     check_run(spec, violations, packed=packed)
     check_data(spec, violations, packed=packed)
+    check_array(spec, violations)
+    check_dependencies(spec, violations)
     check_resources(spec, violations)
     check_places(spec, violations)
     check_unsupported(spec, violations)

@@ -2,11 +2,13 @@
 
     training, fine_tuning    add a checkpoint section if there is none
     any kind                 set checkpoint.interval to 10 minutes if it is missing
+    indexes, matrix          set array to the number of members
 
 Every default is visible in `task show`. Defaults are applied once, when the task is accepted and
 after the digest of its request is computed.
 """
 
+from intertie.model.arrays import with_size
 from intertie.model.spec import CheckpointSpec, Kind, TaskSpec
 from intertie.values import changed
 
@@ -18,6 +20,7 @@ _CHECKPOINTED_KINDS = frozenset({Kind.TRAINING, Kind.FINE_TUNING})
 
 def with_defaults(spec: TaskSpec) -> TaskSpec:
     """Return the spec with defaults applied. Idempotent."""
+    spec = with_size(spec)
     checkpoint = spec.checkpoint
     if checkpoint is None and spec.kind in _CHECKPOINTED_KINDS:
         checkpoint = CheckpointSpec()

@@ -13,6 +13,7 @@ from intertie.model.validate.violations import Violations
 
 _DEFAULT = TaskSpec(run=RunSpec()).tolerance
 """Most specs share this default object, so an identity check can skip its validation."""
+_MAX_EXIT_CODE = 255
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 
@@ -32,8 +33,6 @@ def check_task(spec: TaskSpec, violations: Violations) -> None:
                 "starting with a letter"
             ),
         )
-    if not 0 <= spec.array <= limits.MAX_ARRAY:
-        violations.add("array", f"{spec.array} is not between 0 (no array) and {limits.MAX_ARRAY}")
     _check_labels(spec, violations)
     if spec.tolerance is not _DEFAULT:
         _check_tolerance(spec.tolerance, violations)
@@ -111,6 +110,11 @@ def _check_tolerance(tolerance: Tolerance, violations: Violations) -> None:
             "tolerance.max_attempts",
             "must be at least 2 with on_disconnect: duplicate, which starts a second run",
         )
+    codes = tolerance.retry_on_exit_codes
+    if len(codes) > _MAX_EXIT_CODE or not all(1 <= code <= _MAX_EXIT_CODE for code in codes):
+        violations.add("tolerance.retry_on_exit_codes", "must be exit codes from 1 to 255")
+    elif codes and tolerance.max_attempts == 1:
+        violations.contradiction("tolerance.max_attempts", "must be at least 2 to allow a retry")
     check_duration("tolerance.move_after", tolerance.move_after, violations)
     check_duration("tolerance.deadline", tolerance.deadline, violations)
 

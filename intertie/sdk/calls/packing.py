@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 from intertie.errors import invalid
+from intertie.model.arrays import with_size
 from intertie.model.inputs import BLOB, LOCAL, items_of, path_of
 from intertie.model.manifest import tree_size
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
@@ -47,7 +48,7 @@ def pack(spec: TaskSpec, base: Path) -> Packed:
         model_weights=_pack_items("model_weights", spec.model_weights, base, blobs),
     )
     validate(packed)
-    return Packed(packed, blobs)
+    return Packed(with_size(packed), blobs)
 
 
 def _pack_files(

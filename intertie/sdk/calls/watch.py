@@ -4,7 +4,7 @@ Every response carries a resume token, from which a broken stream is reopened. I
 the token because its store was restored, the watch restarts from the current states.
 """
 
-from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -83,7 +83,10 @@ def is_settled(task: Task) -> bool:
 async def wait_all(
     connection: Connection, parent: str, names: Iterable[str], on_task: OnTask | None = None
 ) -> dict[str, Task]:
-    """Wait until every named task is final or held. `on_task` receives each update."""
+    """Wait until every named task is final or held, or waits for a named task that is held.
+
+    `on_task` receives each update.
+    """
     listed = list(dict.fromkeys(names))
     parts = [listed[index : index + MAX_NAMED] for index in range(0, len(listed), MAX_NAMED)]
     settled: dict[str, Task] = {}
@@ -96,6 +99,7 @@ async def _wait(
     connection: Connection, parent: str, names: Sequence[str], on_task: OnTask | None
 ) -> dict[str, Task]:
     settled: dict[str, Task] = {}
+    waiting: dict[str, Task] = {}
     batches = watch(connection, parent, tasks=names, send_initial=True)
     async with aclosing(batches) as stream:
         async for batch in stream:
@@ -103,10 +107,19 @@ async def _wait(
                 if on_task is not None:
                     on_task(task)
                 name = str(task.name)
+                settled.pop(name, None)
+                waiting.pop(name, None)
                 if is_settled(task):
                     settled[name] = task
-                else:
-                    settled.pop(name, None)
-            if len(settled) == len(names):
-                return settled
+                elif task.waits_for:
+                    waiting[name] = task
+            if len(settled) + len(waiting) == len(names) and _are_blocked(waiting, settled):
+                return settled | waiting
     raise AssertionError("a watch stream never ends")
+
+
+def _are_blocked(waiting: Mapping[str, Task], settled: Mapping[str, Task]) -> bool:
+    """Return whether each waiting task depends on a held one, directly or through the others."""
+    blocking = {task.id for task in settled.values() if task.state is TaskState.HELD}
+    blocking.update(task.id for task in waiting.values())  # Dependencies have no cycles.
+    return all(not blocking.isdisjoint(task.waits_for) for task in waiting.values())

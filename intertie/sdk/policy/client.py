@@ -9,6 +9,7 @@ from intertie.model.names import full_name
 from intertie.residency import Policy
 from intertie.residency.parser import decode_policy
 from intertie.sdk.calls.client import ServiceClient
+from intertie.sdk.connection import Connection
 from intertie.values import Value
 from intertie.wire.mapping import mapper
 
@@ -58,6 +59,12 @@ class Rehearsal(Value, frozen=True):
 
 VERSION = mapper(PolicyVersion, pb.Policy)
 CHANGE = mapper(PolicyChange, pb.PolicyChange)
+
+
+async def current_policy(connection: Connection) -> Policy:
+    """Return the policy in force."""
+    response = await connection.unary(PolicyServiceStub, "GetPolicy", pb.GetPolicyRequest())
+    return decode_policy(response.body) if response.body else Policy()
 
 
 class PolicyClient(ServiceClient):

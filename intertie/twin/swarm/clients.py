@@ -93,18 +93,12 @@ class Clients:
         def make_event(correlation_id: int) -> CreateTask:
             assert request.spec is not None, "a submission has a spec"
             tries[0] += 1
-            count = max(1, request.spec.array)
-            low = tries[0] << 32 | number << 8
-            ids = tuple(
-                task_id(shard, f"01890000-{number:04x}-7000-8000-{low + i:012x}")
-                for i in range(count)
-            )
+            uuid = f"01890000-{number:04x}-7000-8{tries[0] % 4096:03x}-{number:012x}"
             return CreateTask(
                 correlation_id=correlation_id,
                 project=PROJECT,
-                ids=ids,
+                id=task_id(shard, uuid),
                 spec=request.spec,
-                spec_sha256=f"{number:064x}",
                 principal="p",
                 actor="p",
                 request_id=request_id,

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.arrays import INDEX_VARIABLE, parameters_of, substitute
 from intertie.model.images import image_of, pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.spec import CheckpointSpec, RunSpec
@@ -63,9 +64,12 @@ def execution_spec(run: RegionRun) -> RunSpec:
         if 0 <= run.request.variant < len(section.variants)
         else None
     )
+    command = variant.command if variant is not None and variant.command else section.command
+    if run.spec.array and not section.shell:  # A shell expands variables by itself.
+        command = substitute(command, _member_variables(run))
     return changed(
         section,
-        command=variant.command if variant is not None and variant.command else section.command,
+        command=command,
         image=pinned_image(image_of(section, run.request.variant), run.image_digest),
         variants=(),
         env=environment(run),
@@ -124,7 +128,12 @@ def environment(run: RegionRun) -> dict[str, str]:
         **{variable_of(item): path_of(item) for _, item in items_of(run.spec)},
         "INTERTIE_TASK": run.task,
         "INTERTIE_RUN": str(run.token.epoch.n),
-        "INTERTIE_ARRAY_INDEX": str(run.request.index),
+        **_member_variables(run),
         "INTERTIE_NODES": str(run.resources.nodes),
         "INTERTIE_NODE_RANK": str(run.rank),
     }
+
+
+def _member_variables(run: RegionRun) -> dict[str, str]:
+    index = run.request.index
+    return {**parameters_of(run.spec, index), INDEX_VARIABLE: str(index)}

@@ -16,6 +16,7 @@ from intertie.blobs.store import BlobStore
 from intertie.errors import Reason, error, invalid
 from intertie.metering import records
 from intertie.metering.schema import MAX_TEXT
+from intertie.model.dependencies import upstreams_of
 from intertie.model.inputs import digest_of, items_of
 from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.spec import TaskSpec
@@ -196,7 +197,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             raise invalid("spec.project", f"native tasks belong to {self._region} itself")
         if spec.resume_from:
             raise invalid("spec.resume_from", "works only for tasks submitted to the federation")
-        if spec.array:
+        if upstreams_of(spec):
+            raise invalid("spec.depends_on", "works only for tasks submitted to the federation")
+        if spec.array or spec.indexes or spec.matrix:
             raise invalid("spec.array", "native tasks must be submitted individually")
         named = [
             (f"run.files[{i}].sha256", f.sha256) for i, f in enumerate(spec.run.files) if f.is_file

@@ -96,10 +96,9 @@ def test_count_with_fail_if_unmatched_submits_nothing(harness: CliHarness) -> No
     assert not harness.ok("task", "list", "--filter", 'display_name = "nowhere"', "-o", "name")
 
 
-def test_submit_prints_all_array_members(harness: CliHarness) -> None:
-    names = harness.submit("array", "--set", "array=3").split()
-    assert len(set(names)) == 3
-    assert [harness.json("task", "show", name).get("index", 0) for name in names] == [0, 1, 2]
+def test_submit_prints_one_name_for_an_array(harness: CliHarness) -> None:
+    name = harness.submit("array", "--set", "array=4-8:2")
+    assert harness.json("task", "show", f"{name}[6]")["index"] == 6
 
 
 def test_validate_only_creates_nothing(harness: CliHarness) -> None:

@@ -147,7 +147,7 @@ async def test_full_batch_is_durable_and_fully_listed(
 async def test_array_creates_its_tasks_with_a_shared_spec(tasks: TaskServiceStub) -> None:
     first = await tasks.CreateTask(make_create(array=4, name="sweep"))
     listed = await tasks.ListTasks(
-        pb.ListTasksRequest(parent=PARENT, filter=f'group = "{first.group}"')
+        pb.ListTasksRequest(parent=PARENT, filter=f'group = "{first.name.rpartition("/")[2]}"')
     )
     assert sorted(task.index for task in listed.tasks) == [0, 1, 2, 3]
     assert {task.spec.name for task in listed.tasks} == {"sweep"}

@@ -11,6 +11,7 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
 from intertie.errors import Reason
+from intertie.model.arrays import member_id
 from intertie.ports import Now
 from intertie.values import changed
 from tests.support.federation_harness import make_create, make_request_id, refusal_of
@@ -87,18 +88,18 @@ async def test_array_spec_is_purged_one_sweep_after_its_last_task(
 ) -> None:
     monkeypatch.setattr(task_retention, "BATCH_SIZE", 2)
     first = await tasks.CreateTask(make_create(1, array=3))
-    listed = await tasks.ListTasks(pb.ListTasksRequest(parent="projects/demo"))
-    for number, task in enumerate(listed.tasks):
-        if task.name != first.name:
-            request = pb.CancelTaskRequest(name=task.name, request_id=make_request_id(90 + number))
-            await tasks.CancelTask(request)
+    for index in (0, 1):
+        name = member_id(first.name, index)
+        await tasks.CancelTask(
+            pb.CancelTaskRequest(name=name, request_id=make_request_id(90 + index))
+        )
     assert await sweeper(replica, 91).sweep() == 2
     assert await sweeper(replica, 91).sweep() == 0, "a live task shares the spec"
     done = await tasks.CancelTask(
         pb.CancelTaskRequest(name=first.name, request_id=make_request_id(80))
     )
     assert done.state == states_pb2.TASK_STATE_CANCELLED
-    assert await sweeper(replica, 91).sweep() == 1
+    assert await sweeper(replica, 91).sweep() == 2
     assert await kept(replica, SPEC) == 1
     assert await sweeper(replica, 91).sweep() == 1
     assert await kept(replica, SPEC) == await kept(replica, DONE) == 0

@@ -14,8 +14,9 @@ from hypothesis.stateful import (
 )
 
 from federation.domain.effects import SendAssignment
-from federation.domain.rows import GRANT
+from federation.domain.rows import GRANT, SPEC
 from intertie.metering.grant import parse_grant
+from intertie.model.arrays import new_member
 from intertie.model.federation_session import (
     AssignAck,
     InventoryEntry,
@@ -23,7 +24,7 @@ from intertie.model.federation_session import (
     OfferRequest,
     RunInventory,
 )
-from intertie.model.spec import FileRef, RunSpec
+from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.states import (
     TASK_FINAL,
     TASK_TRANSITIONS,
@@ -35,6 +36,7 @@ from intertie.model.states import (
 from intertie.model.task import Task
 from intertie.model.token import Token
 from intertie.runtime.effects import Write
+from intertie.values import changed
 from tests.support.federation import CoreHarness, make_spec, messages
 
 REGIONS = ("eu", "us")
@@ -63,12 +65,21 @@ class AnyHistory(RuleBasedStateMachine):
         attempts=st.integers(1, 3),
         array=st.sampled_from([0, 0, 3]),
         blobs=st.sets(st.sampled_from("abc"), max_size=2),
+        data=st.data(),
     )
-    def submit(self, kind: OnDisconnect, attempts: int, array: int, blobs: set[str]) -> None:
+    def submit(
+        self, kind: OnDisconnect, attempts: int, array: int, blobs: set[str], data: st.DataObject
+    ) -> None:
         files = tuple(FileRef(path=b, sha256=b * 64) for b in sorted(blobs))
         run = RunSpec(command=("true",), files=files)
         spec = make_spec(on_disconnect=kind, max_attempts=attempts, array=array, run=run)
-        self.known.append(self.harness.submit(spec))
+        upstream = (
+            data.draw(st.lists(st.sampled_from(self.known), max_size=2)) if self.known else []
+        )
+        limit = data.draw(st.integers(0, 2)) if array else 0
+        spec = changed(spec, max_parallel=limit, depends_on=tuple(task.id for task in upstream))
+        task = self.harness.submit(spec)
+        self.known += [task, *([new_member(task, 2)] if array else [])]
 
     @rule(seconds=st.sampled_from([0.001, 0.5, 1.1, 5.0, 25.0]))
     def wait(self, seconds: float) -> None:
@@ -197,7 +208,7 @@ class AnyHistory(RuleBasedStateMachine):
 
     def _written(self, task: Task) -> None:
         before = self.states.get(task.id)
-        if before is not None and before is not task.state:
+        if before is not None and before is not task.state and task.members is None:
             assert task.state in TASK_TRANSITIONS[before], f"{before} -> {task.state}"
         self.states[task.id] = task.state
         assert task.id not in self.results, "a second final result"
@@ -213,7 +224,7 @@ class AnyHistory(RuleBasedStateMachine):
             assert self.region_of.setdefault(key, task.run.region) == task.run.region
 
     def _may_double(self, task: Task) -> bool:
-        spec = task.spec or next(t.spec for t in self.known if t.spec_ref == task.spec_ref)
+        spec = task.spec or self.harness.row(SPEC, task.spec_ref, TaskSpec)
         assert spec is not None
         return spec.tolerance.on_disconnect is OnDisconnect.DUPLICATE
 

@@ -113,7 +113,7 @@ def test_all_violations_are_reported_together() -> None:
     [
         (spec(name="x" * 64), "name", "not a valid name"),
         (spec(project="Vision"), "project", "not a valid project"),
-        (spec(array=100_001), "array", "100001"),
+        (spec(array=10_000_001), "array", "10000001"),
         (spec(labels={"Team": "a"}), "labels", "'Team' is not a valid label"),
         (spec(labels={"a": "\n"}), "labels.a", "control characters"),
         (spec(labels={"a": "\ud800"}), "labels.a", "control characters"),

@@ -73,6 +73,7 @@ class FailureClass(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FAILURE_CLASS_TIME_LIMIT: _ClassVar[FailureClass]
     FAILURE_CLASS_UNKNOWN: _ClassVar[FailureClass]
     FAILURE_CLASS_BUDGET: _ClassVar[FailureClass]
+    FAILURE_CLASS_UPSTREAM: _ClassVar[FailureClass]
 
 class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -90,6 +91,8 @@ class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     WAIT_REASON_NO_MATCHING_REGION: _ClassVar[WaitReason]
     WAIT_REASON_STARTING: _ClassVar[WaitReason]
     WAIT_REASON_STOPPING: _ClassVar[WaitReason]
+    WAIT_REASON_DEPENDENCY: _ClassVar[WaitReason]
+    WAIT_REASON_ARRAY_LIMIT: _ClassVar[WaitReason]
 
 class OnDisconnect(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -149,6 +152,7 @@ FAILURE_CLASS_ENVIRONMENT: FailureClass
 FAILURE_CLASS_TIME_LIMIT: FailureClass
 FAILURE_CLASS_UNKNOWN: FailureClass
 FAILURE_CLASS_BUDGET: FailureClass
+FAILURE_CLASS_UPSTREAM: FailureClass
 WAIT_REASON_UNSPECIFIED: WaitReason
 WAIT_REASON_NO_CAPACITY: WaitReason
 WAIT_REASON_FRAGMENTED: WaitReason
@@ -163,6 +167,8 @@ WAIT_REASON_BACKOFF: WaitReason
 WAIT_REASON_NO_MATCHING_REGION: WaitReason
 WAIT_REASON_STARTING: WaitReason
 WAIT_REASON_STOPPING: WaitReason
+WAIT_REASON_DEPENDENCY: WaitReason
+WAIT_REASON_ARRAY_LIMIT: WaitReason
 ON_DISCONNECT_UNSPECIFIED: OnDisconnect
 ON_DISCONNECT_STAY: OnDisconnect
 ON_DISCONNECT_MOVE: OnDisconnect

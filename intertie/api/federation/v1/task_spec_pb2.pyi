@@ -61,7 +61,7 @@ ISOLATION_SOFT: Isolation
 ISOLATION_NONE: Isolation
 
 class TaskSpec(_message.Message):
-    __slots__ = ("name", "project", "labels", "array", "kind", "run", "resources", "gang", "requires", "placement", "latency", "data", "model_weights", "checkpoint", "outputs", "residency", "tolerance", "objective", "budget", "estimate", "priority", "resume_from")
+    __slots__ = ("name", "project", "labels", "array", "indexes", "matrix", "max_parallel", "depends_on", "kind", "run", "resources", "gang", "requires", "placement", "latency", "data", "model_weights", "checkpoint", "outputs", "residency", "tolerance", "objective", "budget", "estimate", "priority", "resume_from")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -73,6 +73,10 @@ class TaskSpec(_message.Message):
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     LABELS_FIELD_NUMBER: _ClassVar[int]
     ARRAY_FIELD_NUMBER: _ClassVar[int]
+    INDEXES_FIELD_NUMBER: _ClassVar[int]
+    MATRIX_FIELD_NUMBER: _ClassVar[int]
+    MAX_PARALLEL_FIELD_NUMBER: _ClassVar[int]
+    DEPENDS_ON_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
@@ -95,6 +99,10 @@ class TaskSpec(_message.Message):
     project: str
     labels: _containers.ScalarMap[str, str]
     array: int
+    indexes: str
+    matrix: _containers.RepeatedCompositeFieldContainer[Parameter]
+    max_parallel: int
+    depends_on: _containers.RepeatedScalarFieldContainer[str]
     kind: Kind
     run: RunSpec
     resources: Resources
@@ -113,7 +121,15 @@ class TaskSpec(_message.Message):
     estimate: Estimate
     priority: Priority
     resume_from: str
-    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., indexes: _Optional[str] = ..., matrix: _Optional[_Iterable[_Union[Parameter, _Mapping]]] = ..., max_parallel: _Optional[int] = ..., depends_on: _Optional[_Iterable[str]] = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ...) -> None: ...
+
+class Parameter(_message.Message):
+    __slots__ = ("name", "values")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    values: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RunSpec(_message.Message):
     __slots__ = ("command", "shell", "image", "entrypoint", "image_pull_secret", "python", "setup", "function", "variants", "workdir", "files", "env", "secrets", "secret_scope", "timeout")
@@ -357,18 +373,20 @@ class TransferBasis(_message.Message):
     def __init__(self, basis: _Optional[str] = ..., reference: _Optional[str] = ..., expires: _Optional[str] = ...) -> None: ...
 
 class Tolerance(_message.Message):
-    __slots__ = ("interruptible", "on_disconnect", "move_after", "max_attempts", "deadline")
+    __slots__ = ("interruptible", "on_disconnect", "move_after", "max_attempts", "retry_on_exit_codes", "deadline")
     INTERRUPTIBLE_FIELD_NUMBER: _ClassVar[int]
     ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
     MOVE_AFTER_FIELD_NUMBER: _ClassVar[int]
     MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    RETRY_ON_EXIT_CODES_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_FIELD_NUMBER: _ClassVar[int]
     interruptible: bool
     on_disconnect: _states_pb2.OnDisconnect
     move_after: _duration_pb2.Duration
     max_attempts: int
+    retry_on_exit_codes: _containers.RepeatedScalarFieldContainer[int]
     deadline: _duration_pb2.Duration
-    def __init__(self, interruptible: bool = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., move_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_attempts: _Optional[int] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    def __init__(self, interruptible: bool = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., move_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_attempts: _Optional[int] = ..., retry_on_exit_codes: _Optional[_Iterable[int]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class Budget(_message.Message):
     __slots__ = ("total", "per_hour")

@@ -79,10 +79,9 @@ def test_blob_usage_survives_restart(harness: CoreHarness) -> None:
 
 def test_array_needs_blob_until_last_member_ends(harness: CoreHarness) -> None:
     one = spec_with(A)
-    first = harness.submit(one.__class__(run=one.run, array=2))
+    first, second = harness.members(harness.submit(one.__class__(run=one.run, array=2)))
     harness.cancel(first)
     assert A in harness.core.blob_usage
-    (second,) = harness.core.tasks.live.values()
     harness.cancel(second)
     assert A not in harness.core.blob_usage
 

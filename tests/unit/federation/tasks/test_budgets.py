@@ -11,7 +11,14 @@ from intertie.model.federation_session import GrantRenewal, GrantRequest, Invent
 from intertie.model.money import Money
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, RunSpec
-from intertie.model.states import FailureClass, OnDisconnect, Outcome, TaskState, WaitReason
+from intertie.model.states import (
+    FailureClass,
+    OnDisconnect,
+    Outcome,
+    RunState,
+    TaskState,
+    WaitReason,
+)
 from intertie.model.task import Run
 from tests.support.federation import CoreHarness, make_spec, messages
 
@@ -90,8 +97,10 @@ def test_a_run_stopped_during_an_outage_continues_with_the_remaining_money(
 def test_array_members_wait_for_reserved_money_and_fail_when_it_is_spent(
     harness: CoreHarness,
 ) -> None:
-    first = harness.run_task(make_spec(budget=total(20), array=3))
-    _, second, third = harness.core.tasks.live.values()
+    harness.connect()
+    first, second, third = harness.members(harness.submit(make_spec(budget=total(20), array=3)))
+    harness.place()
+    harness.update(first, RunState.RUNNING)
     wait = harness.wait_of(second)
     assert wait is not None
     assert wait.reason is WaitReason.BUDGET
@@ -110,10 +119,34 @@ def test_array_members_wait_for_reserved_money_and_fail_when_it_is_spent(
 
 def test_an_hourly_budget_limits_how_many_members_run_at_once(harness: CoreHarness) -> None:
     harness.connect()
-    first = harness.submit(make_spec(budget=Budget(per_hour=Money("EUR", 7_200)), array=5))
+    array = harness.submit(make_spec(budget=Budget(per_hour=Money("EUR", 7_200)), array=5))
     assert len(harness.place()) == 2
-    harness.end(first)
+    harness.end(harness.members(array)[0])
     assert len(harness.place()) == 1
+
+
+def test_an_array_stops_when_its_budget_is_spent_and_continues_with_a_higher_one(
+    harness: CoreHarness,
+) -> None:
+    harness.connect()
+    array = harness.submit(make_spec(budget=total(20), array=1_000_000, max_parallel=1))
+    (first,) = harness.place()
+    harness.advance(5)
+    harness.clock.advance_ns(15_000_000_000)
+    harness.send_summary()
+    harness.end(first.task, run_ms=20_000)
+    assert harness.place_after_backoff() == []
+    failed = harness.task(array)
+    assert (failed.state, failed.failure_class) == (TaskState.FAILED, FailureClass.BUDGET)
+    assert f"task retry {array.id}" in failed.message
+    assert len(harness.members(array)) == 2
+
+    harness.retry(array, limits=RetryLimits(budget=total(50)))
+    harness.restart()
+    harness.connect()
+    (second,) = harness.place()
+    assert (second.task.index, parse_grant(second.grant).budget_ms) == (1, 29_999)
+    harness.check_invariants()
 
 
 def test_a_price_change_is_announced_once_and_the_budget_still_holds(harness: CoreHarness) -> None:

@@ -30,10 +30,11 @@ def test_purge_keeps_live_task(harness: CoreHarness) -> None:
 
 
 def test_purge_deletes_shared_spec_after_last_member(harness: CoreHarness) -> None:
-    first = harness.submit(TaskSpec(run=RunSpec(command=("true",)), array=2))
+    first, second = harness.members(
+        harness.submit(TaskSpec(run=RunSpec(command=("true",)), array=2))
+    )
     harness.cancel(first)
     assert not all_of(purge(harness, specs=(first.spec_ref,)), Erase)
-    (second,) = harness.core.tasks.live.values()
     harness.cancel(second)
     assert one(purge(harness, specs=(first.spec_ref,)), Erase).kind == SPEC
 

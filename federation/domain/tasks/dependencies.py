@@ -1,0 +1,156 @@
+"""Keep a task waiting until its upstream tasks have succeeded, and fail it if one of them does not.
+
+`Task.waits_for` changes in the same commit as the upstream task ends. So every task in it is live,
+or is a member that a live array has yet to create. A task can only depend on an older one, which
+rules out cycles.
+"""
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+
+from federation.domain.effects import EffectBuffer
+from federation.domain.tasks import lifecycle
+from federation.domain.tasks.arrays import output_bytes
+from federation.domain.tasks.store import TaskStore
+from intertie.errors import Reason, error
+from intertie.model.arrays import array_id_of, format_summary, uncreated_member
+from intertie.model.states import FailureClass, TaskState, WaitReason
+from intertie.model.task import Producer, Task, Wait
+from intertie.model.texts import abbreviated
+from intertie.values import changed
+
+
+class Dependencies:
+    """Applies the result of each task to the tasks that wait for it."""
+
+    def __init__(self, effects: EffectBuffer, tasks: TaskStore) -> None:
+        self._effects = effects
+        self._tasks = tasks
+        self._dependents: dict[str, dict[str, dict[str, None]]] = {}
+        """Waiting tasks by upstream ID, grouped by `array_id_of` that ID."""
+        self._ended: deque[Task] = deque()
+
+    def link(self, task: Task, upstream: Sequence[Task], *, must_not_fail: bool = False) -> Task:
+        """Remove the upstream tasks that have succeeded from `waits_for` of a task to be added.
+
+        Args:
+            task: A new or retried task.
+            upstream: The tasks in `waits_for`, as the server has read them.
+            must_not_fail: Whether to reject an upstream task that has ended without success.
+
+        Raises:
+            IntertieError: STORE_UNAVAILABLE if the server must read them again; WRONG_STATE.
+        """
+        for other in upstream:
+            if other.id not in task.waits_for or _find_live(self._tasks.live, other.id):
+                continue
+            if not other.is_final:
+                message = f"{other.name} ended while the request was handled."
+                raise error(Reason.STORE_UNAVAILABLE, message, remedy="Try again.")
+            if other.state is TaskState.SUCCEEDED:
+                task = _with_producer(task, other)
+            elif must_not_fail:
+                problem, remedy = _failure(other)
+                raise error(Reason.WRONG_STATE, f"{task.name}: {problem}.", remedy=remedy)
+        return task
+
+    def check(self, task: Task, upstream: Sequence[Task]) -> Task:
+        """Fail a new task at once if an upstream task has already failed. Return the task."""
+        for other in upstream:
+            if other.id in task.waits_for and not _find_live(self._tasks.live, other.id):
+                return self._apply(task, other)
+        return task
+
+    def on_task_change(self, before: Task | None, after: Task) -> None:
+        """Index waiting tasks, and note the ends that others wait for."""
+        if before is None:
+            for id_ in after.waits_for:
+                self._dependents.setdefault(array_id_of(id_), {}).setdefault(id_, {})[after.id] = (
+                    None
+                )
+        elif before.waits_for:
+            for id_ in before.waits_for:
+                if after.is_final or id_ not in after.waits_for:
+                    self._remove(id_, after.id)
+        if after.is_final and self._dependents and array_id_of(after.id) in self._dependents:
+            self._ended.append(after)
+
+    def _remove(self, upstream_id: str, task_id: str) -> None:
+        group = self._dependents[array_id_of(upstream_id)]
+        del group[upstream_id][task_id]
+        if not group[upstream_id]:
+            del group[upstream_id]
+        if not group:
+            del self._dependents[array_id_of(upstream_id)]
+
+    def reconcile(self) -> bool:
+        """Update the dependents of the tasks that have ended. Return whether there were any."""
+        has_work = bool(self._ended)
+        while self._ended:
+            ended = self._ended.popleft()
+            group = self._dependents.get(array_id_of(ended.id), {})
+            # When an array ends, so do the members that it never created.
+            uncreated = [uncreated_member(ended, id_) for id_ in group] if ended.members else []
+            for upstream in (ended, *filter(None, uncreated)):
+                for task_id in list(group.get(upstream.id, ())):
+                    self._apply(self._tasks.live[task_id], upstream)
+        return has_work
+
+    def _apply(self, task: Task, upstream: Task) -> Task:
+        now_ms = self._effects.now.utc_ms
+        if upstream.state is TaskState.SUCCEEDED:
+            after = lifecycle.transition(_with_producer(task, upstream), task.state, now_ms)
+            self._tasks.update(task, after, "UPSTREAM_SUCCEEDED")
+            self._tasks.record_event(task, after, "UPSTREAM_SUCCEEDED", _name(upstream))
+            return after
+        message = ". ".join(_failure(upstream))
+        after = lifecycle.fail_pending(task, FailureClass.UPSTREAM, message, now_ms)
+        self._tasks.update(task, after, "UPSTREAM_FAILED", message)
+        return after
+
+
+def dependency_wait(task: Task, live: Mapping[str, Task]) -> Wait:
+    """Describe the upstream tasks that a task waits for."""
+    upstream = [other for id_ in task.waits_for if (other := _find_live(live, id_))]
+    names = [
+        f"{_name(other)} ({format_summary(other.members) if other.members else other.state})"
+        for other in upstream
+    ]
+    held = [other.id for other in upstream if other.state is TaskState.HELD]
+    return Wait(
+        reason=WaitReason.DEPENDENCY,
+        detail=f"waits for {abbreviated(names)}",
+        since_ms=task.created_ms,
+        next=f"continues after: intertie task retry {held[0]}"
+        if held
+        else "looks for a region when its upstream tasks have succeeded",
+    )
+
+
+def _find_live(live: Mapping[str, Task], id_: str) -> Task | None:
+    array = live.get(array_id_of(id_))
+    return live.get(id_) or (array and uncreated_member(array, id_))
+
+
+def _with_producer(task: Task, upstream: Task) -> Task:
+    if (status := upstream.members) is not None:
+        producer = Producer(task=upstream.id, regions=status.regions, size=status.output_bytes)
+    else:
+        producer = Producer(task=upstream.id, regions=upstream.regions, size=output_bytes(upstream))
+    waits_for = tuple(id_ for id_ in task.waits_for if id_ != upstream.id)
+    return changed(task, waits_for=waits_for, producers=(*task.producers, producer))
+
+
+def _name(task: Task) -> str:
+    return task.display_name or task.id
+
+
+def _failure(upstream: Task) -> tuple[str, str]:
+    """Return the problem and the remedy for a task whose upstream task did not succeed."""
+    subject = f"its upstream task {_name(upstream)}"
+    if upstream.state is TaskState.CANCELLED:
+        return f"{subject} was cancelled", "Submit both tasks again."
+    if upstream.failure_class is FailureClass.UPSTREAM:
+        # Repeat the remedy, which names the task that failed first.
+        return f"{subject} could not start", upstream.message.rpartition(". ")[2]
+    return f"{subject} failed", f"To continue both: intertie task retry {upstream.id}"

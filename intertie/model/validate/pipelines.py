@@ -1,0 +1,90 @@
+"""Validation of arrays and dependencies."""
+
+import re
+
+from intertie.model.arrays import MAX_INDEX, combinations, parse_indexes
+from intertie.model.dependencies import TASK, references, split_task_uri
+from intertie.model.inputs import items_of
+from intertie.model.spec import TaskSpec
+from intertie.model.texts import relative_path_error, text_error
+from intertie.model.validate import limits
+from intertie.model.validate.run import DEVICE_ENV, RESERVED_ENV
+from intertie.model.validate.violations import Violations
+
+MAX_SIZE = MAX_INDEX + 1
+_MAX_VALUE_BYTES = 1_024
+_REFERENCE = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _./\[\]-]{0,159}")
+
+
+def check_array(spec: TaskSpec, violations: Violations) -> None:
+    """Check `array`, `indexes`, `matrix` and `max_parallel`."""
+    if not (spec.array or spec.indexes or spec.matrix):
+        if spec.max_parallel:
+            violations.contradiction("max_parallel", "needs array, indexes or matrix")
+        return
+    if not 0 <= spec.array <= MAX_SIZE:
+        violations.add("array", f"{spec.array} is not between 0 (no array) and {MAX_SIZE}")
+    if not 0 <= spec.max_parallel <= MAX_SIZE:
+        violations.add("max_parallel", f"is not between 0 (no limit) and {MAX_SIZE}")
+    size, source = _check_matrix(spec, violations), "matrix"
+    if spec.indexes:
+        try:
+            indexes = parse_indexes(spec.indexes)
+        except ValueError as exc:
+            violations.add("indexes", str(exc), remedy="Write ranges such as 0-99:2,200.")
+            return
+        if size and (last := indexes[len(indexes) - 1]) >= size:
+            message = f"the matrix has the indexes 0 to {size - 1}, but not {last}"
+            violations.contradiction("indexes", message)
+        size, source = len(indexes), "indexes"
+    if size and spec.array not in (0, size):
+        message = f"is {spec.array}, but {source} gives {size} members"
+        violations.contradiction("array", message, remedy="Remove array.")
+
+
+def _check_matrix(spec: TaskSpec, violations: Violations) -> int:
+    """Return the number of combinations."""
+    if len(spec.matrix) > limits.MAX_LIST:
+        violations.too_large("matrix", f"the limit is {limits.MAX_LIST} parameters")
+        return 0
+    seen = set()
+    for parameter in spec.matrix:
+        name, field = parameter.name, f"matrix.{parameter.name[:80]}"
+        if not (name.isascii() and name.isidentifier()):
+            violations.add("matrix", f"{name[:80]!r} is not a valid variable name")
+        elif name.startswith(RESERVED_ENV) or name in DEVICE_ENV:
+            violations.add(field, "is set by the agent; choose another name")
+        elif name in seen or name in spec.run.env:
+            violations.contradiction(field, "is set twice in matrix and run.env; remove one")
+        seen.add(name)
+        if not parameter.values:
+            violations.add(field, "needs at least one value")
+        for i, value in enumerate(parameter.values):
+            if problem := text_error(value):
+                violations.add(f"{field}[{i}]", problem)
+            elif len(value.encode()) > _MAX_VALUE_BYTES:
+                violations.too_large(f"{field}[{i}]", f"is longer than {_MAX_VALUE_BYTES} bytes")
+    size = combinations(spec.matrix)
+    if size > MAX_SIZE:
+        violations.too_large("matrix", f"has more than {MAX_SIZE} combinations")
+    return size
+
+
+def check_dependencies(spec: TaskSpec, violations: Violations) -> None:
+    """Check the syntax of `depends_on` and of `task:` inputs."""
+    if not (spec.depends_on or spec.data or spec.model_weights):
+        return
+    if len(spec.depends_on) > limits.MAX_LIST:
+        remedy = "Use an array, which counts as one dependency."
+        violations.too_large("depends_on", f"the limit is {limits.MAX_LIST} tasks", remedy)
+        return
+    for field, name in references(spec):
+        if not _REFERENCE.fullmatch(name):
+            violations.add(field, f"{name[:80]!r} is not the name or ID of a task")
+    for field, item in items_of(spec):
+        if not item.uri.startswith(TASK):
+            continue
+        if (path := split_task_uri(item.uri)[1]) and (problem := relative_path_error(path)):
+            violations.add(f"{field}.uri", problem, remedy="Write task:NAME/PATH.")
+        if item.at:
+            violations.contradiction(f"{field}.at", "follows from the upstream task; remove it")

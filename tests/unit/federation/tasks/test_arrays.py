@@ -1,0 +1,167 @@
+"""Arrays, dependencies and retries on exit codes in the federation's core."""
+
+import pytest
+
+from federation.domain.tasks.arrays import MAX_HELD, MIN_WINDOW
+from intertie.model.arrays import format_summary, member_id, new_member
+from intertie.model.spec import Tolerance
+from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
+from intertie.model.task import Task
+from intertie.runtime.effects import Fail
+from intertie.values import changed
+from tests.support.federation import CoreHarness, make_spec, one, present
+
+
+@pytest.fixture
+def harness() -> CoreHarness:
+    harness = CoreHarness()
+    harness.connect()
+    return harness
+
+
+def place(harness: CoreHarness) -> list[Task]:
+    return [sent.task for sent in harness.place()]
+
+
+def fail(harness: CoreHarness, task: Task, exit_code: int = 1) -> None:
+    harness.end(task, Outcome.FAILED, FailureClass.USER, exit_code=exit_code)
+
+
+def summary(harness: CoreHarness, array: Task) -> str:
+    return format_summary(present(harness.task(array).members))
+
+
+def test_a_huge_array_creates_a_window_and_lets_other_projects_pass(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(array=1_000_000))
+    other = harness.submit(project="other")
+    assert len(harness.members(array)) == MIN_WINDOW
+    assert summary(harness, array) == "1000000 members: 1000000 pending"
+    assert other.id in [task.id for task in place(harness)]
+
+
+def test_each_index_runs_once_across_restarts(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(array=51, indexes="200,0-99:2", max_parallel=7))
+    ran: list[int] = []
+    while not harness.task(array).is_final:
+        started = place(harness)
+        assert 0 < len(started) <= 7
+        for task in started:
+            harness.end(task)
+            harness.check_invariants()
+        ran += [task.index for task in started]
+        harness.restart()
+        harness.connect()
+    assert ran == [*range(0, 100, 2), 200]
+    assert harness.state(array) is TaskState.SUCCEEDED
+
+
+def test_a_retry_runs_only_the_failed_members_within_max_parallel(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(array=4, max_parallel=2))
+    for task in place(harness):
+        fail(harness, task)
+    third, fourth = place(harness)
+    fail(harness, third, 7)
+    harness.end(fourth)
+    assert (harness.state(array), harness.task(array).exit_code) == (TaskState.FAILED, 7)
+    assert summary(harness, array) == "4 members: 1 succeeded, 3 failed"
+
+    harness.retry(array)
+    first, second = place(harness)
+    assert present(harness.wait_of(third)).reason is WaitReason.ARRAY_LIMIT
+    harness.end(first)
+    fail(harness, second)
+    harness.end(*place(harness))
+    assert harness.state(array) is TaskState.FAILED
+
+    harness.retry(second)
+    harness.check_invariants()
+    harness.end(*place(harness))
+    assert summary(harness, array) == "4 members: 4 succeeded"
+    assert harness.state(array) is TaskState.SUCCEEDED
+
+
+def test_a_cancelled_array_waits_for_its_runs_and_creates_no_more(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(array=100, max_parallel=1))
+    (running,) = place(harness)
+    harness.update(running, RunState.RUNNING)
+    assert harness.state(array) is TaskState.RUNNING
+    harness.cancel(array)
+    assert harness.state(array) is TaskState.CANCELLING
+    harness.end(running, Outcome.CANCELLED)
+    assert summary(harness, array) == "100 members: 1 cancelled, 99 not started"
+    assert harness.read(member_id(array.id, 50)).state is TaskState.CANCELLED
+    assert not harness.core.tasks.live
+
+
+def test_a_member_can_be_cancelled_before_it_is_created(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(array=3, max_parallel=1))
+    harness.cancel(new_member(array, 1))
+    harness.restart()
+    harness.connect()
+    for index in (0, 2):
+        (task,) = place(harness)
+        assert task.index == index
+        harness.end(task)
+    assert summary(harness, array) == "3 members: 2 succeeded, 1 cancelled"
+
+
+def test_an_array_whose_members_are_all_held_stops_growing(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(array=1_000_000, max_attempts=1, max_parallel=16))
+    while started := place(harness):
+        for task in started:
+            harness.end(task, Outcome.FAILED, FailureClass.ENVIRONMENT)
+    assert harness.state(array) is TaskState.HELD
+    assert len(harness.members(array)) < MAX_HELD + 16
+
+
+def test_an_array_ends_at_its_deadline() -> None:
+    harness = CoreHarness()
+    array = harness.submit(changed(make_spec(array=1_000), tolerance=Tolerance(deadline=5_000)))
+    harness.advance(6)
+    assert harness.task(array).failure_class is FailureClass.TIME_LIMIT
+    assert not harness.core.tasks.live
+
+
+def test_a_pipeline_fails_with_its_upstream_task_and_continues_after_a_retry(
+    harness: CoreHarness,
+) -> None:
+    prepare = harness.submit(make_spec(name="prepare"))
+    sweep = harness.submit(make_spec(name="sweep", array=2, depends_on=(prepare.id,)))
+    evaluate = harness.submit(make_spec(depends_on=(sweep.id,)))
+    assert present(harness.wait_of(sweep)).detail == "waits for prepare (PENDING)"
+    fail(harness, *place(harness))
+    for task in map(harness.task, (sweep, evaluate)):
+        assert (task.state, task.failure_class) == (TaskState.FAILED, FailureClass.UPSTREAM)
+        assert f"intertie task retry {prepare.id}" in task.message
+    assert "prepare failed" in one(harness.retry(sweep), Fail).error.message
+
+    for task in (prepare, sweep, evaluate):
+        harness.retry(task)
+    harness.restart()
+    harness.connect()
+    harness.end(*place(harness))
+    first, second = place(harness)
+    assert [producer.regions for producer in first.producers] == [("eu",)]
+    harness.end(first)
+    assert place(harness) == []
+    harness.end(second)
+    assert [task.id for task in place(harness)] == [evaluate.id]
+    harness.check_invariants()
+
+
+def test_a_task_fails_if_the_member_that_it_needs_is_never_created(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(name="sweep", array=1_000))
+    task = harness.submit(make_spec(depends_on=(member_id(array.id, 900),)))
+    harness.cancel(array)
+    assert "sweep[900] was cancelled" in harness.task(task).message
+
+
+def test_only_listed_exit_codes_are_retried_up_to_max_attempts(harness: CoreHarness) -> None:
+    spec = changed(make_spec(), tolerance=Tolerance(retry_on_exit_codes=(75,), max_attempts=2))
+    listed, other = harness.submit(spec), harness.submit(spec)
+    place(harness)
+    fail(harness, other, 1)
+    fail(harness, listed, 75)
+    assert [sent.task.id for sent in harness.place_after_backoff()] == [listed.id]
+    fail(harness, listed, 75)
+    assert (harness.state(listed), harness.task(listed).exit_code) == (TaskState.FAILED, 75)
