@@ -1,10 +1,38 @@
 """Network domains: which nodes are close enough to run one gang together."""
 
-from intertie.model.pool import LEVELS, Location, ResourceRequest
+import re
+from collections import Counter
 
+from intertie.model.pool import LEVELS, WHOLE, Location, NodeCapability, ResourceRequest
+
+_MAX_MODEL = 256
 DOMAIN_NAME = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
 Domain = tuple[str, str]
 """The name of a domain at some level and the name of its RDMA fabric. Either may be empty."""
+
+
+def topology_error(node: NodeCapability) -> str:
+    """Return how a node's description of its topology contradicts itself, or "" if it does not."""
+    for level in (*LEVELS, "fabric"):
+        if not re.fullmatch(f"({DOMAIN_NAME})?", getattr(node.location, level)):
+            return f"location.{level} is not a valid name"
+    if not all(0 <= value <= 1e5 for value in (node.network_bandwidth, node.storage_bandwidth)):
+        return "a bandwidth is out of range"
+    uuids = Counter(device.uuid for device in node.devices if device.uuid)
+    partitioned = Counter[str]()
+    for device in node.devices:
+        partitioned[device.parent] += device.partition
+        if min(device.memory, device.partition, device.link_bandwidth) < 0:
+            return f"device {device.index} has a negative size"
+        if len(device.model) > _MAX_MODEL:
+            return f"the model name of device {device.index} is longer than {_MAX_MODEL} characters"
+        if uuids[device.uuid] > 1 or device.parent in uuids:
+            return (
+                f"device {device.index} is listed twice, or together with the device it is part of"
+            )
+        if partitioned[device.parent] > WHOLE:
+            return f"the partitions of {device.parent[:64]} add up to more than one device"
+    return ""
 
 
 def required_level(request: ResourceRequest) -> str:

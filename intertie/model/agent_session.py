@@ -197,6 +197,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     memory: int
     disk: int
     devices: tuple[int, ...]
+    device_share: int = 0
     is_move: bool
     lease_ms: int
     checkpoint_interval_ms: int

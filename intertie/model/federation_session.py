@@ -127,6 +127,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     attestation: Attestation | None = None
     wait: Wait | None = None
     nodes: tuple[str, ...] = ()
+    placement_reasons: tuple[str, ...] = ()
     run_ms: int = 0
 
 

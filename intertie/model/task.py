@@ -103,7 +103,7 @@ class Run(Value, frozen=True, kw_only=True):
     """One attempt of a task in one region. Times are UTC, or 0 if not reached yet.
 
     `wait` is set while the node is unreachable or a gang waits for nodes. `nodes` lists a gang's
-    nodes in rank order.
+    nodes in rank order. `placement_reasons` says for each rank why it got its node and devices.
     """
 
     n: int
@@ -138,6 +138,7 @@ class Run(Value, frozen=True, kw_only=True):
     attestation: Attestation | None = None
     wait: Wait | None = None
     nodes: tuple[str, ...] = ()
+    placement_reasons: tuple[str, ...] = ()
 
     @property
     def ran_ms(self) -> int:
@@ -359,4 +360,5 @@ class Plan(Value, frozen=True, kw_only=True):
     changed_inputs: tuple[str, ...] = ()
     refusal: str = ""
     progress: str = ""
+    placement_reasons: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()

@@ -67,6 +67,14 @@ class Quarantine(Value, frozen=True, kw_only=True):
     reason: str
 
 
+class DeviceUser(Value, frozen=True, kw_only=True):
+    """A task that holds `share` thousandths of the device with this index."""
+
+    index: int
+    task: str
+    share: int
+
+
 class Node(Value, frozen=True, kw_only=True):
     """A node as its region sees it."""
 
@@ -84,6 +92,8 @@ class Node(Value, frozen=True, kw_only=True):
     quarantine: Quarantine | None = None
     next: str = ""
     next_ms: int = 0
+    device_users: tuple[DeviceUser, ...] = ()
+    topology_error: str = ""
 
     @property
     def id(self) -> str:

@@ -298,7 +298,7 @@ class RegionCore:
                 self._on_node_connect(event)
             case NodeDisconnected():
                 self._node_controller.on_disconnect(event)
-                self.monitor.update_timer()
+                self.monitor.on_session_change(event.node)
             case RestoreDetected():
                 self._restorer.on_restore_detected(event)
             case LogReplayed():
@@ -395,7 +395,7 @@ class RegionCore:
             self._restorer.on_node_connect(node)
             self._reconciler.reconcile(node)
             self._on_capacity_change()
-        self.monitor.update_timer()
+        self.monitor.on_session_change(event.hello.node)
 
     def _on_tick(self) -> None:
         self.breaker.tick()

@@ -98,6 +98,7 @@ class Explainer:
             state=task.state,
             wait=wait,
             progress=_progress(task, now),
+            placement_reasons=task.run.placement_reasons if task.run is not None else (),
             warnings=unknown_region_warnings(spec_of(task), self._registry.records),
         )
 

@@ -435,6 +435,7 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         attestation=update.attestation or run.attestation,
         wait=update.wait,
         nodes=update.nodes or run.nodes,
+        placement_reasons=update.placement_reasons or run.placement_reasons,
     )
 
 

@@ -48,6 +48,7 @@ MAX_INCARNATION = 64
 MAX_TRUST_PEM = 16_384
 MAX_CLASSES = 1_000
 MAX_BLOCK = 1_024
+_MAX_REASON = 8_192
 """Maximum devices per block. The router keeps a column for every block size that it has seen."""
 MAX_ROUND_TRIPS = 1_000
 MAX_COUNT = 1_000_000
@@ -153,6 +154,9 @@ def _check_update(update: RunUpdate) -> None:
         _check_checkpoint(update.checkpoint)
     if update.image_digest and not DIGEST.fullmatch(update.image_digest):
         raise _protocol_error("run_update.image_digest: must be sha256:DIGEST")
+    reasons = update.placement_reasons
+    if len(reasons) > MAX_GANG or any(len(reason) > _MAX_REASON for reason in reasons):
+        raise _protocol_error("run_update.placement_reasons: too many, or too long")
     if update.state is RunState.ASSIGNED:
         raise _protocol_error("run_update.state: only the federation may set ASSIGNED")
     if update.checkpoint is not None and update.checkpoint.token > update.token:

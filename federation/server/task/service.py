@@ -147,7 +147,14 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             return plan_to_pb(self._tasks.core.explainer.explain_decision(task, decision))
         if task.is_final:
             ending = task.cancel_reason if task.state is TaskState.CANCELLED else task.message
-            plan = Plan(verdicts=(), chosen=task.region, state=task.state, progress=ending)
+            reasons = task.runs[-1].placement_reasons if task.runs else ()
+            plan = Plan(
+                verdicts=(),
+                chosen=task.region,
+                state=task.state,
+                progress=ending,
+                placement_reasons=reasons,
+            )
             return plan_to_pb(plan)
         return plan_to_pb(self._tasks.core.explainer.explain(task, self._clock.now()))
 

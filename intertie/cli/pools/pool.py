@@ -1,17 +1,16 @@
 """`intertie node ...`, `run ...` and `pool ...`: operator commands that call the region."""
 
-import re
 from typing import Annotated
 
 import typer
 
 from intertie.cli.clients import call_api, fetch_all, open_pool, run
 from intertie.cli.options import Attestation, AuditReason, Format, Output
-from intertie.cli.pools import bans, circuit_breaker, lending, native
-from intertie.cli.pools.views import NODES, RUNS
+from intertie.cli.pools import bans, circuit_breaker, devices, lending, native
+from intertie.cli.pools.views import NODES, RUNS, natural_order
 from intertie.cli.printing import print_notice
 from intertie.errors import Reason, error, invalid
-from intertie.sdk.resources import Node, PoolRun
+from intertie.sdk.resources import PoolRun
 
 nodes = typer.Typer(no_args_is_help=True, help="List and manage the nodes of your region.")
 runs = typer.Typer(no_args_is_help=True, help="List and evict runs in your region.")
@@ -20,6 +19,7 @@ nodes.add_typer(circuit_breaker.nodes, name="guard")
 bans.register_commands(nodes)
 native.register_commands(pool)
 lending.register_commands(pool)
+pool.command("devices")(devices.list_devices)
 
 NodeId = Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node.")]
 RunTask = Annotated[
@@ -31,12 +31,7 @@ RunTask = Annotated[
 def list_nodes(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """List the nodes of the region."""
     items = fetch_all(open_pool(ctx), lambda client: client.list_nodes())
-    NODES.print_list(sorted(items, key=_natural_order), output)
-
-
-def _natural_order(node: Node) -> str:
-    """Return a sort key that puts node-2 before node-10."""
-    return re.sub(r"[0-9]+", lambda number: number[0].zfill(20), node.id)
+    NODES.print_list(sorted(items, key=natural_order), output)
 
 
 @nodes.command("show")

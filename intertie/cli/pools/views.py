@@ -1,5 +1,6 @@
 """Table columns for regions, nodes and regional runs."""
 
+import re
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -31,16 +32,21 @@ def _classes(region: Region) -> tuple[NodeClass, ...]:
     return region.summary.classes if region.summary is not None else ()
 
 
+def _hosts(region: Region) -> list[NodeClass]:
+    """Return the classes in which each node appears exactly once."""
+    return [node_class for node_class in _classes(region) if not node_class.is_secondary]
+
+
 def _nodes(region: Region) -> str:
-    return str(sum(node_class.nodes for node_class in _classes(region)))
+    return str(sum(node_class.nodes for node_class in _hosts(region)))
 
 
 def _free_cpu(region: Region) -> str:
-    return format_cores(sum(node_class.free_cpu for node_class in _classes(region)))
+    return format_cores(sum(node_class.free_cpu for node_class in _hosts(region)))
 
 
 def _free_memory(region: Region) -> str:
-    return format_size(sum(node_class.free_memory for node_class in _classes(region)))
+    return format_size(sum(node_class.free_memory for node_class in _hosts(region)))
 
 
 def _free_devices(region: Region) -> str:
@@ -108,6 +114,11 @@ REGIONS: View[Region] = View(
 )
 
 
+def natural_order(node: Node) -> str:
+    """Return a sort key that puts node-2 before node-10."""
+    return re.sub(r"[0-9]+", lambda number: number[0].zfill(20), node.id)
+
+
 def _devices(node: Node) -> str:
     devices = node.capability.devices if node.capability is not None else ()
     models = sorted({device.model for device in devices})
@@ -158,7 +169,10 @@ def _note(node: Node) -> str:
     since = f"for {format_age(node.seen_ms)}" if node.seen_ms else "since the scheduler started"
     unreachable = "" if is_reachable else f"unreachable {since}"
     return "; ".join(
-        filter(None, (unreachable, quarantined, with_due_time(node.next, node.next_ms)))
+        filter(
+            None,
+            (unreachable, quarantined, node.topology_error, with_due_time(node.next, node.next_ms)),
+        )
     )
 
 

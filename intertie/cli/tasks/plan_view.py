@@ -201,7 +201,10 @@ def _show_state(plan: Plan) -> None:
     if plan.wait is not None:
         reason = f"{plan.wait.reason}: {plan.wait.detail}".removesuffix(": ")
         fields += [("reason", reason), ("next", with_due_time(plan.wait.next, plan.wait.next_ms))]
-    print_fields([*fields, ("progress", plan.progress), ("region", plan.chosen)])
+    fields += [("progress", plan.progress), ("region", plan.chosen)]
+    for rank, reason in enumerate(plan.placement_reasons):
+        fields.append((f"rank {rank}" if len(plan.placement_reasons) > 1 else "placed on", reason))
+    print_fields(fields)
     print_lines([""])
 
 

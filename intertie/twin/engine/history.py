@@ -102,6 +102,7 @@ class ProcessEvent(Value, frozen=True, kw_only=True):
     cpu: int = 0
     memory: int = 0
     devices: tuple[int, ...] = ()
+    device_share: int = 0
     rank: int = 0
 
 

@@ -154,6 +154,7 @@ class Kernel:
                 cpu=command.cpu,
                 memory=command.memory,
                 devices=command.devices,
+                device_share=command.device_share,
             )
         )
 

@@ -300,6 +300,7 @@ def _spec(rng: random.Random, modes: tuple[OnDisconnect, ...]) -> TaskSpec:
     elif sample < 0.3:
         residency = Residency(not_within=("CN/CN-JS",))
     devices = rng.choice((0, 0, 0, 1))
+    fraction = (0, 0, 300, 600)[int(sample * 1_000) % 4] if devices else 0
     has_checkpoints = rng.random() < 0.4
     return TaskSpec(
         run=RunSpec(command=("true",), timeout=rng.choice((0, 0, 12_000))),
@@ -308,7 +309,9 @@ def _spec(rng: random.Random, modes: tuple[OnDisconnect, ...]) -> TaskSpec:
             cpu=rng.choice((250, 500, 1_000)),
             memory=rng.choice((128, 512)) * MIB,
             disk=MIB,
-            accelerators=Accelerators(count=devices, memory=1 << 30 if devices else 0),
+            accelerators=Accelerators(
+                count=devices, memory=1 << 30 if devices else 0, fraction=fraction
+            ),
         ),
         checkpoint=CheckpointSpec(interval=1_000, write_time=500) if has_checkpoints else None,
         residency=residency,

@@ -42,7 +42,8 @@ class NodeController:
             reject = RejectNode(node=hello.node, session_id=event.session_id, run=runs[0].task)
             self.effects.emit(reject)
             return None
-        node = self.pool.nodes[hello.node] = self._new_node(event)
+        node = self._new_node(event)
+        self.pool.put_node(node.id, node)
         self.pool.register(node.id)
         self.pool.unreachable.discard(node.id)
         self.leases.store_duration()

@@ -5,12 +5,13 @@ they start elsewhere. All other runs wait until the node reconnects, until a reb
 restart proves them dead, or until an operator attests that they are dead.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
 from intertie.ports import NS_PER_MS
+from intertie.runtime.timers import earliest
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.leases import NodeLeases
 from regional.domain.nodes.pool import NodePool
@@ -52,15 +53,25 @@ class NodeMonitor:
         self.pool.unreachable.update(self.pool.missing_nodes())
         self.deadline = self.effects.now.boot_ns
 
+    def on_session_change(self, node_id: str) -> None:
+        """Update `deadline` for one node. A timer that is no longer needed causes an idle tick."""
+        if not self.pool.unreachable:
+            self.deadline = None
+        elif node_id in self.pool.unreachable:
+            self.deadline = earliest(self.deadline, self._next_timer_ns([node_id]))
+
     def update_timer(self) -> None:
-        """Recompute `deadline` after the set of unreachable nodes has changed."""
+        """Recompute `deadline` from all unreachable nodes."""
+        self.deadline = self._next_timer_ns(self.pool.unreachable)
+
+    def _next_timer_ns(self, node_ids: Iterable[str]) -> int | None:
         now_ns = self.effects.now.boot_ns
         timers = (
             due_ns
-            for node_id in self.pool.unreachable
+            for node_id in node_ids
             for due_ns in (self.leases.expiry_ns(node_id), self._unknown_at_ns(node_id))
         )
-        self.deadline = min((due_ns for due_ns in timers if due_ns > now_ns), default=None)
+        return min((due_ns for due_ns in timers if due_ns > now_ns), default=None)
 
     def tick(self) -> None:
         """Act on the timers that have fired."""

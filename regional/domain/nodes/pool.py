@@ -4,18 +4,20 @@ Allocations are not stored. They follow from the placed runs and are rebuilt at 
 scheduler's indexes and the summary are updated only for the nodes that have changed.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
-from intertie.model.pool import WHOLE, Device, NodeClass
+from intertie.model.pool import WHOLE, Device, Location, NodeClass
 from intertie.model.states import Reachability
 from intertie.model.token import Token
 from intertie.runtime.effects import Write
 from intertie.values import Value, changed
-from regional.domain.effects import EffectBuffer, ToNode
+from regional.domain.effects import Alarm, EffectBuffer, ToNode
 from regional.domain.nodes.classes import NodeClasses
+from regional.domain.nodes.racks import Racks
 from regional.domain.rows import METERED, SHARD
 from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.fragmentation import TaskMix
@@ -114,9 +116,9 @@ class Node:
     orphans: set[tuple[str, Token]] = field(default_factory=set)
     """Task and token of such runs that are still alive although the restore did not adopt them."""
     hardware: Hardware = field(init=False)
-
-    def __post_init__(self) -> None:
-        self.hardware = Hardware.of(self.id, self.hello.capability, self.tags, self.hello.address)
+    """Set by `NodePool.put_node`."""
+    topology_error: str = ""
+    """Why the rack and the block that the node declares are ignored."""
 
     @property
     def id(self) -> str:
@@ -174,6 +176,9 @@ class NodePool:
         self.unreachable: set[str] = set()
         """Nodes that have disconnected, or that have runs and have not connected yet."""
         self.placed_runs = 0
+        self.rendezvous = Counter[str]()
+        """How many placed ranks use each rendezvous address."""
+        self._racks = Racks()
         self.mix = TaskMix()
         self._available = Placer(self.policy, self.mix)
         self._capacity = Placer(self.policy, self.mix)
@@ -186,6 +191,28 @@ class NodePool:
         allocation = self.allocation(row.node)
         allocation.metered_until_ms, allocation.is_known = row.until_ms, True
 
+    def put_node(self, node_id: str, node: Node | None) -> None:
+        """Add or replace a node that has connected, or remove it if `node` is None."""
+        old = self.nodes.get(node_id)
+        if node is None:
+            self.nodes.pop(node_id, None)
+        else:
+            self.nodes[node_id] = node
+        before, after = (n.hello.capability.location if n else Location() for n in (old, node))
+        for affected in dict.fromkeys((*self._racks.update(node_id, before, after), node_id)):
+            if affected in self.nodes:
+                self._describe(self.nodes[affected])
+            self.mark_changed(affected)
+        if node is not None and node.topology_error:
+            self.effects.emit(Alarm(kind="topology", message=node.topology_error, node=node_id))
+
+    def _describe(self, node: Node) -> None:
+        hello, location = node.hello, node.hello.capability.location
+        node.topology_error = self._racks.conflict(location)
+        if node.topology_error:
+            location = changed(location, rack="", block="")
+        node.hardware = Hardware.of(node.id, hello.capability, node.tags, hello.address, location)
+
     def connected(self, node_id: str) -> Node | None:
         """Return a node if it has a session."""
         node = self.nodes.get(node_id)
@@ -193,7 +220,7 @@ class NodePool:
 
     def count_connected(self) -> int:
         """Return the number of nodes that have a session."""
-        return sum(bool(node.session_id) for node in self.nodes.values())
+        return len(self.nodes) - sum(node_id in self.nodes for node_id in self.unreachable)
 
     def missing_nodes(self) -> list[str]:
         """Return the nodes that have runs but have not connected since the scheduler started."""
@@ -260,6 +287,7 @@ class NodePool:
         """Add or update a placed rank. Only `RunStore` calls this."""
         if self.allocation(run.node).put(run):
             self.placed_runs += 1
+            self.rendezvous[run.placement.rendezvous] += 1
             self.mark_changed(run.node)
 
     def release(self, run: RegionRun) -> None:
@@ -269,6 +297,9 @@ class NodePool:
         if removed is None:
             return
         self.placed_runs -= 1
+        self.rendezvous[removed.placement.rendezvous] -= 1
+        if not self.rendezvous[removed.placement.rendezvous]:
+            del self.rendezvous[removed.placement.rendezvous]
         self.mark_changed(run.node)
         if removed.billing.metered_until_ms > allocation.metered_until_ms:
             allocation.metered_until_ms = removed.billing.metered_until_ms

@@ -13,7 +13,7 @@ from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.lifecycle import placement_age_ms, transition
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRun, StopRequest
 from regional.domain.runs.store import RunStore
 
 MAX_PROGRESS_CHARS = 200
@@ -34,6 +34,12 @@ class RunReconciler:
     def reconcile(self, node: Node) -> None:
         """Adopt the runs of a node that has just connected, resend commands, and stop orphans."""
         reported = {(run.task, run.token): run for run in node.hello.runs}
+        for run in self.pool.runs_on(node.id):
+            may_use_them = (run.task, run.token) in reported or not run.has_started
+            if may_use_them and run.stop is None and not node.has_devices_of(run):
+                reason = f"{node.id} came back with other devices than the run was given"
+                request = StopRequest(outcome=Outcome.EVICTED, reason=reason, cause="region")
+                self.controller.stop(run, request)
         for run in self.pool.runs_on(node.id):
             if (agent_run := reported.pop((run.task, run.token), None)) is not None:
                 self._adopt(run, agent_run, node.hello)

@@ -72,7 +72,7 @@ class NodeRemoval:
             message = f"an operator declared {node_id} dead: {request.reason}"
             self.completion.abandon(run, message, node_is_dead=True)
         assert not allocation.runs, "a removed node has no runs"
-        self.pool.nodes.pop(node_id, None)
+        self.pool.put_node(node_id, None)
         self.pool.unreachable.discard(node_id)
         self.on_removed(node_id)
         self.effects.reply(request, len(runs), result=str(len(runs)))

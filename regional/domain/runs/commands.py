@@ -44,6 +44,7 @@ def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
         memory=run.resources.memory,
         disk=run.resources.disk,
         devices=run.placement.devices,
+        device_share=run.placement.share if run.resources.sharing else 0,
         is_move=run.is_move,
         lease_ms=lease_ms,
         checkpoint_interval_ms=interval_ms,

@@ -111,6 +111,9 @@ def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
         reclaimed_ms=head.billing.reclaimed_ms,
         resumed_step=head.placement.resumed_step,
         image_digest=head.image_digest,
+        placement_reasons=tuple(
+            f"{r.node}: {r.placement.reason}" for r in ranks if r.placement.reason
+        ),
         checkpoint=newest_checkpoint(ranks),
         outputs=tuple(changed(file, rank=run.rank) for run in ranks for file in run.result.outputs),
         logs=head.result.logs,

@@ -6,7 +6,7 @@ placement gets a different port, in case an unrelated process was using the prev
 """
 
 import zlib
-from collections.abc import Iterable
+from collections.abc import Container
 
 from intertie.model.states import RunState
 from regional.domain.runs.run import RegionRun
@@ -21,19 +21,18 @@ def is_loopback(address: str) -> bool:
     return address.startswith("127.") or address in ("::1", "localhost", "")
 
 
-def rendezvous_address(run: RegionRun, address: str, runs: Iterable[RegionRun]) -> str:
+def rendezvous_address(run: RegionRun, address: str, in_use: Container[str]) -> str:
     """Return host:port for a run that is about to be placed, or "" if it has a single rank.
 
     Args:
         run: Rank 0, still queued.
         address: The address of the node that gets rank 0.
-        runs: All open ranks of the region.
+        in_use: The addresses of the placed gangs.
     """
     if run.resources.nodes == 1:
         return ""
     assert run.state is RunState.QUEUED, "the address is chosen before any rank starts"
     host = f"[{address}]" if ":" in address else address
-    in_use = {other.placement.rendezvous for other in runs if other.is_live}
     offset = zlib.crc32(f"{run.placement_id}/{run.attempts.count}".encode())
     for step in range(PORTS):
         candidate = f"{host}:{FIRST_PORT + (offset + step) % PORTS}"

@@ -57,7 +57,7 @@ class PlanApplier:
             if not verdict.allowed:
                 self.controller.stop(run, rejection(verdict))
                 return
-        rendezvous = rendezvous_address(run, nodes[0].hello.address, self.runs.values())
+        rendezvous = rendezvous_address(run, nodes[0].hello.address, self.pool.rendezvous)
         policy_sha256 = self.residency.policy.sha256
         for i, rank in enumerate(ranks):
             node = nodes[i]

@@ -7,6 +7,7 @@ only from its certificate.
 
 import re
 
+from intertie.capability.topology import topology_error
 from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.model.agent_session import (
     AgentHello,
@@ -83,6 +84,8 @@ def _check_capability(hello: AgentHello) -> None:
     indices = [device.index for device in capability.devices]
     if len(indices) > MAX_DEVICES or len(set(indices)) != len(indices):
         raise _protocol_error("hello.capability.devices: too many devices, or a duplicate index")
+    if problem := topology_error(capability):
+        raise _protocol_error(f"hello.capability: {problem}")
 
 
 def check_message(message: FromAgent) -> None:

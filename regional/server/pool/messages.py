@@ -32,6 +32,12 @@ def node_to_pb(core: RegionCore, node: Node) -> pb.Node:
         runs=len(node.allocation.runs),
         incarnation=node.hello.incarnation,
         unfenced_runs=len(node.allocation.unfenced),
+        device_users=[
+            pb.DeviceUser(index=index, task=run.task, share_millis=run.placement.share)
+            for run in node.allocation.holders()
+            for index in run.placement.devices
+        ],
+        topology_error=node.topology_error,
     )
     quarantine = core.quarantine.get(node.id)
     if quarantine is not None:

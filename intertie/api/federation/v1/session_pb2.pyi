@@ -155,7 +155,7 @@ class AssignAck(_message.Message):
     def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., accepted: bool = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class RunUpdate(_message.Message):
-    __slots__ = ("task", "token", "revision", "state", "outcome", "node", "placements", "started_ms", "ended_ms", "exit_code", "signal", "failure_class", "cause", "message", "useful_ms", "lost_ms", "reclaimed_ms", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "failures", "attestation", "wait", "nodes", "run_ms", "image_digest")
+    __slots__ = ("task", "token", "revision", "state", "outcome", "node", "placements", "started_ms", "ended_ms", "exit_code", "signal", "failure_class", "cause", "message", "useful_ms", "lost_ms", "reclaimed_ms", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "failures", "attestation", "wait", "nodes", "run_ms", "image_digest", "placement_reasons")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -184,6 +184,7 @@ class RunUpdate(_message.Message):
     NODES_FIELD_NUMBER: _ClassVar[int]
     RUN_MS_FIELD_NUMBER: _ClassVar[int]
     IMAGE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_REASONS_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     revision: int
@@ -212,7 +213,8 @@ class RunUpdate(_message.Message):
     nodes: _containers.RepeatedScalarFieldContainer[str]
     run_ms: int
     image_digest: str
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[str] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ...) -> None: ...
+    placement_reasons: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[str] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class InventoryEntry(_message.Message):
     __slots__ = ("task", "token", "state", "revision")

@@ -133,7 +133,7 @@ class Wait(_message.Message):
     def __init__(self, reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., detail: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("n", "token", "region", "state", "outcome", "node", "jurisdiction", "variant", "placements", "assign_time", "start_time", "end_time", "exit_code", "signal", "failure_class", "cause", "message", "useful", "lost", "reclaimed", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "grant_sha256", "decision", "failures", "attestation", "wait", "nodes", "image_digest")
+    __slots__ = ("n", "token", "region", "state", "outcome", "node", "jurisdiction", "variant", "placements", "assign_time", "start_time", "end_time", "exit_code", "signal", "failure_class", "cause", "message", "useful", "lost", "reclaimed", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "grant_sha256", "decision", "failures", "attestation", "wait", "nodes", "image_digest", "placement_reasons")
     N_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -166,6 +166,7 @@ class Run(_message.Message):
     WAIT_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     IMAGE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_REASONS_FIELD_NUMBER: _ClassVar[int]
     n: int
     token: _token_pb2.Token
     region: str
@@ -198,7 +199,8 @@ class Run(_message.Message):
     wait: Wait
     nodes: _containers.RepeatedScalarFieldContainer[str]
     image_digest: str
-    def __init__(self, n: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., region: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., variant: _Optional[int] = ..., placements: _Optional[int] = ..., assign_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[str] = ..., message: _Optional[str] = ..., useful: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., lost: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reclaimed: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., grant_sha256: _Optional[str] = ..., decision: _Optional[str] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., image_digest: _Optional[str] = ...) -> None: ...
+    placement_reasons: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, n: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., region: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., variant: _Optional[int] = ..., placements: _Optional[int] = ..., assign_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[str] = ..., message: _Optional[str] = ..., useful: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., lost: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reclaimed: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., grant_sha256: _Optional[str] = ..., decision: _Optional[str] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TaskEvent(_message.Message):
     __slots__ = ("task", "event_time", "before", "after", "reason", "actor", "run", "message", "run_state")
@@ -223,7 +225,7 @@ class TaskEvent(_message.Message):
     def __init__(self, task: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., before: _Optional[_Union[_states_pb2.TaskState, str]] = ..., after: _Optional[_Union[_states_pb2.TaskState, str]] = ..., reason: _Optional[str] = ..., actor: _Optional[str] = ..., run: _Optional[int] = ..., message: _Optional[str] = ..., run_state: _Optional[_Union[_states_pb2.RunState, str]] = ...) -> None: ...
 
 class Plan(_message.Message):
-    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "changed_inputs", "refusal", "progress", "warnings")
+    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "changed_inputs", "refusal", "progress", "placement_reasons", "warnings")
     VERDICTS_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]
@@ -234,6 +236,7 @@ class Plan(_message.Message):
     CHANGED_INPUTS_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_REASONS_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     verdicts: _containers.RepeatedCompositeFieldContainer[Verdict]
     chosen: str
@@ -245,8 +248,9 @@ class Plan(_message.Message):
     changed_inputs: _containers.RepeatedScalarFieldContainer[str]
     refusal: str
     progress: str
+    placement_reasons: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., changed_inputs: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., progress: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., changed_inputs: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., progress: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Decision(_message.Message):
     __slots__ = ("id", "event_time", "seed", "count", "objective", "work", "inputs", "candidates", "sampled", "offer_parts", "units")

@@ -19,7 +19,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Node(_message.Message):
-    __slots__ = ("name", "reachability", "seen_time", "capability", "free_cpu_millis", "free_memory_bytes", "free_disk_bytes", "free_devices", "runs", "incarnation", "unfenced_runs", "quarantine", "next", "next_time")
+    __slots__ = ("name", "reachability", "seen_time", "capability", "free_cpu_millis", "free_memory_bytes", "free_disk_bytes", "free_devices", "runs", "incarnation", "unfenced_runs", "quarantine", "next", "next_time", "device_users", "topology_error")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REACHABILITY_FIELD_NUMBER: _ClassVar[int]
     SEEN_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -34,6 +34,8 @@ class Node(_message.Message):
     QUARANTINE_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     NEXT_TIME_FIELD_NUMBER: _ClassVar[int]
+    DEVICE_USERS_FIELD_NUMBER: _ClassVar[int]
+    TOPOLOGY_ERROR_FIELD_NUMBER: _ClassVar[int]
     name: str
     reachability: _states_pb2.Reachability
     seen_time: _timestamp_pb2.Timestamp
@@ -48,7 +50,19 @@ class Node(_message.Message):
     quarantine: Quarantine
     next: str
     next_time: _timestamp_pb2.Timestamp
-    def __init__(self, name: _Optional[str] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_devices: _Optional[int] = ..., runs: _Optional[int] = ..., incarnation: _Optional[str] = ..., unfenced_runs: _Optional[int] = ..., quarantine: _Optional[_Union[Quarantine, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    device_users: _containers.RepeatedCompositeFieldContainer[DeviceUser]
+    topology_error: str
+    def __init__(self, name: _Optional[str] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_devices: _Optional[int] = ..., runs: _Optional[int] = ..., incarnation: _Optional[str] = ..., unfenced_runs: _Optional[int] = ..., quarantine: _Optional[_Union[Quarantine, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., device_users: _Optional[_Iterable[_Union[DeviceUser, _Mapping]]] = ..., topology_error: _Optional[str] = ...) -> None: ...
+
+class DeviceUser(_message.Message):
+    __slots__ = ("index", "task", "share_millis")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    SHARE_MILLIS_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    task: str
+    share_millis: int
+    def __init__(self, index: _Optional[int] = ..., task: _Optional[str] = ..., share_millis: _Optional[int] = ...) -> None: ...
 
 class Quarantine(_message.Message):
     __slots__ = ("since_time", "by", "reason")

@@ -1,4 +1,4 @@
-"""I6: no node is oversubscribed, and gangs are placed atomically.
+"""I6: no node and no device is oversubscribed, and gangs are placed atomically.
 
 Capacity is checked twice: for the placements in each region's store, and for the processes that are
 actually running. An unkillable run keeps its resources, so it counts in both checks.
@@ -6,18 +6,19 @@ actually running. An unkillable run keeps its resources, so it counts in both ch
 The commit that places one rank of a gang must place all ranks, each on a different node.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from types import NoneType
 from typing import Any
 
-from intertie.model.pool import NodeCapability
+from intertie.model.pool import WHOLE, NodeCapability
 from intertie.model.token import Token
 from intertie.twin.checkers.base import Checker
 from intertie.twin.engine.history import Committed, NodeJoined, ProcessEvent, StoreRestored
 from regional.domain.runs.run import RegionRun
 
-Allocation = tuple[int, int, tuple[int, ...]]
-"""CPU in millicores, memory in bytes, and device indexes."""
+Allocation = tuple[int, int, tuple[int, ...], int]
+"""CPU in millicores, memory in bytes, device indexes, and thousandths of each of those devices."""
 
 
 class CapacityChecker(Checker):
@@ -74,7 +75,8 @@ class CapacityChecker(Checker):
                 and (value.is_live or kind == "unfenced")
             ):
                 resources = value.resources
-                allocation = (resources.cpu, resources.memory, value.placement.devices)
+                devices = (value.placement.devices, resources.fraction or value.placement.share)
+                allocation = (resources.cpu, resources.memory, *devices)
                 self._placed.setdefault(value.node, {})[slot] = allocation
                 self._node_by_row[entry.store, slot] = value.node
 
@@ -93,7 +95,8 @@ class CapacityChecker(Checker):
         running = self._running.setdefault(entry.node, {})
         process_key = f"{entry.task}@{entry.token}"
         if entry.kind == "start":
-            running[process_key] = (entry.cpu, entry.memory, entry.devices)
+            share = entry.device_share or WHOLE
+            running[process_key] = (entry.cpu, entry.memory, entry.devices, share)
             self._check(entry.at_ms, entry.node, running.values(), "running on")
         elif entry.kind == "end":
             running.pop(process_key, None)
@@ -101,13 +104,14 @@ class CapacityChecker(Checker):
     def _check(self, at_ms: int, node: str, allocations: Iterable[Allocation], verb: str) -> None:
         capability = self._nodes[node]
         cpu = memory = 0
-        devices: list[int] = []
+        used = Counter[int]()
         for allocation in allocations:
             cpu, memory = cpu + allocation[0], memory + allocation[1]
-            devices += allocation[2]
+            used.update(dict.fromkeys(allocation[2], allocation[3]))
         if cpu > capability.cpu or memory > capability.memory:
             text = f"{cpu} of {capability.cpu} millicores and {memory} of {capability.memory} bytes"
             text += f" are {verb} {node}"
             self.fail("I6", at_ms, text)
-        if len(devices) > len(set(devices)):
-            self.fail("I6", at_ms, f"devices {sorted(devices)} are {verb} {node} twice")
+        for index, share in used.items():
+            if share > WHOLE:
+                self.fail("I6", at_ms, f"{share / WHOLE:g} of device {index} are {verb} {node}")
