@@ -8,11 +8,14 @@ import asyncio
 import os
 import random
 from collections.abc import Iterable, Sequence
+from functools import partial
 from pathlib import Path
 
 from edge_agent.adapters.dispatcher import EffectDispatcher
 from edge_agent.adapters.region.connection import Connection
+from edge_agent.adapters.region.debug import DebugSessions
 from edge_agent.adapters.region.logs import LogReads
+from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import Backoff, RegionSession
 from edge_agent.domain.core import AgentCore, NodeSettings
 from edge_agent.domain.events import Event, EventSink, ExternalEffect, RunKey
@@ -21,6 +24,7 @@ from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.settings import Settings
 from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
 from edge_agent.drivers.process import ProcessDriver, TaskSettings
+from edge_agent.drivers.stats import StatsReader
 from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.fingerprint.machine_id import machine_id
@@ -32,6 +36,7 @@ from edge_agent.staging.checkpoints import Checkpoints
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.directories import Directories, RunDirectories
 from edge_agent.staging.directory_cache import DirectoryCache
+from edge_agent.staging.secrets import RunSecrets
 from edge_agent.staging.stager import Stager
 from edge_agent.staging.tree_pool import TreePool
 from intertie.clock import SystemClock, SystemIds
@@ -50,6 +55,7 @@ from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import AGENT_ATTACHED, AGENT_RUNS, AGENT_SUPERVISOR_STARTS, BUILD
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channels import Channels
+from intertie.transport.tunnels import DialBacks
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 
 _log = logger(__name__)
@@ -229,13 +235,20 @@ class Application:
         await asyncio.to_thread(cache.load)
         checkpoints = Checkpoints(directories, blobs, self._clock)
         task_settings = self._task_settings(capability)
+        secrets = RunSecrets(partial(fetch_secrets, connection))
+        stats = StatsReader(
+            settings.node, self.supervisor, directories, capability.devices, self._clock
+        )
+        debug = DebugSessions(self._find_run, stats, secrets)
+        self.session.serve_debug(DialBacks(connection.debug_stub, debug.serve))
         self._dispatcher = EffectDispatcher(
+            secrets=secrets,
             session=self.session,
             driver=ProcessDriver(
                 self.supervisor, directories, trees, task_settings, commit_loop.post
             ),
             trees=trees,
-            stager=Stager(directories, trees, cache, blobs),
+            stager=Stager(directories, trees, cache, blobs, secrets),
             checkpoints=checkpoints,
             collector=Collector(directories, blobs, checkpoints),
             post=commit_loop.post,
@@ -325,11 +338,19 @@ class Application:
             machine=machine_id(self.supervisor.journal),
         )
 
-    def _find_logs(self, task: str, n: int) -> tuple[RunDirectories, bool] | None:
+    def _newest(self, task: str, n: int) -> NodeRun | None:
         runs = [run for run in self._runs() if run.key.task == task and run.n == n]
-        if not runs:
+        return max(runs, key=lambda each: each.key.token, default=None)
+
+    def _find_run(self, task: str, n: int) -> tuple[NodeRun, StartRun] | None:
+        assert self._commit_loop is not None, "not started"
+        run = self._newest(task, n)
+        command = run and self._commit_loop.runtime.view.get(COMMAND, str(run.key))
+        return (run, command) if run and isinstance(command, StartRun) else None
+
+    def _find_logs(self, task: str, n: int) -> tuple[RunDirectories, bool] | None:
+        if (run := self._newest(task, n)) is None:
             return None
-        run = max(runs, key=lambda each: each.key.token)
         return self.directories.for_run(RunKey(task, run.key.token)), run.is_live
 
     def _free_disk(self) -> int:

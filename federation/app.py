@@ -22,9 +22,10 @@ from federation.adapters.prices import read_prices, register_prices
 from federation.adapters.relay import Relay
 from federation.adapters.replica_locations import read_locations
 from federation.adapters.restore.etcd_monitor import EtcdMonitor
-from federation.adapters.retention import make_sweepers
+from federation.adapters.retention import RESEND_DELETIONS_S, make_sweepers, resend_deletions
 from federation.config import Config
 from federation.domain.core import FederationCore
+from federation.domain.deletions import SECRET
 from federation.domain.effects import ExternalEffect
 from federation.domain.events import AdmitRegion, PolicyChanged
 from federation.domain.regions.registry import RegionRecord
@@ -47,6 +48,7 @@ from federation.server.region.latency import FIT_INTERVAL_S, LatencyTracker
 from federation.server.region.sessions import RegionSessions
 from federation.server.region.validation import POLICY
 from federation.server.rows import DECODERS
+from federation.server.secrets import Secrets
 from federation.server.services import ServiceDeps, add_enrollment, add_services, open_server
 from federation.server.status import add_status
 from federation.server.task.event_feed import EventFeed
@@ -86,7 +88,9 @@ from intertie.wire.tokens import Tokens
 
 STOP_GRACE_S = 2.0
 FLUSH_S = 1.0
-UNCACHED_KINDS = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})
+UNCACHED_KINDS = frozenset(
+    {DONE, GRANT, BLOB, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
+)
 """Row kinds that are written to the store but not cached in memory."""
 
 _log = logger(__name__)
@@ -232,7 +236,7 @@ class Application(BaseApplication):
         deps = self._make_deps(
             commit_loop, tasks, blobs, blob_access, keys, mirror, origins, prices, egress
         )
-        add_services(self._server, deps)
+        add_services(self._server, deps, auditing.trail)
         self._add_status(self._server, deps, join_listener)
         auditing.add_to(self._server, Tokens(keys.tokens), "federation", config.trust_domain)
         self.port = self._server.listen(config.listen)
@@ -242,7 +246,7 @@ class Application(BaseApplication):
         self._telemetry = TelemetryServer(self.metrics.registry, lambda: commit_loop.is_loaded)
         self.metrics_port = await self._telemetry.start(config.metrics_port)
         self._register_metrics(commit_loop)
-        self._start_sweepers(commit_loop, blobs, blob_access, auditing)
+        self._start_sweepers(deps, auditing)
         self._start_etcd_session()
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
 
@@ -268,11 +272,13 @@ class Application(BaseApplication):
         self._region_membership = RegionMembership(etcd, self._sessions.incarnations, ttl_s)
         self._region_membership.start()
 
-    def _start_sweepers(
-        self, commit_loop: CommitLoop, blobs: BlobStore, blob_access: BlobAccess, auditing: Auditing
-    ) -> None:
+    def _start_sweepers(self, deps: ServiceDeps, auditing: Auditing) -> None:
+        commit_loop, release_blob = deps.commit_loop, deps.blob_access.try_release
+        resend = partial(resend_deletions, commit_loop, self._sessions.send)
         self._sweepers = (
-            *make_sweepers(self.config, commit_loop, blobs, blob_access.try_release, self._clock),
+            *make_sweepers(self.config, commit_loop, deps.blobs, release_blob, self._clock),
+            Sweeper("secrets of tasks", deps.secrets.sweep),
+            Sweeper("deletions at regions", resend, RESEND_DELETIONS_S),
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
             auditing,
         )
@@ -471,6 +477,13 @@ class Application(BaseApplication):
             is_loaded=lambda: not in_etcd or self.bans.has_source(ETCD),
         )
         assert policies is not None, "policy store is not open"
+        ingress = Ingress(
+            replicas=partial(read_locations, commit_loop.store, self.config),
+            submitters=self.config.readers,
+            regions=lambda: tasks.core.router.places,
+            policy=lambda: policies.policy,
+            clock=self._clock,
+        )
         return ServiceDeps(
             commit_loop=commit_loop,
             tasks=tasks,
@@ -494,13 +507,8 @@ class Application(BaseApplication):
             generation=FIRST_EPOCH.generation,
             policies=policies,
             egress=egress,
-            ingress=Ingress(
-                replicas=partial(read_locations, commit_loop.store, self.config),
-                submitters=self.config.readers,
-                regions=lambda: tasks.core.router.places,
-                policy=lambda: policies.policy,
-                clock=self._clock,
-            ),
+            ingress=ingress,
+            secrets=Secrets(commit_loop, tasks, ingress, keys.secrets, self._clock),
             trust_domain=self.config.trust_domain,
             idle_timeout_s=self.config.timing.unknown_after / 1000,
             latencies=self._latencies,

@@ -41,6 +41,7 @@ from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import BUILD, LOG_SIZE, REGION_NODES, REGION_RUNS
 from intertie.transport.channels import Channels
+from intertie.transport.gateways import Gateways
 from intertie.transport.server import Server
 from intertie.transport.versions import software
 from intertie.wire.tokens import Tokens
@@ -87,6 +88,7 @@ from regional.server.gateway.listener import GatewayListener
 from regional.server.pool.service import PoolServicer
 from regional.server.services import REGION_METHODS, add_services
 from regional.server.status import FederationState, add_status
+from regional.server.task_access import TaskAccess
 
 STOP_GRACE_S = 2.0
 SHARDS = (SHARD, LOG_SHARD)
@@ -116,6 +118,7 @@ class Application(BaseApplication):
         self._commit_loop: CommitLoop | None = None
         self._server: Server | None = None
         self._gateway: GatewayListener | None = None
+        self._access: TaskAccess | None = None
         self._telemetry: TelemetryServer | None = None
         self._channels: Channels | None = None
         self._source: BlobSource | None = None
@@ -153,6 +156,7 @@ class Application(BaseApplication):
             await client.stop()
         for part in (
             self._gateway,
+            self._access,
             self._network,
             self.publisher,
             self._sequencer,
@@ -200,6 +204,16 @@ class Application(BaseApplication):
         )
         self._serve(commit_loop, store, log, keys, blobs, identity, auditing)
         assert self._server is not None, "server is not created"
+        gateways = Gateways(
+            channels,
+            config.trust_domain,
+            lambda request: stubs.tasks().IssueCapability(request, timeout=10),
+            self._clock,
+        )
+        self._access = TaskAccess(
+            config, commit_loop, self.nodes, stubs, gateways, auditing.trail, self._clock
+        )
+        self._access.add_to(self._server)
         self.port = self._server.listen(config.listen)
         await self._add_enrollment(store, keys, identity)
         await self._server.start()
@@ -335,6 +349,8 @@ class Application(BaseApplication):
             trail=trail,
         )
         add_TaskServiceServicer_to_server(TaskServiceServicer(), gateway.server)
+        assert self._access is not None, "task access is not created"
+        self._access.add_to(gateway.server)
         await gateway.start()
 
     async def _add_enrollment(self, store: Store, keys: Keys, identity: IdentityDirectory) -> None:
@@ -377,6 +393,8 @@ class Application(BaseApplication):
         config, gateway = self.config, self._gateway
         assert gateway is not None, "gateway is not created"
 
+        assert self._access is not None, "task access is not created"
+
         def hello() -> RegionHello:
             beacon, advertised = self._network.address, gateway.advertised
             return region_hello(config, self.incarnation, keys, beacon, advertised, commit_loop)
@@ -396,6 +414,8 @@ class Application(BaseApplication):
             channels=channels,
             clock=self._clock,
             rng=self._rng,
+            on_dial_back=self._access.dial_backs.dial,
+            delete=self._access.deleter.delete,
             on_beacons=self._network.set_beacons,
             on_bans=audited_ban_handler(self._federation_bans, trail, self._clock),
             on_regions_trust=gateway.trust_regions,

@@ -17,6 +17,7 @@ from edge_agent.domain.events import (
     SnapshotTaken,
     Stage,
     StartProcess,
+    StartRejected,
     StopProcess,
     TakeSnapshot,
     ToRegion,
@@ -24,9 +25,12 @@ from edge_agent.domain.events import (
 from edge_agent.drivers.base import TaskDriver
 from edge_agent.staging.checkpoints import Checkpoints
 from edge_agent.staging.collector import Collector
+from edge_agent.staging.secrets import RunSecrets
 from edge_agent.staging.stager import Stager
 from edge_agent.staging.tree_pool import TreePool
+from intertie.errors import IntertieError
 from intertie.runtime.background import cancel_and_wait
+from intertie.values import changed
 
 
 class EffectDispatcher:
@@ -42,6 +46,7 @@ class EffectDispatcher:
         driver: TaskDriver,
         trees: TreePool,
         stager: Stager,
+        secrets: RunSecrets,
         checkpoints: Checkpoints,
         collector: Collector,
         post: EventSink,
@@ -50,6 +55,7 @@ class EffectDispatcher:
         self._driver = driver
         self._trees = trees
         self._stager = stager
+        self._secrets = secrets
         self._checkpoints = checkpoints
         self._collector = collector
         self._post = post
@@ -66,7 +72,7 @@ class EffectDispatcher:
             case ToRegion():
                 self._session.send(effect.session, effect.message)
             case StartProcess():
-                self._driver.start(effect)
+                self._start(effect)
             case StopProcess():
                 self._driver.stop(effect)
             case ExtendDeadline():
@@ -84,6 +90,7 @@ class EffectDispatcher:
             case PurgeRun():
                 self._cancel_transfer(effect.key)
                 self._checkpoints.release(effect.key)
+                self._secrets.discard(effect.key)
                 self._driver.destroy(effect)
                 self._trees.discard(effect.key)
             case _:
@@ -106,7 +113,20 @@ class EffectDispatcher:
         """Cancel all transfers. Tasks keep running under the supervisor."""
         self._failed.cancel()
         self._checkpoints.close()
+        self._secrets.close()
         await cancel_and_wait(*self._transfers.values())
+
+    def _start(self, effect: StartProcess) -> None:
+        """Start a run with its secrets. After a restart of the agent they must be fetched again."""
+        try:
+            values = self._secrets.get_nowait(effect.command)
+        except IntertieError as exc:
+            self._post(StartRejected(key=effect.key, retry=False, evidence={"staging": str(exc)}))
+            return
+        if values is None:
+            self._post(StartRejected(key=effect.key, retry=True))
+        else:
+            self._driver.start(changed(effect, secrets=values) if values else effect)
 
     async def _stage(self, effect: Stage) -> None:
         self._post(await self._stager.stage(effect, self._post))

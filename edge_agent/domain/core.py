@@ -51,6 +51,7 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
+from intertie.model.debug import DialBack
 from intertie.ports import Now
 from intertie.runtime.effects import Tick
 from intertie.runtime.runtime import LoadedRow
@@ -190,7 +191,7 @@ class AgentCore:
                 self.outbox.on_usage_ack(message)
             case CheckpointVerdict():
                 self._checkpoints.on_verdict(message)
-            case AgentWelcome() | AgentRead():
+            case AgentWelcome() | AgentRead() | DialBack():
                 raise AssertionError(f"the session adapter must handle {type(message).__name__}")
             case _:
                 assert_never(message)

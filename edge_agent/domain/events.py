@@ -263,6 +263,8 @@ class StartProcess(Value, frozen=True):
     supervisor: str
     """Only this supervisor incarnation may start the run. For a later one, the run counts as lost.
     """
+    secrets: Mapping[str, str] = field(default_factory=dict)
+    """The values of the run's secrets. The dispatcher adds them, so the core never sees them."""
 
 
 class StopProcess(Value, frozen=True, kw_only=True):

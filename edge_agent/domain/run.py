@@ -9,6 +9,7 @@ from enum import StrEnum
 
 from edge_agent.domain.events import RunKey
 from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, StartRun
+from intertie.model.secrets import secret_names
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
@@ -151,6 +152,7 @@ def after_boot(run: NodeRun, boot_id: str) -> NodeRun:
 def new_run(command: StartRun, slot: int, supervisor: str) -> NodeRun:
     """Create the record of an accepted run. It skips STAGING if it has no files or checkpoint."""
     nothing_to_stage = not command.execution.files and command.checkpoint is None
+    nothing_to_stage &= not secret_names(command.execution)
     return NodeRun(
         key=RunKey(command.task, command.token),
         n=command.run,

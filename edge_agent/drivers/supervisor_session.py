@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from edge_agent.domain.events import (
     EventSink,
@@ -18,6 +19,7 @@ from edge_agent.staging.directories import Directories
 from edge_agent.supervisor import protocol
 from edge_agent.supervisor.protocol import Hello, ProtocolError
 from edge_agent.supervisor.report import RunView
+from intertie import errors
 from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.values import changed
@@ -106,6 +108,14 @@ class SupervisorSession:
         task = asyncio.create_task(_run_request(request, self._client))
         self._requests.add(task)
         task.add_done_callback(self._requests.discard)
+
+    async def call(self, op: str, fields: protocol.Body) -> protocol.Body:
+        """Make a request and return its reply. Raises NODE_UNREACHABLE if that fails."""
+        with suppress(OSError, ProtocolError):
+            if self._client is not None:
+                async with asyncio.timeout(_TIMEOUT_S):
+                    return await self._client.request(op, **fields)
+        raise errors.error(errors.Reason.NODE_UNREACHABLE, "The node's supervisor did not answer.")
 
     def post_update(self, view: RunView) -> None:
         """Post the state of a run to the core."""

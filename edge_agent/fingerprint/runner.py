@@ -1,7 +1,10 @@
 """Fingerprint the node in a subprocess, and apply the configured capacity limits."""
 
+import asyncio
 import subprocess
 import sys
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -9,10 +12,12 @@ import msgspec
 from edge_agent.domain.settings import Settings
 from intertie.capability.simulated import with_simulated_devices
 from intertie.errors import Reason, error
-from intertie.model.pool import NodeCapability
+from intertie.model.debug import DeviceStats
+from intertie.model.pool import Device, NodeCapability
 from intertie.values import changed
 
 TIMEOUT_S = 60.0
+SAMPLE_TIMEOUT_S = 10.0
 
 
 def probe(directory: Path, timeout_s: float = TIMEOUT_S) -> NodeCapability:
@@ -31,6 +36,29 @@ def probe(directory: Path, timeout_s: float = TIMEOUT_S) -> NodeCapability:
         raise _failed(failure.stderr.decode(errors="replace")[-500:]) from None
     except msgspec.MsgspecError as exc:
         raise _failed(f"printed invalid output: {exc}") from None
+
+
+async def sample_devices(devices: Sequence[Device]) -> tuple[DeviceStats, ...]:
+    """Measure devices in a subprocess, because NVML can hang on a failing GPU."""
+    uuids = [device.uuid for device in devices if device.vendor == "nvidia"]
+    samples: dict[str, dict[str, object]] = {}
+    if uuids:
+        command = (sys.executable, "-m", "edge_agent.fingerprint.nvidia", *uuids)
+        with suppress(OSError, ValueError, msgspec.MsgspecError):
+            process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
+            try:
+                output, _ = await asyncio.wait_for(process.communicate(), SAMPLE_TIMEOUT_S)
+            finally:
+                with suppress(ProcessLookupError):
+                    process.kill()
+            samples = dict(zip(uuids, msgspec.json.decode(output), strict=True))
+    return tuple(
+        changed(
+            DeviceStats(index=device.index, model=device.model, memory_total_bytes=device.memory),
+            **samples.get(device.uuid, {"error": f"{device.model} cannot be measured"}),
+        )
+        for device in devices
+    )
 
 
 def _failed(what: str) -> Exception:

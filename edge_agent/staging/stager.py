@@ -22,8 +22,10 @@ from edge_agent.staging.checkpoints import Restored
 from edge_agent.staging.directories import Directories
 from edge_agent.staging.files import FileStager
 from edge_agent.staging.progress import ProgressReporter
+from edge_agent.staging.secrets import RunSecrets
 from edge_agent.staging.steps import Prepared, StagingContext, StagingStep
 from edge_agent.staging.tree_pool import TreePool
+from edge_agent.supervisor.masking import mask_text
 from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
 from intertie.model.task import CheckpointRef, Snapshot
@@ -44,9 +46,11 @@ class Stager:
         trees: TreePool,
         cache: BlobCache,
         blobs: RegionBlobs,
+        secrets: RunSecrets,
         steps: Sequence[StagingStep] = (),
     ) -> None:
         self._steps = steps
+        self._secrets = secrets
         self._directories = directories
         self._trees = trees
         self._cache = cache
@@ -73,20 +77,23 @@ class Stager:
         with FileStager(self._cache, self._blobs.download, "run.files", progress) as files:
             entries = await files.expand(start.execution.files)
             await files.write(Path(directories.work), entries, uid, start.disk)
+        prepared, secrets = Prepared(), dict[str, str]()
         context = StagingContext(
             command=start,
             directories=directories,
             uid=uid,
             progress=progress,
+            secrets=secrets,
             pin_image=lambda digest: post(ImageResolved(key=request.key, digest=digest)),
         )
-        prepared = Prepared()
         try:
+            secrets.update(await self._secrets.get(start, progress))
             for step in self._steps:
                 prepared = await step.prepare(context, prepared)
         except IntertieError as exc:
             evidence = "staging_user" if isinstance(exc, CallerError) else "staging_transient"
-            return StagingFailed(key=request.key, message=str(exc), evidence=evidence)
+            message = mask_text(str(exc), secrets.values())
+            return StagingFailed(key=request.key, message=message, evidence=evidence)
         if prepared != Prepared():
             await asyncio.to_thread(prepared.write, directories)
         if start.checkpoint is None:

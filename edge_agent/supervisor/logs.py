@@ -12,7 +12,10 @@ The next segment starts at the true offset, so readers see the gap.
 
 import errno
 import os
+from collections.abc import Sequence
 from typing import Final, NamedTuple
+
+from edge_agent.supervisor.masking import Masker
 
 _DIGITS: Final = 20
 _FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -44,13 +47,14 @@ class Chunk(NamedTuple):
 
 
 class LogWriter:
-    """Appends to a stream. Only the supervisor writes logs.
+    """Appends to a stream. Only the supervisor writes logs. `masked` values never reach the disk.
 
     Raises:
         OSError: The directory is missing, or the stream already exists.
     """
 
-    def __init__(self, base: str, cap_bytes: int) -> None:
+    def __init__(self, base: str, cap_bytes: int, masked: Sequence[str] = ()) -> None:
+        self._masker = Masker(masked) if masked else None
         self._base = base
         self._head_bytes = max(cap_bytes // 4, 1)
         self._tail_bytes = max(cap_bytes * 3 // 8, 1)
@@ -63,9 +67,12 @@ class LogWriter:
         if os.path.lexists(self._next_path()):
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), base)
 
-    def write(self, data: bytes) -> None:
-        """Append data, rotating segments as needed. Data is dropped if the write fails."""
-        view = memoryview(data)
+    def write(self, data: bytes, *, final: bool = False) -> None:
+        """Append data, rotating segments as needed. Data is dropped if the write fails.
+
+        Until the `final` write, an end that may be the beginning of a masked value is held back.
+        """
+        view = memoryview(self._masker.feed(data, final=final) if self._masker else data)
         while view:
             try:
                 if self._segment_free <= 0 or self._fd is None:

@@ -78,10 +78,12 @@ class StartSpec(NamedTuple):
     """Directory with the run's /etc/passwd and /etc/group. Requires `protocol.OWN_MOUNTS`."""
     tmp_link: str | None = None
     """Directory that gets a short symbolic link, which becomes the default TMPDIR."""
+    masked: tuple[str, ...] = ()
+    """Values that are replaced by `***` before the output is written to the logs."""
 
     def to_body(self) -> Body:
         """Convert to request fields. Unused mount fields are omitted for older supervisors."""
-        mounts = ("tmp_dir", "shm_bytes", "hidden", "etc_dir", "tmp_link")
+        mounts = ("tmp_dir", "shm_bytes", "hidden", "etc_dir", "tmp_link", "masked")
         return {
             **{k: v for k, v in self._asdict().items() if v or k not in mounts},
             "token": list(self.token),
@@ -199,6 +201,13 @@ def _env(body: Body) -> dict[str, str]:
     return value
 
 
+def _masked(body: Body) -> tuple[str, ...]:
+    value = body.get("masked", [])
+    if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
+        raise _invalid("masked", "expected a list of strings")
+    return tuple(value)
+
+
 def _limits(body: Body) -> Limits:
     value = body.get("limits") or {}
     if not isinstance(value, dict):
@@ -240,6 +249,7 @@ def read_start(body: Body) -> StartSpec:
         control_dir=_path(body, "control_dir") if body.get("control_dir") is not None else None,
         disk_dirs=_paths(body, "disk_dirs"),
         notice_signal=notice_signal,
+        masked=_masked(body),
         tmp_dir=_path(body, "tmp_dir") if body.get("tmp_dir") is not None else None,
         shm_bytes=read_optional_int(body, "shm_bytes", minimum=1),
         hidden=_paths(body, "hidden", MAX_HIDDEN),

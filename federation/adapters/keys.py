@@ -4,6 +4,7 @@
     grant.key      Ed25519 seed; signs grants and statements  grant.pub     public key
     token.key      32 bytes; authenticates page and watch tokens
     principal.key  32 bytes; derives pseudonyms of users
+    secret.key     32 bytes; encrypts the secrets of projects
 
 All replicas share one set of keys.
 """
@@ -31,6 +32,7 @@ class Keys:
     statements: StatementSigner
     tokens: bytes = field(repr=False)
     principals: bytes = field(repr=False)
+    secrets: bytes = field(repr=False)
 
     def principal_of(self, identity: str) -> str:
         """Return the stable pseudonym that represents an identity in usage records."""
@@ -52,10 +54,11 @@ def load_keys(directory: Path, trust_domain: str, ids: IdSource) -> Keys:
         StatementSigner.from_seed(secrets["grant"]),
         secrets["token"],
         secrets["principal"],
+        secrets["secret"],
     )
     write_private(directory / "witness.vkey", keys.witness.key.vkey.encode() + b"\n")
     write_private(directory / "grant.pub", keys.statements.key.public.hex().encode() + b"\n")
     return keys
 
 
-_NAMES = ("witness", "grant", "token", "principal")
+_NAMES = ("witness", "grant", "token", "principal", "secret")

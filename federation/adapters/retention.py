@@ -1,11 +1,13 @@
 """Purge expired request IDs, blobs, finished tasks and routing decisions."""
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 from itertools import islice
 
 from federation.config import Config
+from federation.domain.deletions import DELETION, Deletion
 from federation.domain.events import PurgeDecisions, PurgeTasks
 from federation.domain.routing.decisions import DECISION, DECISION_RETENTION_MS
 from federation.domain.rows import DONE, REQUESTS, SPEC
@@ -13,6 +15,7 @@ from federation.domain.tasks.purge import created_ms_of
 from intertie.blobs.collector import BlobCollector, ReleaseBlob
 from intertie.blobs.store import BlobStore
 from intertie.model.decision import Decision
+from intertie.model.federation_session import DeleteData
 from intertie.model.task import Task
 from intertie.ports import Clock, Row
 from intertie.runtime.commit_loop import CommitLoop
@@ -23,6 +26,9 @@ from intertie.store.sweeper import Sweeper
 BATCH_SIZE = 500
 """Maximum rows per commit, so that purging delays other work by at most one batch."""
 PAUSE_S = 0.05
+RESEND_DELETIONS_S = 2.0
+MAX_RESENT = 20
+"""Deletions that a region gets again at a time."""
 
 _decode = decoder(Task)
 _decode_decision = decoder(Decision)
@@ -114,6 +120,16 @@ def _batches(keys: Iterable[str]) -> list[tuple[str, ...]]:
     while batch := tuple(islice(rest, BATCH_SIZE)):
         batches.append(batch)
     return batches
+
+
+async def resend_deletions(commit_loop: CommitLoop, send: Callable[[str, DeleteData], bool]) -> int:
+    """Repeat the deletions that regions have not confirmed. Deletes nothing here, so returns 0."""
+    sent: Counter[str] = Counter()
+    for deletion in commit_loop.runtime.view.values(DELETION):
+        if isinstance(deletion, Deletion) and sent[deletion.region] < MAX_RESENT:
+            sent[deletion.region] += 1
+            send(deletion.region, deletion.request)
+    return 0
 
 
 def make_sweepers(

@@ -20,6 +20,7 @@ from itertools import count
 from typing import assert_never
 
 from federation.domain import events
+from federation.domain.deletions import change_secrets, confirm_deletion
 from federation.domain.effects import GLOBAL_SHARD, Effect, EffectBuffer
 from federation.domain.regions.circuit_breaker import RegionCircuitBreaker, new_breaker
 from federation.domain.regions.drains import Drain, Drains
@@ -402,6 +403,8 @@ class FederationCore:
                 purge_tasks(event, self.tasks, self.ledger, self.effects)
             case events.PurgeDecisions():
                 purge_decisions(event, self.effects)
+            case events.ChangeSecrets():
+                change_secrets(event, self.effects)
             case events.RetainBlob():
                 self._blob_owners.retain(event)
             case events.PurgeBlob():
@@ -457,6 +460,8 @@ class FederationCore:
                 self._runs.on_grant_request(region, message)
             case protocol.RunInventory():
                 self._inventory.on_page(region, message)
+            case protocol.DataDeleted():
+                confirm_deletion(region, message, self.effects)
             case protocol.ResyncPage():
                 self._federation_resync.on_page(region, message)
             case (

@@ -7,6 +7,7 @@ They come from clients, administrators, region sessions and background jobs. An 
 from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
 from intertie.model.retry import RetryLimits
+from intertie.model.secrets import StoredSecret
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.task import Task
@@ -113,6 +114,14 @@ class PurgeTasks(Value, frozen=True, kw_only=True):
     shard: int
     tasks: tuple[str, ...] = ()
     specs: tuple[str, ...] = ()
+
+
+class ChangeSecrets(Value, frozen=True, kw_only=True):
+    """Delete stored secrets, then store one. The reply is None."""
+
+    correlation_id: int
+    put: StoredSecret | None = None
+    remove: tuple[StoredSecret, ...] = ()
 
 
 class PurgeDecisions(Value, frozen=True, kw_only=True):
@@ -284,6 +293,7 @@ Event = (
     | GrantRead
     | PurgeTasks
     | PurgeDecisions
+    | ChangeSecrets
     | RetainBlob
     | PurgeBlob
     | AdoptBlobs

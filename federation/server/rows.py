@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
+from federation.domain.deletions import DELETION, Deletion
 from federation.domain.regions.drains import DRAIN, Drain
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.restore.generation import GENERATION, Generation
@@ -18,6 +19,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     LIVE: decode_task,
     SPEC: decode_spec,
     REGION: decoder(RegionRecord),
+    DELETION: decoder(Deletion),
     DRAIN: decoder(Drain),
     PROJECT: decoder(Project),
     HISTORY: decoder(HistoryRecord),

@@ -7,6 +7,7 @@ from functools import partial
 from federation.config import Config
 from federation.domain.routing.prices import Prices
 from federation.server.blob_access import BlobAccess
+from federation.server.debug import DebugServicer
 from federation.server.enrollment.approvals import Admit, Approvals
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.join import JoinHandler
@@ -26,6 +27,7 @@ from federation.server.region.bans import BanPublisher
 from federation.server.region.latency import LatencyTracker
 from federation.server.region.session_service import FederationSessionServicer
 from federation.server.region.sessions import RegionSessions
+from federation.server.secrets import Secrets
 from federation.server.task.capabilities import Capabilities
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.event_feed import EventFeed
@@ -37,12 +39,14 @@ from federation.server.task.service import TaskServicer
 from federation.server.task.submit import Submissions
 from federation.server.task.watch import TaskWatcher
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
+from intertie.api.federation.v1.debug_service_pb2_grpc import add_DebugServiceServicer_to_server
 from intertie.api.federation.v1.enrollment_service_pb2_grpc import (
     add_EnrollmentServiceServicer_to_server,
 )
 from intertie.api.federation.v1.policy_service_pb2_grpc import add_PolicyServiceServicer_to_server
 from intertie.api.federation.v1.project_service_pb2_grpc import add_ProjectServiceServicer_to_server
 from intertie.api.federation.v1.region_service_pb2_grpc import add_RegionServiceServicer_to_server
+from intertie.api.federation.v1.secret_service_pb2_grpc import add_SecretServiceServicer_to_server
 from intertie.api.federation.v1.session_service_pb2_grpc import (
     add_FederationSessionServiceServicer_to_server,
 )
@@ -54,6 +58,7 @@ from intertie.audit.trail import AuditTrail
 from intertie.billing.prices import SignedPrices
 from intertie.blobs.service import BlobServicer
 from intertie.blobs.store import BlobStore
+from intertie.errors import Reason
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.log.note import Key
 from intertie.model.federation_session import ByteChunk
@@ -66,6 +71,7 @@ from intertie.runtime.commit_loop import CommitLoop
 from intertie.telemetry.registry import Metrics
 from intertie.transport.layers.rate_limit import Limits
 from intertie.transport.server import Server, ServerOptions
+from intertie.transport.tunnels import Tunnels
 from intertie.wire.tokens import Tokens
 
 
@@ -101,15 +107,19 @@ class ServiceDeps:
     policies: PolicyStore
     egress: Egress
     ingress: Ingress
+    secrets: Secrets
     idle_timeout_s: float
     latencies: LatencyTracker
     bans: BanPublisher
 
 
-def add_services(server: Server, deps: ServiceDeps) -> None:
+def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     """Add all services except those for enrollment to a server before it starts."""
     tasks = deps.tasks
-    add_TaskServiceServicer_to_server(_task_servicer(deps, tasks), server)
+    add_TaskServiceServicer_to_server(_task_servicer(deps, tasks, trail), server)
+    add_SecretServiceServicer_to_server(deps.secrets, server)
+    tunnels = Tunnels(deps.sessions.send, Reason.REGION_UNREACHABLE)
+    add_DebugServiceServicer_to_server(DebugServicer(tasks, deps.egress, tunnels, trail), server)
     add_MeteringServiceServicer_to_server(_metering_servicer(deps), server)
     add_BlobServiceServicer_to_server(BlobServicer(deps.blobs, deps.blob_access), server)
     projects = ProjectServicer(deps.commit_loop, tasks, deps.tokens, deps.clock)
@@ -155,7 +165,7 @@ def _metering_servicer(deps: ServiceDeps) -> MeteringServicer:
     )
 
 
-def _task_servicer(deps: ServiceDeps, tasks: TaskReader) -> TaskServicer:
+def _task_servicer(deps: ServiceDeps, tasks: TaskReader, trail: AuditTrail) -> TaskServicer:
     checkpoints = Checkpoints(tasks, deps.relay, deps.egress)
     return TaskServicer(
         deps.commit_loop,
@@ -169,11 +179,12 @@ def _task_servicer(deps: ServiceDeps, tasks: TaskReader) -> TaskServicer:
             deps.clock,
             deps.ids,
             deps.ingress,
+            deps.secrets.admit,
         ),
         ingress=deps.ingress,
         recovery=ManualRecovery(deps.commit_loop, tasks, deps.blob_access, checkpoints),
         checkpoints=checkpoints,
-        capabilities=Capabilities(tasks, deps.egress, deps.signer, deps.clock),
+        capabilities=Capabilities(tasks, deps.egress, deps.signer, deps.clock, trail),
         lists=TaskLister(tasks, deps.commit_loop.store, deps.tokens),
         watches=TaskWatcher(deps.event_feed, tasks, deps.tokens, deps.clock),
         file_reader=FileReader(tasks, deps.event_feed, deps.relay, deps.egress),

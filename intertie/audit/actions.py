@@ -41,6 +41,10 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _FEDERATION + "TaskService/CancelTask": AuditRule(exempt_role=Role.PROJECT),
     _FEDERATION + "TaskService/RetryTask": AuditRule(exempt_role=Role.PROJECT),
     _FEDERATION + "TaskService/FenceRun": AuditRule(reason="attestation"),
+    _FEDERATION + "SecretService/SetSecret": AuditRule(
+        "parent", details=("secret", "scope", "within", "regions")
+    ),
+    _FEDERATION + "SecretService/DeleteSecret": AuditRule("parent", details=("secret",)),
     _FEDERATION + "RegionService/ApproveJoinRequest": _DEFAULT,
     _FEDERATION + "RegionService/RejectJoinRequest": _DEFAULT,
     _FEDERATION + "RegionService/CordonRegion": AuditRule(details=("until",)),

@@ -10,7 +10,7 @@ If the log cannot be written, audited actions fail. Reads and refusals are not a
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeVar
 
 from google.protobuf.json_format import MessageToDict
@@ -20,7 +20,7 @@ from intertie.audit.actions import AUDIT_RULES, AuditRule
 from intertie.audit.entry import AuditEntry, Kind
 from intertie.audit.log import AuditLog
 from intertie.audit.refusals import Refusal, RefusalCounter
-from intertie.errors import IntertieError, Reason
+from intertie.errors import IntertieError, Reason, error
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock, StoreUnavailableError
 from intertie.runtime.background import cancel_and_wait
@@ -111,6 +111,22 @@ class AuditTrail:
                     subject=subject,
                 )
             )
+
+    async def record_exec(self, actor: str, task: str, details: Mapping[str, object]) -> None:
+        """Durably record that a user may run a command inside a task, before it starts."""
+        entry = AuditEntry(
+            kind=Kind.ACTION,
+            at_ms=self._clock.now().utc_ms,
+            actor=actor,
+            action="DebugService/Exec",
+            subject=task,
+            details=json.dumps(details),
+            outcome=OK,
+        )
+        try:
+            await self._log.append(entry)
+        except StoreUnavailableError:
+            raise error(Reason.STORE_UNAVAILABLE, "The audit log cannot be written.") from None
 
     def _remember(self, entry: AuditEntry, created: str) -> None:
         """Remember the result, so that a retry after a lost response is not recorded twice."""

@@ -33,6 +33,9 @@ COMMANDS: Mapping[str, Entry] = {
         "intertie.cli.tasks.task", "app", "List, inspect, watch and cancel tasks.", _TASKS
     ),
     "project": Entry("intertie.cli.projects", "app", "Show and configure projects.", _TASKS),
+    "secret": Entry(
+        "intertie.cli.tasks.secrets", "app", "Store tokens and passwords for tasks.", _TASKS
+    ),
     "region": Entry(
         "intertie.cli.pools.region", "app", "List and manage the regions of the federation.", _POOLS
     ),

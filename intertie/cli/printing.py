@@ -160,6 +160,18 @@ def write_log(data: bytes, *, err: bool = False) -> None:
     stream.buffer.flush()
 
 
+def write_terminal(data: bytes) -> None:
+    """Write the output of a remote pseudo-terminal unfiltered. The user asked for one with -t."""
+    sys.stdout.buffer.write(data)
+    sys.stdout.buffer.flush()
+
+
+def clear_screen() -> None:
+    """Clear stdout if it is a terminal."""
+    if sys.stdout.isatty():
+        write_terminal(b"\x1b[H\x1b[J")
+
+
 def should_show_progress() -> bool:
     """Return whether stderr is a terminal."""
     return sys.stderr.isatty()

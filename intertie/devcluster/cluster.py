@@ -121,7 +121,10 @@ class Cluster:
         Arguments and errors are the same as for `up`.
         """
         requested = store or Store()
-        self.layout.root.mkdir(mode=0o711, parents=True, exist_ok=True)
+        if not self.layout.root.exists():
+            self.layout.root.mkdir(mode=0o711, parents=True)
+            # The default root is in the current directory, which `submit -- COMMAND` uploads.
+            (self.layout.root / ".gitignore").write_text("*\n")
         if not self.layout.description_file.exists():
             kind: Any = {
                 "replicas": requested.replicas,

@@ -5,6 +5,7 @@ proto/intertie/api/agent/v1/session.proto documents every field.
 
 from collections.abc import Mapping, Sequence
 
+from intertie.model.debug import DialBack
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import RunSpec
 from intertie.model.states import FailureClass, Outcome, RunState
@@ -266,4 +267,5 @@ FromRegionToAgent = (
     | AckUsage
     | CheckpointVerdict
     | AgentRead
+    | DialBack
 )

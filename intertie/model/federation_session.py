@@ -6,6 +6,7 @@ maps them to protobuf, and proto/intertie/api/federation/v1/session.proto docume
 
 from collections.abc import Mapping
 
+from intertie.model.debug import DialBack
 from intertie.model.failure import Attestation, Failure
 from intertie.model.gateway import Gateway
 from intertie.model.pool import ResourceRequest, Summary
@@ -190,6 +191,12 @@ class ByteChunk(Value, frozen=True, kw_only=True):
     final: bool
     error: str = ""
     error_message: str = ""
+
+
+class DataDeleted(Value, frozen=True, kw_only=True):
+    """Response to DeleteData: everything in it is gone."""
+
+    id: str
 
 
 class RoundTrip(Value, frozen=True, kw_only=True):
@@ -398,6 +405,15 @@ class ReadBytes(Value, frozen=True, kw_only=True):
     """Digest of a blob of the run's checkpoint. With `limit` 0, only extend its retention."""
 
 
+class DeleteData(Value, frozen=True, kw_only=True):
+    """Deletes a project's tasks (by full name) and ciphertexts. Repeated until it is confirmed."""
+
+    id: str
+    project: str
+    tasks: tuple[str, ...] = ()
+    secret_versions: tuple[str, ...] = ()
+
+
 class PolicyUpdate(Value, frozen=True, kw_only=True):
     """The current residency policy as canonical JSON. The region keeps the highest revision."""
 
@@ -435,6 +451,7 @@ FromRegion = (
     | RunUpdate
     | RunInventory
     | ByteChunk
+    | DataDeleted
     | RttReport
     | BandwidthReport
     | ResyncPage
@@ -450,6 +467,8 @@ FromFederation = (
     | RunClosed
     | InventoryRequest
     | ReadBytes
+    | DialBack
+    | DeleteData
     | PolicyUpdate
     | Beacons
     | BanList

@@ -20,6 +20,8 @@ class Scope(StrEnum):
 
     TASK = "task"
     """The payload, runs and results of one task."""
+    EXEC = "exec"
+    """Commands inside one running task."""
     UPLOAD = "upload"
     """Uploads of one project. It does not permit reading them."""
     SECRETS = "secrets"

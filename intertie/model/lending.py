@@ -104,6 +104,7 @@ class Lending(Value, frozen=True, kw_only=True):
     hours: tuple[Hours, ...] = ()
     longest_run: Millis = 0
     notice: Millis = 60_000
+    allow_exec: bool = True
     revision: int = 0
 
     def cap(self, project: str) -> Quantity | None:

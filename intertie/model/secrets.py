@@ -3,6 +3,7 @@
 import re
 from collections.abc import Mapping
 
+from intertie.model.spec import RunSpec
 from intertie.values import Value
 
 MAX_SECRETS_PER_TASK = 32
@@ -32,6 +33,37 @@ class Secret(Value, frozen=True, kw_only=True):
     regions: tuple[str, ...] = ()
     updated_ms: int = 0
     updated_by: str = ""
+
+
+class StoredSecret(Value, frozen=True, kw_only=True):
+    """A secret as the federation stores it. `scope` is empty for a secret of the project.
+
+    `sealed` is the encrypted value. If regions store the value, it is the encrypted key of their
+    ciphertext, and `version` identifies that ciphertext.
+    """
+
+    project: str
+    scope: str
+    secret: Secret
+    sealed: bytes
+    version: str = ""
+
+    @property
+    def key(self) -> str:
+        """The key of the row."""
+        return secret_key(self.project, self.scope, self.secret.name)
+
+
+def secret_key(project: str, scope: str, name: str) -> str:
+    """Return the row key of a secret."""
+    return f"{project}/{scope}/{name}"
+
+
+def secret_names(run: RunSpec) -> tuple[str, ...]:
+    """Return all secrets that a run needs. Only those in `run.secrets` become variables."""
+    if not run.image_pull_secret or run.image_pull_secret in run.secrets:
+        return run.secrets
+    return (*run.secrets, run.image_pull_secret)
 
 
 def value_error(value: bytes) -> str:

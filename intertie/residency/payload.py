@@ -7,6 +7,7 @@ task's residency too. See "The payload" in docs/residency.md.
 from collections.abc import Iterator, Mapping, Sequence
 
 from intertie.model.inputs import BLOB, class_of, items_of
+from intertie.model.secrets import secret_names
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec, Variant
 from intertie.residency.constraints import constraints_of
 from intertie.residency.evaluator import compile_policy
@@ -30,7 +31,7 @@ def without_payload(spec: TaskSpec) -> TaskSpec:
             for i, file in enumerate(spec.run.files)
         ),
         timeout=spec.run.timeout,
-        secrets=spec.run.secrets,
+        secrets=secret_names(spec.run),
         secret_scope=spec.run.secret_scope,
     )
     return changed(

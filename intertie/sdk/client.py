@@ -10,24 +10,38 @@ Methods return values from `intertie.model` and `intertie.sdk.resources`, and ra
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import aclosing
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 from uuid import UUID, uuid5
 
-from intertie.api.federation.v1 import region_service_pb2, region_service_pb2_grpc
+from intertie.api.federation.v1 import (
+    region_service_pb2,
+    region_service_pb2_grpc,
+    secret_service_pb2,
+)
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import IntertieError, Reason, error
 from intertie.latency import Stats
 from intertie.model.arrays import member_id
 from intertie.model.condition import ServiceStatus
+from intertie.model.debug import RankStats
 from intertie.model.dependencies import upstreams_of
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import TaskName, full_name
 from intertie.model.retry import RetryLimits
+from intertie.model.secrets import Secret
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.ports import IdSource
@@ -36,6 +50,7 @@ from intertie.residency.payload import without_payload
 from intertie.sdk.calls.batches import BatchSubmitter
 from intertie.sdk.calls.checkpoints import Checkpoint, read_blob, read_checkpoint
 from intertie.sdk.calls.client import ServiceClient
+from intertie.sdk.calls.debug import ExecOutput, Terminal, execute, read_stats
 from intertie.sdk.calls.download import download_files
 from intertie.sdk.calls.latency import measure, needs_measuring, with_measurements
 from intertie.sdk.calls.log_follow import follow
@@ -45,6 +60,7 @@ from intertie.sdk.calls.names import find_task
 from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
 from intertie.sdk.calls.pipelines import PIPELINE_LABEL, link, standalone, with_ids
+from intertie.sdk.calls.secrets import attach_secrets, set_secret
 from intertie.sdk.calls.status import get_status
 from intertie.sdk.calls.upload import OnProgress, Progress, Uploader
 from intertie.sdk.calls.watch import OnTask, wait_all, watch
@@ -62,6 +78,7 @@ from intertie.sdk.resources import (
 from intertie.sdk.resources import WatchBatch as WatchBatch
 from intertie.values import changed
 from intertie.wire.canonical import encode_spec
+from intertie.wire.secrets import SECRET_INFO
 from intertie.wire.tasks import (
     RETRY_LIMITS,
     WHAT_IF_RECLAIM,
@@ -798,6 +815,92 @@ class Client(ServiceClient):
             on_progress,
             force=force,
         )
+
+    # --- secrets ---------------------------------------------------------------------------------
+
+    async def set_secret(self, name: str, value: str, *, within: Sequence[str] = ()) -> Secret:
+        """Create or replace a secret of the project. Runs that start later get the new value.
+
+        Args:
+            name: Name of the environment variable, as in `run.secrets`.
+            value: Up to 32 KiB of text. No method returns it.
+            within: Zones or jurisdiction paths. Regions there store the value, and tasks that use
+                it run only there.
+
+        Raises:
+            IntertieError: INVALID_FIELD; RESIDENCY_VIOLATION if nothing in the area can store it.
+        """
+        return await set_secret(self.connection, self._parent, name, value, within)
+
+    async def list_secrets(self) -> list[Secret]:
+        """Return the secrets of the project by name, without their values."""
+        request = secret_service_pb2.ListSecretsRequest(parent=self._parent)
+        response = await self.connection.unary(SecretServiceStub, "ListSecrets", request)
+        return [SECRET_INFO.from_pb(secret) for secret in response.secrets]
+
+    async def delete_secret(self, name: str) -> Secret:
+        """Delete a secret of the project. Raises NOT_FOUND."""
+        request = secret_service_pb2.DeleteSecretRequest(parent=self._parent, secret=name)
+        response = await self.connection.unary(SecretServiceStub, "DeleteSecret", request)
+        return SECRET_INFO.from_pb(response)
+
+    async def attach_secrets(
+        self, spec: TaskSpec, values: Mapping[str, str], *, request_id: str = ""
+    ) -> TaskSpec:
+        """Store secrets for one submission, and return the spec to submit within a day.
+
+        The values belong to the tasks that are created from the returned spec, including their
+        retries and array members, and are deleted with the last of them.
+
+        Args:
+            spec: The task. If it is restricted, eligible regions store the values.
+            values: Values by name. The names are added to `run.secrets`.
+            request_id: The ID of the submission, if it may be repeated.
+        """
+        if not values:
+            return spec
+        request_id = request_id or self._ids.uuid7()
+        return await attach_secrets(self.connection, self._parent, spec, values, request_id)
+
+    # --- debugging -------------------------------------------------------------------------------
+
+    async def task_stats(self, name: str) -> list[RankStats]:
+        """Measure the CPU, memory and GPU usage of each rank. This takes about a second.
+
+        Raises:
+            IntertieError: WRONG_STATE if the task is not running.
+        """
+        return await read_stats(self.connection, await self.get_task(name))
+
+    async def exec(
+        self,
+        name: str,
+        command: Sequence[str],
+        *,
+        rank: int = 0,
+        stdin: bytes | AsyncIterable[bytes | Terminal] = b"",
+        terminal: Terminal | None = None,
+    ) -> AsyncGenerator[ExecOutput, None]:
+        """Run a command inside a running task. Yield its output, and last its exit code.
+
+        Closing the iterator early kills the command.
+
+        Args:
+            name: Full name of the task.
+            command: Program and arguments.
+            rank: Rank within a gang.
+            stdin: The command's input. A `Terminal` item changes the size of the window.
+            terminal: Run the command in a pseudo-terminal of this size.
+
+        Raises:
+            IntertieError: WRONG_STATE if the task is not running; PERMISSION_DENIED if the lending
+                policy forbids it; RESIDENCY_VIOLATION if this client may not read the task's logs.
+        """
+        task = await self.get_task(name)
+        outputs = execute(self.connection, task, command, rank=rank, stdin=stdin, terminal=terminal)
+        async with aclosing(outputs):
+            async for output in outputs:
+                yield output
 
     # --- regions ---------------------------------------------------------------------------------
 

@@ -11,8 +11,10 @@ from google.protobuf.json_format import MessageToDict
 
 from intertie.audit.entry import AuditEntry
 from intertie.model.condition import ServiceStatus
+from intertie.model.debug import RankStats
 from intertie.model.lending import Lending, Reclaim
 from intertie.model.project import Project
+from intertie.model.secrets import Secret
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.membership.values import (
@@ -45,11 +47,14 @@ from intertie.sdk.resources import (
 from intertie.wire.audit import ENTRY
 from intertie.wire.mapping import Mapper
 from intertie.wire.projects import PROJECT
+from intertie.wire.secrets import RANK_STATS, SECRET_INFO
 from intertie.wire.status import STATUS
 from intertie.wire.tasks import EVENT, FILE_REF, PLAN, RUN, SPEC, TASK
 
 _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     Task: TASK,
+    Secret: SECRET_INFO,
+    RankStats: RANK_STATS,
     TaskSpec: SPEC,
     FileRef: FILE_REF,
     Run: RUN,

@@ -16,6 +16,7 @@ _OPERATOR = frozenset({Role.OPERATOR})
 _LOG_READERS = frozenset(
     {Role.BILLING, Role.ADMIN, Role.PROJECT, Role.WITNESS, Role.SCHEDULER, Role.OPERATOR}
 )
+_GATEWAY_ONLY = frozenset[Role]()
 _CERTIFIED = frozenset(Role) - {Role.ANONYMOUS}
 _JOINING = frozenset({Role.ANONYMOUS})
 """Peers without a certificate, on a join port. The token in the request authenticates them."""
@@ -45,6 +46,15 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "TaskService/ReadTaskOutput": _PEOPLE,
     _FEDERATION + "TaskService/ReadTaskCheckpoint": _PEOPLE | _SCHEDULER,
     _FEDERATION + "TaskService/IssueCapability": _PEOPLE | _SCHEDULER,
+    _FEDERATION + "SecretService/SetSecret": _PROJECT,
+    _FEDERATION + "SecretService/ListSecrets": _PEOPLE,
+    _FEDERATION + "SecretService/DeleteSecret": _PEOPLE,
+    _FEDERATION + "SecretService/LocateSecret": _PROJECT,
+    _FEDERATION + "SecretService/GetRunSecrets": _SCHEDULER,
+    _FEDERATION + "SecretService/PutCiphertext": _GATEWAY_ONLY,
+    _FEDERATION + "SecretService/GetCiphertext": _GATEWAY_ONLY,
+    _FEDERATION + "DebugService/Debug": _PEOPLE,
+    _FEDERATION + "DebugService/DialBack": _SCHEDULER,
     _FEDERATION + "BlobService/UploadBlob": _PROJECT,
     _FEDERATION + "BlobService/StatBlobs": _PROJECT | _SCHEDULER,
     _FEDERATION + "BlobService/ReadBlob": _PROJECT | _SCHEDULER,

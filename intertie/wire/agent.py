@@ -19,6 +19,7 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
+from intertie.model.debug import DialBack
 from intertie.wire.oneof import OneOf
 
 FROM_AGENT: OneOf[FromAgent, session_pb2.AgentMessage] = OneOf(
@@ -43,6 +44,7 @@ FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
         "ack_usage": AckUsage,
         "checkpoint_verdict": CheckpointVerdict,
         "read": AgentRead,
+        "dial_back": DialBack,
     },
 )
 

@@ -1,6 +1,7 @@
 """Converters for the messages of a federation session (federation.v1)."""
 
 from intertie.api.federation.v1 import session_pb2
+from intertie.model.debug import DialBack
 from intertie.model.federation_session import (
     Assign,
     AssignAck,
@@ -9,6 +10,8 @@ from intertie.model.federation_session import (
     Beacons,
     ByteChunk,
     CancelRun,
+    DataDeleted,
+    DeleteData,
     FederationHello,
     FromFederation,
     FromRegion,
@@ -45,6 +48,7 @@ FROM_REGION: OneOf[FromRegion, session_pb2.RegionMessage] = OneOf(
         "run_update": RunUpdate,
         "run_inventory": RunInventory,
         "byte_chunk": ByteChunk,
+        "data_deleted": DataDeleted,
         "rtt_report": RttReport,
         "bandwidth_report": BandwidthReport,
         "resync_page": ResyncPage,
@@ -63,6 +67,8 @@ FROM_FEDERATION: OneOf[FromFederation, session_pb2.FederationMessage] = OneOf(
         "run_closed": RunClosed,
         "inventory_request": InventoryRequest,
         "read_bytes": ReadBytes,
+        "dial_back": DialBack,
+        "delete_data": DeleteData,
         "policy_update": PolicyUpdate,
         "beacons": Beacons,
         "ban_list": BanList,

@@ -42,7 +42,11 @@ class Egress:
 
     def check(self, run: RegionRun, request: ReadBytes) -> None:
         """Raise RESIDENCY_VIOLATION, naming the rule, unless the requested data may leave."""
-        stops = (Hop("relay", request.relay), Hop("reader", request.reader))
+        self.check_reader(run, request.reader, request.relay)
+
+    def check_reader(self, run: RegionRun, reader: str, relay: str | None) -> None:
+        """Like `check`, given the jurisdictions. `relay` is None for a reader at the gateway."""
+        stops = [*([] if relay is None else [Hop("relay", relay)]), Hop("reader", reader)]
         day = day_of(self._clock.now().utc_ms)
         ruling = check_egress(
             self._policy(), constraints_of(run.spec), self._jurisdiction, stops, day

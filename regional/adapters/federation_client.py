@@ -7,7 +7,7 @@ sent. A broken session only causes delay, because the next run inventory repairs
 import asyncio
 import itertools
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
@@ -18,11 +18,14 @@ from intertie.api.federation.v1 import session_pb2
 from intertie.api.federation.v1 import session_service_pb2 as pb
 from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessionServiceStub
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.debug import DialBack
 from intertie.model.federation_session import (
     RESTORES,
     Assign,
     BanList,
     Beacons,
+    DataDeleted,
+    DeleteData,
     FederationHello,
     FromFederation,
     FromRegion,
@@ -85,6 +88,8 @@ class ClientDeps:
     rng: random.Random
     on_beacons: Callable[[Beacons], None]
     on_bans: Callable[[BanList], None]
+    on_dial_back: Callable[[DialBack], None]
+    delete: Callable[[DeleteData], Awaitable[bool]]
     on_regions_trust: Callable[[str], None]
 
 
@@ -287,6 +292,8 @@ class FederationClient:
                 message = federation_message_from_pb(envelope)
                 if isinstance(message, ReadBytes):
                     group.create_task(self._serve_read(message, number))
+                elif isinstance(message, DeleteData):
+                    group.create_task(self._serve_delete(message, number))
                 elif isinstance(message, ResyncRequest):
                     group.create_task(self._serve_resync(message, number))
                 else:
@@ -302,6 +309,8 @@ class FederationClient:
                 deps.core.post(deps.assignments.read(number, message, utc_ms))
             case Beacons():
                 deps.on_beacons(message)
+            case DialBack():
+                deps.on_dial_back(message)
             case BanList():
                 deps.on_bans(message)
             case PolicyUpdate():
@@ -315,6 +324,13 @@ class FederationClient:
 
     async def _serve_read(self, request: ReadBytes, number: int) -> None:
         self.send(number, await self._deps.reader.read(request))
+
+    async def _serve_delete(self, request: DeleteData, number: int) -> None:
+        try:
+            if await self._deps.delete(request):
+                self.send(number, DataDeleted(id=request.id))
+        except (IntertieError, OSError, StoreUnavailableError) as exc:
+            _log.warning("deletion failed; the federation will repeat it", error=str(exc))
 
     async def _serve_resync(self, request: ResyncRequest, number: int) -> None:
         # The federation asks again at the next run inventory.

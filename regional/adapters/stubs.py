@@ -4,6 +4,8 @@ from collections.abc import Sequence
 
 from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
+from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.transport.channels import Channels
@@ -38,6 +40,14 @@ class FederationStubs:
     def tasks(self) -> TaskServiceStub:
         """Return the TaskService stub of the first target."""
         return self._channels.stub(self._endpoints[0], self._server_name, TaskServiceStub)
+
+    def secrets(self) -> SecretServiceStub:
+        """Return the SecretService stub of the first target."""
+        return self._channels.stub(self._endpoints[0], self._server_name, SecretServiceStub)
+
+    def debug(self) -> DebugServiceStub:
+        """Return the DebugService stub of the first target."""
+        return self._channels.stub(self._endpoints[0], self._server_name, DebugServiceStub)
 
     def audit(self) -> AuditServiceStub:
         """Return the AuditService stub of the first target."""

@@ -16,11 +16,13 @@ from intertie.model.agent_session import (
     Heartbeat,
     UsageSample,
 )
+from intertie.model.debug import DialBack
 from intertie.model.federation_session import (
     Assign,
     BanList,
     Beacons,
     CancelRun,
+    DeleteData,
     FederationHello,
     FromFederation,
     GrantRenewal,
@@ -359,6 +361,8 @@ class RegionCore:
                 | Assign()
                 | PolicyUpdate()
                 | ReadBytes()
+                | DialBack()
+                | DeleteData()
                 | Beacons()
                 | BanList()
                 | ResyncRequest()

@@ -18,6 +18,8 @@ from regional.server.pool.service import PoolServicer
 
 _BLOBS = "/intertie.api.federation.v1.BlobService/"
 _AUDIT = "/intertie.api.federation.v1.AuditService/"
+_SECRETS = "/intertie.api.federation.v1.SecretService/"
+_DEBUG = "/intertie.api.federation.v1.DebugService/"
 _LOCAL = frozenset({Role.NODE, Role.OPERATOR})
 
 REGION_METHODS: Mapping[str, frozenset[Role]] = {
@@ -28,6 +30,9 @@ REGION_METHODS: Mapping[str, frozenset[Role]] = {
     _AUDIT + "ListAuditEntries": frozenset({Role.OPERATOR}),
     _AUDIT + "ExportLogs": frozenset({Role.OPERATOR}),
     _AUDIT + "ExchangeHeads": frozenset(),
+    **{method: frozenset() for method in METHODS if method.startswith((_SECRETS, _DEBUG))},
+    _SECRETS + "GetRunSecrets": frozenset({Role.NODE}),
+    _DEBUG + "DialBack": frozenset({Role.NODE}),
 }
 """The authorization table of a region's server."""
 

@@ -67,14 +67,19 @@ class RealCluster(Cluster):
         self.up(None if self.layout.description_file.exists() else self.agents)
 
     def cli(
-        self, *arguments: str | Path, cwd: Path | None = None, timeout_s: float = 90
+        self,
+        *arguments: str | Path,
+        cwd: Path | None = None,
+        timeout_s: float = 90,
+        stdin: str = "",
+        env: Mapping[str, str] | None = None,
     ) -> subprocess.CompletedProcess[str]:
         """Run the `intertie` command against this federation and capture its output."""
         return subprocess.run(
             [sys.executable, "-m", "intertie.cli", *map(str, arguments)],
-            env={**os.environ, "INTERTIE_CONFIG": str(self.layout.context_file)},
+            env={**os.environ, **(env or {}), "INTERTIE_CONFIG": str(self.layout.context_file)},
             cwd=cwd,
-            stdin=subprocess.DEVNULL,
+            input=stdin,
             capture_output=True,
             text=True,
             timeout=timeout_s,

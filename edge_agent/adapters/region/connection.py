@@ -9,6 +9,8 @@ import grpc.aio
 from edge_agent.staging.blobs import RegionBlobs
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
+from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.api.regional.v1 import enrollment_service_pb2 as enrollment_pb
 from intertie.api.regional.v1.enrollment_service_pb2_grpc import EnrollmentServiceStub
 from intertie.errors import IntertieError
@@ -41,6 +43,14 @@ class Connection:
     def session_stub(self) -> AgentSessionServiceStub:
         """Return the session stub. Call it for each stream, because the channel can change."""
         return self._stub(AgentSessionServiceStub)
+
+    def secret_stub(self) -> SecretServiceStub:
+        """Return the secret stub on the current channel."""
+        return self._stub(SecretServiceStub)
+
+    def debug_stub(self) -> DebugServiceStub:
+        """Return the debug stub on the current channel."""
+        return self._stub(DebugServiceStub)
 
     def blobs(self, rng: random.Random) -> RegionBlobs:
         """Return a client of the region's blob service."""

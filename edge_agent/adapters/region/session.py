@@ -25,12 +25,14 @@ from intertie.model.agent_session import (
     FromAgent,
     Heartbeat,
 )
+from intertie.model.debug import DialBack
 from intertie.ports import Clock
 from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.transport.client import clock_metadata
 from intertie.transport.outbox import Outbox
 from intertie.transport.rpc_errors import error_of_call, preserve_status
+from intertie.transport.tunnels import DialBacks
 from intertie.transport.versions import negotiate
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 
@@ -99,6 +101,7 @@ class RegionSession:
         self._unanswered = 0
         self._outbox: Outbox[session_pb2.AgentMessage] | None = None
         self._reads: LogReads | None = None
+        self._dial_backs: DialBacks | None = None
         self._task: asyncio.Task[None] | None = None
         self.is_up = asyncio.Event()
         self.last_error: IntertieError | None = None
@@ -108,6 +111,10 @@ class RegionSession:
         """Set the handler of live log reads. Call this before `start`."""
         self._reads = reads
 
+    def serve_debug(self, dial_backs: DialBacks) -> None:
+        """Set the handler of debug sessions. Call this before `start`."""
+        self._dial_backs = dial_backs
+
     def start(self) -> None:
         """Start connecting in the background."""
         self._task = asyncio.create_task(self._run(), name="region session")
@@ -115,6 +122,8 @@ class RegionSession:
     async def stop(self) -> None:
         """Close the session and stop reconnecting."""
         await cancel_and_wait(self._task)
+        if self._dial_backs is not None:
+            await self._dial_backs.stop()
 
     def reconnect(self) -> None:
         """Close the current session and open a new one, for a core that was just reloaded."""
@@ -248,6 +257,9 @@ class RegionSession:
             if isinstance(message, AgentRead):
                 if self._reads is not None:
                     self._reads.read(message)
+            elif isinstance(message, DialBack):
+                if self._dial_backs is not None:
+                    self._dial_backs.dial(message)
             elif isinstance(message, AgentWelcome):
                 raise PeerError(Reason.INVALID_FIELD, "The region sent a second welcome.")
             else:

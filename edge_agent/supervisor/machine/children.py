@@ -55,7 +55,7 @@ class RunProcess:
     def __init__(self, key: Key, spec: StartSpec, mark: str) -> None:
         self.key = key
         self.mark = mark
-        self.spec = spec._replace(env={}, argv=spec.argv[:1])
+        self.spec = spec._replace(env={}, masked=(), argv=spec.argv[:1])
         self.group: Group | None = None
         self.pid = 0
         self.ticks = 0
@@ -115,9 +115,9 @@ class Children:
             if self._backend is not None:
                 child_run.group = self._backend.create(mark, spec.limits)
             stage = "logs"
-            stdout = LogWriter(spec.stdout, spec.log_bytes)
+            stdout = LogWriter(spec.stdout, spec.log_bytes, spec.masked)
             child_run.logs = (stdout,)
-            child_run.logs = (stdout, LogWriter(spec.stderr, spec.log_bytes))
+            child_run.logs = (stdout, LogWriter(spec.stderr, spec.log_bytes, spec.masked))
             stage = "fork"
             if spec.tmp_link is not None:
                 short = tmpdir.create_link(mark, spec.tmp_link, private_tmp=bool(spec.tmp_dir))
@@ -226,6 +226,7 @@ class Children:
             if not data:
                 del child_run.streams[fd]
                 self._unwatch(fd)
+                writer.write(b"", final=True)
                 writer.close()
                 return
             writer.write(data)
@@ -343,6 +344,8 @@ class Children:
             # RLIMIT_FSIZE was raised for shared memory, so it has not caught an oversized file.
             usage = usage._replace(disk_bytes=quick_scan(spec.disk_dirs or (spec.cwd,)))
         stdout, stderr = child_run.logs
+        for writer in child_run.logs:
+            writer.write(b"", final=True)
         return FinalFacts(usage, stdout.offset, stderr.offset)
 
     def _identities(self) -> list[RunIdentity]:

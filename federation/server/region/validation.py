@@ -16,6 +16,7 @@ from intertie.model.federation_session import (
     RESTORES,
     AssignAck,
     BandwidthReport,
+    DataDeleted,
     FromRegion,
     GrantRequest,
     Offer,
@@ -126,6 +127,8 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:
             _check_report(message)
         case BandwidthReport():
             _check_bandwidth(message)
+        case DataDeleted() if len(message.id) > 200 or not message.id.isprintable():
+            raise _protocol_error("an invalid data_deleted.id")
         case RegionHello():
             raise _protocol_error("a second hello")
         case _:

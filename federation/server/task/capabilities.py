@@ -4,6 +4,7 @@ from federation.server.policy.egress import Egress
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import gateway_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.audit.trail import AuditTrail
 from intertie.errors import Reason, error, invalid
 from intertie.metering.dsse import StatementSigner
 from intertie.model.gateway import CAPABILITY_TTL_MS, Capability, Scope
@@ -20,8 +21,14 @@ class Capabilities:
     """Serves IssueCapability. The gateway checks residency, with the location in the capability."""
 
     def __init__(
-        self, tasks: TaskReader, egress: Egress, signer: StatementSigner, clock: Clock
+        self,
+        tasks: TaskReader,
+        egress: Egress,
+        signer: StatementSigner,
+        clock: Clock,
+        trail: AuditTrail,
     ) -> None:
+        self._trail = trail
         self._tasks = tasks
         self._egress = egress
         self._signer = signer
@@ -45,6 +52,13 @@ class Capabilities:
         if capability.scope is Scope.TASK:
             name = TaskName.parse(request.name)
             await self._tasks.get_for(name, caller, request.consumer)
+        elif capability.scope is Scope.EXEC:
+            task = await self._tasks.get_for(TaskName.parse(request.name), caller)
+            if caller.role is not Role.PROJECT:
+                raise denied(f"Only project {task.project} may run commands in its tasks.")
+            await self._trail.record_exec(
+                str(caller), request.name, {"gateway": request.region[:60]}
+            )
         else:
             await self._check_project(parse_project(request.name), capability, caller)
         record = self._tasks.core.registry.records.get(request.region)

@@ -132,6 +132,15 @@ class TaskReader:
         newest = sorted(found.values(), key=lambda row: row.ord, reverse=True)[:limit]
         return [(row.ord, self._read(row)) for row in newest]
 
+    async def specs(self, project: str) -> AsyncIterator[tuple[Task, TaskSpec]]:
+        """Yield all live and finished tasks and arrays of a project, each with its spec."""
+        before = ""
+        while page := await self.page(project, before, 500):
+            before = page[-1][0]
+            for _, task in page:
+                assert task.spec is not None, "a page has the specs"
+                yield task, task.spec
+
     def _read(self, row: Row) -> Task:
         live = self._live(row.key) if row.kind == LIVE else None
         return live if live is not None else self._with_spec(decode_task(row.body))

@@ -17,7 +17,7 @@ from federation.server.task.watch import TaskWatcher
 from intertie.api.federation.v1 import gateway_pb2, task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1 import task_service_pb2_grpc as pb_grpc
-from intertie.errors import IntertieError, Reason, invalid
+from intertie.errors import CallerError, IntertieError, Reason, invalid
 from intertie.model.names import TaskName
 from intertie.model.states import TaskState
 from intertie.model.task import Plan
@@ -120,6 +120,10 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         validate(spec)
         check_spec_project(spec, project)
         spec = with_defaults(spec)
+        try:
+            spec, refusal = await self._submissions.admit_secrets(project, spec), ""
+        except CallerError as exc:
+            refusal = f"{exc.message} {exc.remedy}"
         what_if = what_if_from_pb(request.what_if)
         if what_if.policy is None:  # With a what-if policy, the plan reports unknown zones itself.
             self._submissions.check_areas(spec)
@@ -130,7 +134,9 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         )
         assert isinstance(plan, Plan), "expected a Plan"
         plan = changed(
-            plan, warnings=unknown_region_warnings(spec, self._tasks.core.registry.records)
+            plan,
+            refusal=refusal or plan.refusal,
+            warnings=unknown_region_warnings(spec, self._tasks.core.registry.records),
         )
         try:
             await self._ingress.check(project, spec, what_if.policy)

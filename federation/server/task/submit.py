@@ -5,7 +5,7 @@ reach the core together and share a commit, but each has its own result.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol, TypeVar
 
@@ -20,6 +20,7 @@ from intertie.bare import bare
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.model.dependencies import references, upstreams_of
 from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
+from intertie.model.secrets import secret_names
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
@@ -73,6 +74,7 @@ class Submissions:
         clock: Timestamps the results of `validate_only`.
         ids: Generates task IDs.
         ingress: Checks that the replicas may store the payload.
+        admit_secrets: Checks that a project has a spec's secrets, and applies their bounds.
     """
 
     def __init__(
@@ -84,6 +86,7 @@ class Submissions:
         clock: Clock,
         ids: IdSource,
         ingress: Ingress,
+        admit_secrets: Callable[[str, TaskSpec], Awaitable[TaskSpec]],
     ) -> None:
         self._commit_loop = commit_loop
         self._tasks = tasks
@@ -92,6 +95,7 @@ class Submissions:
         self._clock = clock
         self._ids = ids
         self._ingress = ingress
+        self.admit_secrets = admit_secrets
         self._parse_lock = asyncio.Lock()
 
     def check_areas(self, spec: TaskSpec) -> None:
@@ -111,6 +115,7 @@ class Submissions:
         (spec,) = await self._check_uploads(project, [request.request_id], [requested], pending)
         if isinstance(spec, IntertieError):
             raise spec
+        spec = await self._with_secrets(project, request.request_id, spec)
         source = await self._resume_source(project, request.request_id, spec)
         upstream = await self._upstream(project, request.request_id, spec)
         if request.validate_only:
@@ -246,6 +251,15 @@ class Submissions:
                 await asyncio.sleep(0)
         return specs
 
+    async def _with_secrets(self, project: str, request_id: str, spec: TaskSpec) -> TaskSpec:
+        """Admit the spec's secrets. A repeated request succeeds even if one was deleted since."""
+        if not secret_names(spec.run):
+            return spec
+        check_request_id(request_id)
+        if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
+            return spec
+        return await self.admit_secrets(project, spec)
+
     async def _resume_source(self, project: str, request_id: str, spec: TaskSpec) -> Task | None:
         """Return the task to resume from, or None for a repeated request."""
         if not spec.resume_from:
@@ -290,6 +304,7 @@ class Submissions:
         try:
             relays = await self._ingress.check(project, spec)
             digest = request_digest(item)
+            spec = await self._with_secrets(project, item.request_id, spec)
             source = await self._resume_source(project, item.request_id, spec)
             upstream = await self._upstream(project, item.request_id, spec)
             return self._core_request(

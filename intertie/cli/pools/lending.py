@@ -74,6 +74,7 @@ LENDING: View[Lending] = View(
         Column("HOURS", lambda policy: _format_hours(policy.hours)),
         Column("MAX RUN TIME", lambda policy: format_duration(policy.longest_run) or "no limit"),
         Column("NOTICE", lambda policy: format_duration(policy.notice) or "none"),
+        Column("EXEC", lambda policy: "yes" if policy.allow_exec else "no"),
         Column("REVISION", lambda policy: str(policy.revision)),
     ),
     lambda policy: str(policy.revision),

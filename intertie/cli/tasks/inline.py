@@ -77,7 +77,7 @@ def inline_changes(
         name, equals, value = text.partition("=")
         if not name.isidentifier():
             raise invalid("--env", f"{name[:80]!r} is not a valid variable name")
-        values[f"run.env.{name}"] = value if equals else _from_environment("--env", name)
+        values[f"run.env.{name}"] = value if equals else from_environment("--env", name)
     return changes + [f"{k}={json.dumps(v, ensure_ascii=False)}" for k, v in values.items()]
 
 
@@ -89,10 +89,11 @@ def secret_values(names: Sequence[str]) -> dict[str, str]:
             "takes only a name, because other users can read a command line",
             remedy="Export the variable, then pass its name.",
         )
-    return {name: _from_environment("--secret", name) for name in names}
+    return {name: from_environment("--secret", name) for name in names}
 
 
-def _from_environment(option: str, name: str) -> str:
+def from_environment(option: str, name: str) -> str:
+    """Return a variable of the caller's environment, or raise an error that names `option`."""
     if name not in os.environ:
         remedy = "Export it first."
         if option == "--secret":

@@ -38,6 +38,7 @@ class _Commands(LazyGroup):
     entries: Mapping[str, Entry] = {
         "logs": Entry("intertie.cli.tasks.files", "logs", "Print the logs of a task."),
         "outputs": Entry("intertie.cli.tasks.files", "outputs", "List or download outputs."),
+        "top": Entry("intertie.cli.tasks.debug", "top", "Show the live usage of a running task."),
         "residency": Entry(
             "intertie.cli.policy.placement_proof", "residency", "Prove where a task ran."
         ),

@@ -80,12 +80,16 @@ class CapabilityLayer:
             if name is not None and not f"{name}/".startswith(f"{granted.resource}/"):
                 raise denied(f"The capability is for {granted.resource}, not {name[:200]!r}.")
         _current.set(granted)
-        self.message(call)
+        self._check_expiry(granted)
 
     def message(self, call: Call) -> None:
         """Reject an expired capability. Clients then get a new one and resume."""
         granted = _current.get(None)
-        if granted is not None and self._clock.now().utc_ms >= granted.expires_ms:
+        if granted is not None and granted.scope is not Scope.EXEC:  # A command cannot resume.
+            self._check_expiry(granted)
+
+    def _check_expiry(self, granted: Capability) -> None:
+        if self._clock.now().utc_ms >= granted.expires_ms:
             raise error(
                 Reason.STREAM_EXPIRED, "The capability has expired.", remedy="Request a new one."
             )

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from intertie.api.agent.v1 import session_pb2
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead, FromRegionToAgent
+from intertie.model.debug import DialBack
 from intertie.ports import NS_PER_MS, Clock
 from intertie.telemetry.logs import logger
 from intertie.transport.outbox import Outbox
@@ -103,6 +104,12 @@ class AgentSessions:
         session = self._by_node.get(node)
         if session is not None and session.number == number:
             session.outbox.put(scheduler_message_to_pb(message))
+
+    def dial_back(self, node: str, message: DialBack) -> bool:
+        """Ask a node to serve a debug session. Return False if it is not connected."""
+        if (session := self._by_node.get(node)) is not None:
+            session.outbox.put(scheduler_message_to_pb(message))
+        return session is not None
 
     def reject(self, node: str, number: int, run: str) -> None:
         """Close a session because `run` may still be alive under a different supervisor."""

@@ -32,6 +32,15 @@ _FEDERATION = "/intertie.api.federation.v1."
 _READ = GatewayRule(frozenset({Role.PROJECT, Role.ADMIN, Role.SCHEDULER}), frozenset({Scope.TASK}))
 
 GATEWAY_RULES: Mapping[str, GatewayRule] = {
+    _FEDERATION + "DebugService/Debug": GatewayRule(
+        frozenset({Role.PROJECT}), frozenset({Scope.EXEC})
+    ),
+    _FEDERATION + "SecretService/PutCiphertext": GatewayRule(
+        frozenset({Role.PROJECT}), frozenset({Scope.SECRETS})
+    ),
+    _FEDERATION + "SecretService/GetCiphertext": GatewayRule(
+        frozenset({Role.SCHEDULER}), frozenset({Scope.SECRETS})
+    ),
     _FEDERATION + "TaskService/ReadTaskLogs": _READ,
     _FEDERATION + "TaskService/ReadTaskOutput": _READ,
     _FEDERATION + "TaskService/ReadTaskCheckpoint": _READ,

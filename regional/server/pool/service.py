@@ -19,6 +19,7 @@ from intertie.metering.schema import MAX_TEXT
 from intertie.model.dependencies import upstreams_of
 from intertie.model.inputs import digest_of, items_of
 from intertie.model.names import TaskName, shard_of, task_id
+from intertie.model.secrets import secret_names
 from intertie.model.spec import TaskSpec
 from intertie.model.token import Token
 from intertie.model.validate import validate, with_defaults
@@ -195,6 +196,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         validate(spec)
         if spec.project and spec.project != self._region:
             raise invalid("spec.project", f"native tasks belong to {self._region} itself")
+        if secret_names(spec.run):
+            raise invalid("spec.run.secrets", "works only for tasks submitted to the federation")
         if spec.resume_from:
             raise invalid("spec.resume_from", "works only for tasks submitted to the federation")
         if upstreams_of(spec):

@@ -14,9 +14,11 @@ EXEMPT = {
     "TaskService/BatchCreateTasks": "likewise",
     "MeteringService/AddLogCheckpoint": "of the metering log, which is signed",
     "MeteringService/PushEntries": "likewise",
+    "SecretService/LocateSecret": "changes nothing",
+    "SecretService/PutCiphertext": "has no effect without SetSecret",
     "AuditService/ExchangeHeads": "writes an entry of its own",
 }
-SECRETS = ("token", "csr_pem", "log_key_proof", "submitter_signature", "body", "spec")
+SECRETS = ("value", "token", "csr_pem", "log_key_proof", "submitter_signature", "body", "spec")
 
 
 def methods() -> dict[str, MethodDescriptor]:

@@ -22,6 +22,7 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from intertie.api.federation.v1 import debug_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_debug__service__pb2
 from intertie.api.federation.v1 import failure_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2
 from intertie.api.federation.v1 import files_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_files__pb2
 from intertie.api.federation.v1 import gateway_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2
@@ -32,7 +33,7 @@ from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_fed
 from intertie.api.federation.v1 import token_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_token__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(intertie/api/federation/v1/session.proto\x12\x1aintertie.api.federation.v1\x1a(intertie/api/federation/v1/failure.proto\x1a&intertie/api/federation/v1/files.proto\x1a(intertie/api/federation/v1/gateway.proto\x1a%intertie/api/federation/v1/pool.proto\x1a\'intertie/api/federation/v1/states.proto\x1a%intertie/api/federation/v1/task.proto\x1a*intertie/api/federation/v1/task_spec.proto\x1a&intertie/api/federation/v1/token.proto\"\x81\x06\n\rRegionMessage\x12\x38\n\x05hello\x18\x01 \x01(\x0b\x32\'.intertie.api.federation.v1.RegionHelloH\x00\x12=\n\x0blease_renew\x18\x02 \x01(\x0b\x32&.intertie.api.federation.v1.LeaseRenewH\x00\x12\x36\n\x07summary\x18\x03 \x01(\x0b\x32#.intertie.api.federation.v1.SummaryH\x00\x12\x32\n\x05offer\x18\x04 \x01(\x0b\x32!.intertie.api.federation.v1.OfferH\x00\x12;\n\nassign_ack\x18\x05 \x01(\x0b\x32%.intertie.api.federation.v1.AssignAckH\x00\x12;\n\nrun_update\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.RunUpdateH\x00\x12\x41\n\rrun_inventory\x18\x07 \x01(\x0b\x32(.intertie.api.federation.v1.RunInventoryH\x00\x12;\n\nbyte_chunk\x18\x08 \x01(\x0b\x32%.intertie.api.federation.v1.ByteChunkH\x00\x12;\n\nrtt_report\x18\t \x01(\x0b\x32%.intertie.api.federation.v1.RttReportH\x00\x12G\n\x10\x62\x61ndwidth_report\x18\n \x01(\x0b\x32+.intertie.api.federation.v1.BandwidthReportH\x00\x12=\n\x0bresync_page\x18\x0b \x01(\x0b\x32&.intertie.api.federation.v1.ResyncPageH\x00\x12\x41\n\rgrant_request\x18\x0c \x01(\x0b\x32(.intertie.api.federation.v1.GrantRequestH\x00\x42\t\n\x07message\"\xd4\x07\n\x11\x46\x65\x64\x65rationMessage\x12<\n\x05hello\x18\x01 \x01(\x0b\x32+.intertie.api.federation.v1.FederationHelloH\x00\x12=\n\x0blease_grant\x18\x02 \x01(\x0b\x32&.intertie.api.federation.v1.LeaseGrantH\x00\x12\x41\n\roffer_request\x18\x03 \x01(\x0b\x32(.intertie.api.federation.v1.OfferRequestH\x00\x12\x41\n\roffer_release\x18\x04 \x01(\x0b\x32(.intertie.api.federation.v1.OfferReleaseH\x00\x12\x34\n\x06\x61ssign\x18\x05 \x01(\x0b\x32\".intertie.api.federation.v1.AssignH\x00\x12;\n\ncancel_run\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.CancelRunH\x00\x12;\n\nrun_closed\x18\x07 \x01(\x0b\x32%.intertie.api.federation.v1.RunClosedH\x00\x12I\n\x11inventory_request\x18\x08 \x01(\x0b\x32,.intertie.api.federation.v1.InventoryRequestH\x00\x12;\n\nread_bytes\x18\t \x01(\x0b\x32%.intertie.api.federation.v1.ReadBytesH\x00\x12\x41\n\rpolicy_update\x18\n \x01(\x0b\x32(.intertie.api.federation.v1.PolicyUpdateH\x00\x12\x36\n\x07\x62\x65\x61\x63ons\x18\x0b \x01(\x0b\x32#.intertie.api.federation.v1.BeaconsH\x00\x12\x37\n\x08\x62\x61n_list\x18\x0c \x01(\x0b\x32#.intertie.api.federation.v1.BanListH\x00\x12\x43\n\x0eresync_request\x18\r \x01(\x0b\x32).intertie.api.federation.v1.ResyncRequestH\x00\x12=\n\x0bresync_done\x18\x0e \x01(\x0b\x32&.intertie.api.federation.v1.ResyncDoneH\x00\x12\x41\n\rgrant_renewal\x18\x0f \x01(\x0b\x32(.intertie.api.federation.v1.GrantRenewalH\x00\x42\t\n\x07message\"\xc1\x02\n\x0bRegionHello\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\t\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\x12\x10\n\x08software\x18\x04 \x01(\t\x12\x14\n\x0cprotocol_min\x18\x05 \x01(\x05\x12\x14\n\x0cprotocol_max\x18\x06 \x01(\x05\x12\x10\n\x08\x66\x65\x61tures\x18\x07 \x03(\t\x12\x10\n\x08log_vkey\x18\x08 \x01(\t\x12\x0e\n\x06\x62\x65\x61\x63on\x18\t \x01(\t\x12\x39\n\nhigh_water\x18\n \x01(\x0b\x32%.intertie.api.federation.v1.HighWater\x12\x13\n\x0b\x63oordinates\x18\x0b \x01(\t\x12\x35\n\x07gateway\x18\x82\x01 \x01(\x0b\x32#.intertie.api.federation.v1.Gateway\"?\n\tHighWater\x12\x12\n\ngeneration\x18\x01 \x01(\x03\x12\x0f\n\x07mark_ms\x18\x02 \x01(\x03\x12\r\n\x05proof\x18\x03 \x01(\t\"\x19\n\nLeaseRenew\x12\x0b\n\x03seq\x18\x01 \x01(\x03\"\x97\x01\n\x05Offer\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05units\x18\x02 \x01(\x05\x12\x11\n\tunits_now\x18\x03 \x01(\x05\x12\x18\n\x10\x65xpected_wait_ms\x18\x04 \x01(\x03\x12\x0f\n\x07hold_ms\x18\x05 \x01(\x03\x12\x13\n\x0bincarnation\x18\x06 \x01(\t\x12\x0f\n\x07variant\x18\x07 \x01(\x05\x12\x0f\n\x07refusal\x18\x08 \x01(\t\"~\n\tAssignAck\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x03 \x01(\x08\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x0f\n\x07message\x18\x05 \x01(\t\"\xad\x07\n\tRunUpdate\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x33\n\x05state\x18\x04 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x34\n\x07outcome\x18\x05 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12\x0c\n\x04node\x18\x06 \x01(\t\x12\x12\n\nplacements\x18\x07 \x01(\x05\x12\x12\n\nstarted_ms\x18\x08 \x01(\x03\x12\x10\n\x08\x65nded_ms\x18\t \x01(\x03\x12\x16\n\texit_code\x18\n \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06signal\x18\x0b \x01(\x05\x12?\n\rfailure_class\x18\x0c \x01(\x0e\x32(.intertie.api.federation.v1.FailureClass\x12\r\n\x05\x63\x61use\x18\r \x01(\t\x12\x0f\n\x07message\x18\x0e \x01(\t\x12\x11\n\tuseful_ms\x18\x0f \x01(\x03\x12\x0f\n\x07lost_ms\x18\x10 \x01(\x03\x12\x14\n\x0creclaimed_ms\x18\x11 \x01(\x03\x12\x14\n\x0cresumed_step\x18\x12 \x01(\x03\x12=\n\ncheckpoint\x18\x13 \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x37\n\x07outputs\x18\x14 \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x34\n\x04logs\x18\x15 \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x10\n\x08\x65xcluded\x18\x16 \x03(\t\x12\x35\n\x08\x66\x61ilures\x18\x17 \x03(\x0b\x32#.intertie.api.federation.v1.Failure\x12<\n\x0b\x61ttestation\x18\x18 \x01(\x0b\x32\'.intertie.api.federation.v1.Attestation\x12.\n\x04wait\x18\x19 \x01(\x0b\x32 .intertie.api.federation.v1.Wait\x12\r\n\x05nodes\x18\x1a \x03(\t\x12\x0e\n\x06run_ms\x18\x1b \x01(\x03\x12\x14\n\x0cimage_digest\x18n \x01(\t\x12\x1a\n\x11placement_reasons\x18\xa0\x01 \x03(\tB\x0c\n\n_exit_code\"\x97\x01\n\x0eInventoryEntry\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x33\n\x05state\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x10\n\x08revision\x18\x04 \x01(\x03\"w\n\x0cRunInventory\x12\n\n\x02id\x18\x01 \x01(\x03\x12;\n\x07\x65ntries\x18\x02 \x03(\x0b\x32*.intertie.api.federation.v1.InventoryEntry\x12\x0c\n\x04last\x18\x03 \x01(\x08\x12\x10\n\x08restored\x18\x04 \x01(\x08\"\x7f\n\tByteChunk\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x13\n\x0bnext_offset\x18\x04 \x01(\x03\x12\r\n\x05\x66inal\x18\x05 \x01(\x08\x12\r\n\x05\x65rror\x18\x06 \x01(\t\x12\x15\n\rerror_message\x18\x07 \x01(\t\"\x9d\x01\n\x0f\x46\x65\x64\x65rationHello\x12\x0f\n\x07replica\x18\x01 \x01(\t\x12\x10\n\x08software\x18\x02 \x01(\t\x12\x10\n\x08protocol\x18\x03 \x01(\x05\x12\x12\n\ngeneration\x18\x04 \x01(\x03\x12\x10\n\x08\x66\x65\x61tures\x18\x05 \x03(\t\x12\x13\n\x0bshard_epoch\x18\x06 \x01(\x03\x12\x1a\n\x11regions_trust_pem\x18\x82\x01 \x01(\t\"~\n\nLeaseGrant\x12\x0b\n\x03seq\x18\x01 \x01(\x03\x12\x10\n\x08lease_ms\x18\x02 \x01(\x03\x12\x39\n\nhigh_water\x18\x03 \x01(\x0b\x32%.intertie.api.federation.v1.HighWater\x12\x16\n\x0emin_generation\x18\x04 \x01(\x03\"\xef\x01\n\x0cOfferRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x46\n\x11resource_requests\x18\x02 \x03(\x0b\x32+.intertie.api.federation.v1.ResourceRequest\x12\r\n\x05\x63ount\x18\x03 \x01(\x05\x12\x0f\n\x07hold_ms\x18\x04 \x01(\x03\x12\x0e\n\x06within\x18\x05 \x03(\t\x12\x12\n\nnot_within\x18\x06 \x03(\t\x12\x10\n\x08\x65xcluded\x18\x07 \x03(\t\x12\x35\n\x05queue\x18\xb4\x01 \x01(\x0b\x32%.intertie.api.federation.v1.QueueInfo\"\xb0\x01\n\tQueueInfo\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12\x36\n\x08priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12\x13\n\x0b\x61ttained_ms\x18\x04 \x01(\x03\x12\x11\n\twaited_ms\x18\x05 \x01(\x03\x12\x15\n\x08slack_ms\x18\x06 \x01(\x03H\x00\x88\x01\x01\x42\x0b\n\t_slack_ms\"\x1a\n\x0cOfferRelease\x12\n\n\x02id\x18\x01 \x01(\t\"\xdf\x05\n\nAssignment\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\r\n\x05shard\x18\x03 \x01(\x05\x12\x13\n\x0bshard_epoch\x18\x04 \x01(\x03\x12\r\n\x05offer\x18\x05 \x01(\t\x12\x0f\n\x07variant\x18\x06 \x01(\x05\x12\x15\n\rlocal_retries\x18\x07 \x01(\x05\x12\x15\n\rattempts_left\x18\x08 \x01(\x05\x12\r\n\x05index\x18\t \x01(\x05\x12\x0c\n\x04spec\x18\n \x01(\x0c\x12\x11\n\tprincipal\x18\x0b \x01(\t\x12\r\n\x05payer\x18\x0c \x01(\t\x12\x10\n\x08\x65xcluded\x18\r \x03(\t\x12=\n\ncheckpoint\x18\x0e \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x42\n\x06places\x18\x0f \x03(\x0b\x32\x32.intertie.api.federation.v1.Assignment.PlacesEntry\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x10 \x01(\x03\x12:\n\tlast_seen\x18\x11 \x01(\x0b\x32\'.intertie.api.federation.v1.LastSeenRun\x12\x0e\n\x06relays\x18\x19 \x03(\t\x12\x35\n\x05queue\x18\xb4\x01 \x01(\x0b\x32%.intertie.api.federation.v1.QueueInfo\x12O\n\rimage_digests\x18n \x03(\x0b\x32\x38.intertie.api.federation.v1.Assignment.ImageDigestsEntry\x1a-\n\x0bPlacesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x33\n\x11ImageDigestsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x89\x01\n\x06\x41ssign\x12:\n\nassignment\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.Assignment\x12\r\n\x05grant\x18\x02 \x01(\x0c\x12\x13\n\x0bgrant_index\x18\x03 \x01(\x05\x12\r\n\x05proof\x18\x04 \x03(\x0c\x12\x10\n\x08\x65nvelope\x18\x05 \x01(\x0c\"\x92\x01\n\tCancelRun\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nsuperseded\x18\x04 \x01(\x08\x12\r\n\x05\x65vict\x18\x05 \x01(\x08\x12\x12\n\tif_queued\x18\xb4\x01 \x01(\x08\"K\n\tRunClosed\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\"\x1e\n\x10InventoryRequest\x12\n\n\x02id\x18\x01 \x01(\x03\"\xc6\x01\n\tReadBytes\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x0b\n\x03run\x18\x03 \x01(\x05\x12\x0c\n\x04rank\x18\x04 \x01(\x05\x12\x0e\n\x06stream\x18\x05 \x01(\t\x12\x0c\n\x04path\x18\x06 \x01(\t\x12\x0e\n\x06offset\x18\x07 \x01(\x03\x12\r\n\x05limit\x18\x08 \x01(\x05\x12\x0f\n\x07wait_ms\x18\t \x01(\x03\x12\r\n\x05relay\x18\n \x01(\t\x12\x0e\n\x06reader\x18\x0b \x01(\t\x12\x17\n\x0f\x63heckpoint_blob\x18\x0c \x01(\t\">\n\x0cPolicyUpdate\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\"G\n\tRttReport\x12:\n\x0bround_trips\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.RoundTrip\"j\n\tRoundTrip\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0e\n\x06p50_us\x18\x02 \x01(\x03\x12\x0e\n\x06p95_us\x18\x03 \x01(\x03\x12\x0f\n\x07samples\x18\x04 \x01(\x05\x12\x0c\n\x04lost\x18\x05 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x06 \x01(\x03\"I\n\x0f\x42\x61ndwidthReport\x12\x13\n\x0b\x62ytes_per_s\x18\x01 \x01(\x03\x12\x11\n\ttransfers\x18\x02 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x03 \x01(\x03\">\n\x07\x42\x65\x61\x63ons\x12\x33\n\x07\x62\x65\x61\x63ons\x18\x01 \x03(\x0b\x32\".intertie.api.federation.v1.Beacon\")\n\x06\x42\x65\x61\x63on\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\'\n\x07\x42\x61nList\x12\x0b\n\x03ids\x18\x01 \x03(\t\x12\x0f\n\x07serials\x18\x02 \x03(\t\"r\n\x0bLastSeenRun\x12\x30\n\x05token\x18\x01 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x02 \x01(\x08\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\x10\n\x08since_ms\x18\x04 \x01(\x03\"\"\n\nResyncDone\x12\x14\n\x0cinventory_id\x18\x01 \x01(\x03\"\x1d\n\rResyncRequest\x12\x0c\n\x04page\x18\x01 \x01(\t\"]\n\nResyncPage\x12\x0c\n\x04page\x18\x01 \x01(\t\x12\x33\n\x04runs\x18\x02 \x03(\x0b\x32%.intertie.api.federation.v1.ResyncRun\x12\x0c\n\x04next\x18\x03 \x01(\t\"\x98\x01\n\tResyncRun\x12\x35\n\x06update\x18\x01 \x01(\x0b\x32%.intertie.api.federation.v1.RunUpdate\x12\x0f\n\x07variant\x18\x02 \x01(\x05\x12\r\n\x05grant\x18\x03 \x01(\x0c\x12\x13\n\x0bgrant_index\x18\x04 \x01(\x05\x12\r\n\x05proof\x18\x05 \x03(\x0c\x12\x10\n\x08\x65nvelope\x18\x06 \x01(\x0c\"a\n\x0cGrantRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x11\n\tneeded_ms\x18\x03 \x01(\x03\"a\n\x0cGrantRenewal\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x11\n\tbudget_ms\x18\x03 \x01(\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(intertie/api/federation/v1/session.proto\x12\x1aintertie.api.federation.v1\x1a.intertie/api/federation/v1/debug_service.proto\x1a(intertie/api/federation/v1/failure.proto\x1a&intertie/api/federation/v1/files.proto\x1a(intertie/api/federation/v1/gateway.proto\x1a%intertie/api/federation/v1/pool.proto\x1a\'intertie/api/federation/v1/states.proto\x1a%intertie/api/federation/v1/task.proto\x1a*intertie/api/federation/v1/task_spec.proto\x1a&intertie/api/federation/v1/token.proto\"\xc3\x06\n\rRegionMessage\x12\x38\n\x05hello\x18\x01 \x01(\x0b\x32\'.intertie.api.federation.v1.RegionHelloH\x00\x12=\n\x0blease_renew\x18\x02 \x01(\x0b\x32&.intertie.api.federation.v1.LeaseRenewH\x00\x12\x36\n\x07summary\x18\x03 \x01(\x0b\x32#.intertie.api.federation.v1.SummaryH\x00\x12\x32\n\x05offer\x18\x04 \x01(\x0b\x32!.intertie.api.federation.v1.OfferH\x00\x12;\n\nassign_ack\x18\x05 \x01(\x0b\x32%.intertie.api.federation.v1.AssignAckH\x00\x12;\n\nrun_update\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.RunUpdateH\x00\x12\x41\n\rrun_inventory\x18\x07 \x01(\x0b\x32(.intertie.api.federation.v1.RunInventoryH\x00\x12;\n\nbyte_chunk\x18\x08 \x01(\x0b\x32%.intertie.api.federation.v1.ByteChunkH\x00\x12;\n\nrtt_report\x18\t \x01(\x0b\x32%.intertie.api.federation.v1.RttReportH\x00\x12G\n\x10\x62\x61ndwidth_report\x18\n \x01(\x0b\x32+.intertie.api.federation.v1.BandwidthReportH\x00\x12=\n\x0bresync_page\x18\x0b \x01(\x0b\x32&.intertie.api.federation.v1.ResyncPageH\x00\x12\x41\n\rgrant_request\x18\x0c \x01(\x0b\x32(.intertie.api.federation.v1.GrantRequestH\x00\x12@\n\x0c\x64\x61ta_deleted\x18\x8c\x01 \x01(\x0b\x32\'.intertie.api.federation.v1.DataDeletedH\x00\x42\t\n\x07message\"\xd0\x08\n\x11\x46\x65\x64\x65rationMessage\x12<\n\x05hello\x18\x01 \x01(\x0b\x32+.intertie.api.federation.v1.FederationHelloH\x00\x12=\n\x0blease_grant\x18\x02 \x01(\x0b\x32&.intertie.api.federation.v1.LeaseGrantH\x00\x12\x41\n\roffer_request\x18\x03 \x01(\x0b\x32(.intertie.api.federation.v1.OfferRequestH\x00\x12\x41\n\roffer_release\x18\x04 \x01(\x0b\x32(.intertie.api.federation.v1.OfferReleaseH\x00\x12\x34\n\x06\x61ssign\x18\x05 \x01(\x0b\x32\".intertie.api.federation.v1.AssignH\x00\x12;\n\ncancel_run\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.CancelRunH\x00\x12;\n\nrun_closed\x18\x07 \x01(\x0b\x32%.intertie.api.federation.v1.RunClosedH\x00\x12I\n\x11inventory_request\x18\x08 \x01(\x0b\x32,.intertie.api.federation.v1.InventoryRequestH\x00\x12;\n\nread_bytes\x18\t \x01(\x0b\x32%.intertie.api.federation.v1.ReadBytesH\x00\x12\x41\n\rpolicy_update\x18\n \x01(\x0b\x32(.intertie.api.federation.v1.PolicyUpdateH\x00\x12\x36\n\x07\x62\x65\x61\x63ons\x18\x0b \x01(\x0b\x32#.intertie.api.federation.v1.BeaconsH\x00\x12\x37\n\x08\x62\x61n_list\x18\x0c \x01(\x0b\x32#.intertie.api.federation.v1.BanListH\x00\x12\x43\n\x0eresync_request\x18\r \x01(\x0b\x32).intertie.api.federation.v1.ResyncRequestH\x00\x12=\n\x0bresync_done\x18\x0e \x01(\x0b\x32&.intertie.api.federation.v1.ResyncDoneH\x00\x12\x41\n\rgrant_renewal\x18\x0f \x01(\x0b\x32(.intertie.api.federation.v1.GrantRenewalH\x00\x12:\n\tdial_back\x18\x8c\x01 \x01(\x0b\x32$.intertie.api.federation.v1.DialBackH\x00\x12>\n\x0b\x64\x65lete_data\x18\x8d\x01 \x01(\x0b\x32&.intertie.api.federation.v1.DeleteDataH\x00\x42\t\n\x07message\"\xc1\x02\n\x0bRegionHello\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\t\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\x12\x10\n\x08software\x18\x04 \x01(\t\x12\x14\n\x0cprotocol_min\x18\x05 \x01(\x05\x12\x14\n\x0cprotocol_max\x18\x06 \x01(\x05\x12\x10\n\x08\x66\x65\x61tures\x18\x07 \x03(\t\x12\x10\n\x08log_vkey\x18\x08 \x01(\t\x12\x0e\n\x06\x62\x65\x61\x63on\x18\t \x01(\t\x12\x39\n\nhigh_water\x18\n \x01(\x0b\x32%.intertie.api.federation.v1.HighWater\x12\x13\n\x0b\x63oordinates\x18\x0b \x01(\t\x12\x35\n\x07gateway\x18\x82\x01 \x01(\x0b\x32#.intertie.api.federation.v1.Gateway\"?\n\tHighWater\x12\x12\n\ngeneration\x18\x01 \x01(\x03\x12\x0f\n\x07mark_ms\x18\x02 \x01(\x03\x12\r\n\x05proof\x18\x03 \x01(\t\"\x19\n\nLeaseRenew\x12\x0b\n\x03seq\x18\x01 \x01(\x03\"\x97\x01\n\x05Offer\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05units\x18\x02 \x01(\x05\x12\x11\n\tunits_now\x18\x03 \x01(\x05\x12\x18\n\x10\x65xpected_wait_ms\x18\x04 \x01(\x03\x12\x0f\n\x07hold_ms\x18\x05 \x01(\x03\x12\x13\n\x0bincarnation\x18\x06 \x01(\t\x12\x0f\n\x07variant\x18\x07 \x01(\x05\x12\x0f\n\x07refusal\x18\x08 \x01(\t\"~\n\tAssignAck\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x03 \x01(\x08\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x0f\n\x07message\x18\x05 \x01(\t\"\xad\x07\n\tRunUpdate\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x10\n\x08revision\x18\x03 \x01(\x03\x12\x33\n\x05state\x18\x04 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x34\n\x07outcome\x18\x05 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12\x0c\n\x04node\x18\x06 \x01(\t\x12\x12\n\nplacements\x18\x07 \x01(\x05\x12\x12\n\nstarted_ms\x18\x08 \x01(\x03\x12\x10\n\x08\x65nded_ms\x18\t \x01(\x03\x12\x16\n\texit_code\x18\n \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06signal\x18\x0b \x01(\x05\x12?\n\rfailure_class\x18\x0c \x01(\x0e\x32(.intertie.api.federation.v1.FailureClass\x12\r\n\x05\x63\x61use\x18\r \x01(\t\x12\x0f\n\x07message\x18\x0e \x01(\t\x12\x11\n\tuseful_ms\x18\x0f \x01(\x03\x12\x0f\n\x07lost_ms\x18\x10 \x01(\x03\x12\x14\n\x0creclaimed_ms\x18\x11 \x01(\x03\x12\x14\n\x0cresumed_step\x18\x12 \x01(\x03\x12=\n\ncheckpoint\x18\x13 \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x37\n\x07outputs\x18\x14 \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x34\n\x04logs\x18\x15 \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x10\n\x08\x65xcluded\x18\x16 \x03(\t\x12\x35\n\x08\x66\x61ilures\x18\x17 \x03(\x0b\x32#.intertie.api.federation.v1.Failure\x12<\n\x0b\x61ttestation\x18\x18 \x01(\x0b\x32\'.intertie.api.federation.v1.Attestation\x12.\n\x04wait\x18\x19 \x01(\x0b\x32 .intertie.api.federation.v1.Wait\x12\r\n\x05nodes\x18\x1a \x03(\t\x12\x0e\n\x06run_ms\x18\x1b \x01(\x03\x12\x14\n\x0cimage_digest\x18n \x01(\t\x12\x1a\n\x11placement_reasons\x18\xa0\x01 \x03(\tB\x0c\n\n_exit_code\"\x97\x01\n\x0eInventoryEntry\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x33\n\x05state\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x10\n\x08revision\x18\x04 \x01(\x03\"w\n\x0cRunInventory\x12\n\n\x02id\x18\x01 \x01(\x03\x12;\n\x07\x65ntries\x18\x02 \x03(\x0b\x32*.intertie.api.federation.v1.InventoryEntry\x12\x0c\n\x04last\x18\x03 \x01(\x08\x12\x10\n\x08restored\x18\x04 \x01(\x08\"\x7f\n\tByteChunk\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x13\n\x0bnext_offset\x18\x04 \x01(\x03\x12\r\n\x05\x66inal\x18\x05 \x01(\x08\x12\r\n\x05\x65rror\x18\x06 \x01(\t\x12\x15\n\rerror_message\x18\x07 \x01(\t\"\x9d\x01\n\x0f\x46\x65\x64\x65rationHello\x12\x0f\n\x07replica\x18\x01 \x01(\t\x12\x10\n\x08software\x18\x02 \x01(\t\x12\x10\n\x08protocol\x18\x03 \x01(\x05\x12\x12\n\ngeneration\x18\x04 \x01(\x03\x12\x10\n\x08\x66\x65\x61tures\x18\x05 \x03(\t\x12\x13\n\x0bshard_epoch\x18\x06 \x01(\x03\x12\x1a\n\x11regions_trust_pem\x18\x82\x01 \x01(\t\"~\n\nLeaseGrant\x12\x0b\n\x03seq\x18\x01 \x01(\x03\x12\x10\n\x08lease_ms\x18\x02 \x01(\x03\x12\x39\n\nhigh_water\x18\x03 \x01(\x0b\x32%.intertie.api.federation.v1.HighWater\x12\x16\n\x0emin_generation\x18\x04 \x01(\x03\"\xef\x01\n\x0cOfferRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x46\n\x11resource_requests\x18\x02 \x03(\x0b\x32+.intertie.api.federation.v1.ResourceRequest\x12\r\n\x05\x63ount\x18\x03 \x01(\x05\x12\x0f\n\x07hold_ms\x18\x04 \x01(\x03\x12\x0e\n\x06within\x18\x05 \x03(\t\x12\x12\n\nnot_within\x18\x06 \x03(\t\x12\x10\n\x08\x65xcluded\x18\x07 \x03(\t\x12\x35\n\x05queue\x18\xb4\x01 \x01(\x0b\x32%.intertie.api.federation.v1.QueueInfo\"\xb0\x01\n\tQueueInfo\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12\x36\n\x08priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12\x13\n\x0b\x61ttained_ms\x18\x04 \x01(\x03\x12\x11\n\twaited_ms\x18\x05 \x01(\x03\x12\x15\n\x08slack_ms\x18\x06 \x01(\x03H\x00\x88\x01\x01\x42\x0b\n\t_slack_ms\"\x1a\n\x0cOfferRelease\x12\n\n\x02id\x18\x01 \x01(\t\"\xdf\x05\n\nAssignment\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\r\n\x05shard\x18\x03 \x01(\x05\x12\x13\n\x0bshard_epoch\x18\x04 \x01(\x03\x12\r\n\x05offer\x18\x05 \x01(\t\x12\x0f\n\x07variant\x18\x06 \x01(\x05\x12\x15\n\rlocal_retries\x18\x07 \x01(\x05\x12\x15\n\rattempts_left\x18\x08 \x01(\x05\x12\r\n\x05index\x18\t \x01(\x05\x12\x0c\n\x04spec\x18\n \x01(\x0c\x12\x11\n\tprincipal\x18\x0b \x01(\t\x12\r\n\x05payer\x18\x0c \x01(\t\x12\x10\n\x08\x65xcluded\x18\r \x03(\t\x12=\n\ncheckpoint\x18\x0e \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x42\n\x06places\x18\x0f \x03(\x0b\x32\x32.intertie.api.federation.v1.Assignment.PlacesEntry\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x10 \x01(\x03\x12:\n\tlast_seen\x18\x11 \x01(\x0b\x32\'.intertie.api.federation.v1.LastSeenRun\x12\x0e\n\x06relays\x18\x19 \x03(\t\x12\x35\n\x05queue\x18\xb4\x01 \x01(\x0b\x32%.intertie.api.federation.v1.QueueInfo\x12O\n\rimage_digests\x18n \x03(\x0b\x32\x38.intertie.api.federation.v1.Assignment.ImageDigestsEntry\x1a-\n\x0bPlacesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x33\n\x11ImageDigestsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x89\x01\n\x06\x41ssign\x12:\n\nassignment\x18\x01 \x01(\x0b\x32&.intertie.api.federation.v1.Assignment\x12\r\n\x05grant\x18\x02 \x01(\x0c\x12\x13\n\x0bgrant_index\x18\x03 \x01(\x05\x12\r\n\x05proof\x18\x04 \x03(\x0c\x12\x10\n\x08\x65nvelope\x18\x05 \x01(\x0c\"\x92\x01\n\tCancelRun\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nsuperseded\x18\x04 \x01(\x08\x12\r\n\x05\x65vict\x18\x05 \x01(\x08\x12\x12\n\tif_queued\x18\xb4\x01 \x01(\x08\"K\n\tRunClosed\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\"\x1e\n\x10InventoryRequest\x12\n\n\x02id\x18\x01 \x01(\x03\"\xc6\x01\n\tReadBytes\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x0b\n\x03run\x18\x03 \x01(\x05\x12\x0c\n\x04rank\x18\x04 \x01(\x05\x12\x0e\n\x06stream\x18\x05 \x01(\t\x12\x0c\n\x04path\x18\x06 \x01(\t\x12\x0e\n\x06offset\x18\x07 \x01(\x03\x12\r\n\x05limit\x18\x08 \x01(\x05\x12\x0f\n\x07wait_ms\x18\t \x01(\x03\x12\r\n\x05relay\x18\n \x01(\t\x12\x0e\n\x06reader\x18\x0b \x01(\t\x12\x17\n\x0f\x63heckpoint_blob\x18\x0c \x01(\t\">\n\x0cPolicyUpdate\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x0e\n\x06sha256\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\"G\n\tRttReport\x12:\n\x0bround_trips\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.RoundTrip\"j\n\tRoundTrip\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0e\n\x06p50_us\x18\x02 \x01(\x03\x12\x0e\n\x06p95_us\x18\x03 \x01(\x03\x12\x0f\n\x07samples\x18\x04 \x01(\x05\x12\x0c\n\x04lost\x18\x05 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x06 \x01(\x03\"I\n\x0f\x42\x61ndwidthReport\x12\x13\n\x0b\x62ytes_per_s\x18\x01 \x01(\x03\x12\x11\n\ttransfers\x18\x02 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x03 \x01(\x03\">\n\x07\x42\x65\x61\x63ons\x12\x33\n\x07\x62\x65\x61\x63ons\x18\x01 \x03(\x0b\x32\".intertie.api.federation.v1.Beacon\")\n\x06\x42\x65\x61\x63on\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\'\n\x07\x42\x61nList\x12\x0b\n\x03ids\x18\x01 \x03(\t\x12\x0f\n\x07serials\x18\x02 \x03(\t\"r\n\x0bLastSeenRun\x12\x30\n\x05token\x18\x01 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x02 \x01(\x08\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\x10\n\x08since_ms\x18\x04 \x01(\x03\"\"\n\nResyncDone\x12\x14\n\x0cinventory_id\x18\x01 \x01(\x03\"\x1d\n\rResyncRequest\x12\x0c\n\x04page\x18\x01 \x01(\t\"]\n\nResyncPage\x12\x0c\n\x04page\x18\x01 \x01(\t\x12\x33\n\x04runs\x18\x02 \x03(\x0b\x32%.intertie.api.federation.v1.ResyncRun\x12\x0c\n\x04next\x18\x03 \x01(\t\"\x98\x01\n\tResyncRun\x12\x35\n\x06update\x18\x01 \x01(\x0b\x32%.intertie.api.federation.v1.RunUpdate\x12\x0f\n\x07variant\x18\x02 \x01(\x05\x12\r\n\x05grant\x18\x03 \x01(\x0c\x12\x13\n\x0bgrant_index\x18\x04 \x01(\x05\x12\r\n\x05proof\x18\x05 \x03(\x0c\x12\x10\n\x08\x65nvelope\x18\x06 \x01(\x0c\"a\n\x0cGrantRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x11\n\tneeded_ms\x18\x03 \x01(\x03\"a\n\x0cGrantRenewal\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05\x65poch\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Epoch\x12\x11\n\tbudget_ms\x18\x03 \x01(\x03\"Q\n\nDeleteData\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\r\n\x05tasks\x18\x03 \x03(\t\x12\x17\n\x0fsecret_versions\x18\x04 \x03(\t\"\x19\n\x0b\x44\x61taDeleted\x12\n\n\x02id\x18\x01 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -43,80 +44,84 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ASSIGNMENT_PLACESENTRY']._serialized_options = b'8\001'
   _globals['_ASSIGNMENT_IMAGEDIGESTSENTRY']._loaded_options = None
   _globals['_ASSIGNMENT_IMAGEDIGESTSENTRY']._serialized_options = b'8\001'
-  _globals['_REGIONMESSAGE']._serialized_start=400
-  _globals['_REGIONMESSAGE']._serialized_end=1169
-  _globals['_FEDERATIONMESSAGE']._serialized_start=1172
-  _globals['_FEDERATIONMESSAGE']._serialized_end=2152
-  _globals['_REGIONHELLO']._serialized_start=2155
-  _globals['_REGIONHELLO']._serialized_end=2476
-  _globals['_HIGHWATER']._serialized_start=2478
-  _globals['_HIGHWATER']._serialized_end=2541
-  _globals['_LEASERENEW']._serialized_start=2543
-  _globals['_LEASERENEW']._serialized_end=2568
-  _globals['_OFFER']._serialized_start=2571
-  _globals['_OFFER']._serialized_end=2722
-  _globals['_ASSIGNACK']._serialized_start=2724
-  _globals['_ASSIGNACK']._serialized_end=2850
-  _globals['_RUNUPDATE']._serialized_start=2853
-  _globals['_RUNUPDATE']._serialized_end=3794
-  _globals['_INVENTORYENTRY']._serialized_start=3797
-  _globals['_INVENTORYENTRY']._serialized_end=3948
-  _globals['_RUNINVENTORY']._serialized_start=3950
-  _globals['_RUNINVENTORY']._serialized_end=4069
-  _globals['_BYTECHUNK']._serialized_start=4071
-  _globals['_BYTECHUNK']._serialized_end=4198
-  _globals['_FEDERATIONHELLO']._serialized_start=4201
-  _globals['_FEDERATIONHELLO']._serialized_end=4358
-  _globals['_LEASEGRANT']._serialized_start=4360
-  _globals['_LEASEGRANT']._serialized_end=4486
-  _globals['_OFFERREQUEST']._serialized_start=4489
-  _globals['_OFFERREQUEST']._serialized_end=4728
-  _globals['_QUEUEINFO']._serialized_start=4731
-  _globals['_QUEUEINFO']._serialized_end=4907
-  _globals['_OFFERRELEASE']._serialized_start=4909
-  _globals['_OFFERRELEASE']._serialized_end=4935
-  _globals['_ASSIGNMENT']._serialized_start=4938
-  _globals['_ASSIGNMENT']._serialized_end=5673
-  _globals['_ASSIGNMENT_PLACESENTRY']._serialized_start=5575
-  _globals['_ASSIGNMENT_PLACESENTRY']._serialized_end=5620
-  _globals['_ASSIGNMENT_IMAGEDIGESTSENTRY']._serialized_start=5622
-  _globals['_ASSIGNMENT_IMAGEDIGESTSENTRY']._serialized_end=5673
-  _globals['_ASSIGN']._serialized_start=5676
-  _globals['_ASSIGN']._serialized_end=5813
-  _globals['_CANCELRUN']._serialized_start=5816
-  _globals['_CANCELRUN']._serialized_end=5962
-  _globals['_RUNCLOSED']._serialized_start=5964
-  _globals['_RUNCLOSED']._serialized_end=6039
-  _globals['_INVENTORYREQUEST']._serialized_start=6041
-  _globals['_INVENTORYREQUEST']._serialized_end=6071
-  _globals['_READBYTES']._serialized_start=6074
-  _globals['_READBYTES']._serialized_end=6272
-  _globals['_POLICYUPDATE']._serialized_start=6274
-  _globals['_POLICYUPDATE']._serialized_end=6336
-  _globals['_RTTREPORT']._serialized_start=6338
-  _globals['_RTTREPORT']._serialized_end=6409
-  _globals['_ROUNDTRIP']._serialized_start=6411
-  _globals['_ROUNDTRIP']._serialized_end=6517
-  _globals['_BANDWIDTHREPORT']._serialized_start=6519
-  _globals['_BANDWIDTHREPORT']._serialized_end=6592
-  _globals['_BEACONS']._serialized_start=6594
-  _globals['_BEACONS']._serialized_end=6656
-  _globals['_BEACON']._serialized_start=6658
-  _globals['_BEACON']._serialized_end=6699
-  _globals['_BANLIST']._serialized_start=6701
-  _globals['_BANLIST']._serialized_end=6740
-  _globals['_LASTSEENRUN']._serialized_start=6742
-  _globals['_LASTSEENRUN']._serialized_end=6856
-  _globals['_RESYNCDONE']._serialized_start=6858
-  _globals['_RESYNCDONE']._serialized_end=6892
-  _globals['_RESYNCREQUEST']._serialized_start=6894
-  _globals['_RESYNCREQUEST']._serialized_end=6923
-  _globals['_RESYNCPAGE']._serialized_start=6925
-  _globals['_RESYNCPAGE']._serialized_end=7018
-  _globals['_RESYNCRUN']._serialized_start=7021
-  _globals['_RESYNCRUN']._serialized_end=7173
-  _globals['_GRANTREQUEST']._serialized_start=7175
-  _globals['_GRANTREQUEST']._serialized_end=7272
-  _globals['_GRANTRENEWAL']._serialized_start=7274
-  _globals['_GRANTRENEWAL']._serialized_end=7371
+  _globals['_REGIONMESSAGE']._serialized_start=448
+  _globals['_REGIONMESSAGE']._serialized_end=1283
+  _globals['_FEDERATIONMESSAGE']._serialized_start=1286
+  _globals['_FEDERATIONMESSAGE']._serialized_end=2390
+  _globals['_REGIONHELLO']._serialized_start=2393
+  _globals['_REGIONHELLO']._serialized_end=2714
+  _globals['_HIGHWATER']._serialized_start=2716
+  _globals['_HIGHWATER']._serialized_end=2779
+  _globals['_LEASERENEW']._serialized_start=2781
+  _globals['_LEASERENEW']._serialized_end=2806
+  _globals['_OFFER']._serialized_start=2809
+  _globals['_OFFER']._serialized_end=2960
+  _globals['_ASSIGNACK']._serialized_start=2962
+  _globals['_ASSIGNACK']._serialized_end=3088
+  _globals['_RUNUPDATE']._serialized_start=3091
+  _globals['_RUNUPDATE']._serialized_end=4032
+  _globals['_INVENTORYENTRY']._serialized_start=4035
+  _globals['_INVENTORYENTRY']._serialized_end=4186
+  _globals['_RUNINVENTORY']._serialized_start=4188
+  _globals['_RUNINVENTORY']._serialized_end=4307
+  _globals['_BYTECHUNK']._serialized_start=4309
+  _globals['_BYTECHUNK']._serialized_end=4436
+  _globals['_FEDERATIONHELLO']._serialized_start=4439
+  _globals['_FEDERATIONHELLO']._serialized_end=4596
+  _globals['_LEASEGRANT']._serialized_start=4598
+  _globals['_LEASEGRANT']._serialized_end=4724
+  _globals['_OFFERREQUEST']._serialized_start=4727
+  _globals['_OFFERREQUEST']._serialized_end=4966
+  _globals['_QUEUEINFO']._serialized_start=4969
+  _globals['_QUEUEINFO']._serialized_end=5145
+  _globals['_OFFERRELEASE']._serialized_start=5147
+  _globals['_OFFERRELEASE']._serialized_end=5173
+  _globals['_ASSIGNMENT']._serialized_start=5176
+  _globals['_ASSIGNMENT']._serialized_end=5911
+  _globals['_ASSIGNMENT_PLACESENTRY']._serialized_start=5813
+  _globals['_ASSIGNMENT_PLACESENTRY']._serialized_end=5858
+  _globals['_ASSIGNMENT_IMAGEDIGESTSENTRY']._serialized_start=5860
+  _globals['_ASSIGNMENT_IMAGEDIGESTSENTRY']._serialized_end=5911
+  _globals['_ASSIGN']._serialized_start=5914
+  _globals['_ASSIGN']._serialized_end=6051
+  _globals['_CANCELRUN']._serialized_start=6054
+  _globals['_CANCELRUN']._serialized_end=6200
+  _globals['_RUNCLOSED']._serialized_start=6202
+  _globals['_RUNCLOSED']._serialized_end=6277
+  _globals['_INVENTORYREQUEST']._serialized_start=6279
+  _globals['_INVENTORYREQUEST']._serialized_end=6309
+  _globals['_READBYTES']._serialized_start=6312
+  _globals['_READBYTES']._serialized_end=6510
+  _globals['_POLICYUPDATE']._serialized_start=6512
+  _globals['_POLICYUPDATE']._serialized_end=6574
+  _globals['_RTTREPORT']._serialized_start=6576
+  _globals['_RTTREPORT']._serialized_end=6647
+  _globals['_ROUNDTRIP']._serialized_start=6649
+  _globals['_ROUNDTRIP']._serialized_end=6755
+  _globals['_BANDWIDTHREPORT']._serialized_start=6757
+  _globals['_BANDWIDTHREPORT']._serialized_end=6830
+  _globals['_BEACONS']._serialized_start=6832
+  _globals['_BEACONS']._serialized_end=6894
+  _globals['_BEACON']._serialized_start=6896
+  _globals['_BEACON']._serialized_end=6937
+  _globals['_BANLIST']._serialized_start=6939
+  _globals['_BANLIST']._serialized_end=6978
+  _globals['_LASTSEENRUN']._serialized_start=6980
+  _globals['_LASTSEENRUN']._serialized_end=7094
+  _globals['_RESYNCDONE']._serialized_start=7096
+  _globals['_RESYNCDONE']._serialized_end=7130
+  _globals['_RESYNCREQUEST']._serialized_start=7132
+  _globals['_RESYNCREQUEST']._serialized_end=7161
+  _globals['_RESYNCPAGE']._serialized_start=7163
+  _globals['_RESYNCPAGE']._serialized_end=7256
+  _globals['_RESYNCRUN']._serialized_start=7259
+  _globals['_RESYNCRUN']._serialized_end=7411
+  _globals['_GRANTREQUEST']._serialized_start=7413
+  _globals['_GRANTREQUEST']._serialized_end=7510
+  _globals['_GRANTRENEWAL']._serialized_start=7512
+  _globals['_GRANTRENEWAL']._serialized_end=7609
+  _globals['_DELETEDATA']._serialized_start=7611
+  _globals['_DELETEDATA']._serialized_end=7692
+  _globals['_DATADELETED']._serialized_start=7694
+  _globals['_DATADELETED']._serialized_end=7719
 # @@protoc_insertion_point(module_scope)

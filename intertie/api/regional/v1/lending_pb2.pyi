@@ -51,7 +51,7 @@ class ProjectCap(_message.Message):
     def __init__(self, project: _Optional[str] = ..., limit: _Optional[_Union[Quantity, _Mapping]] = ...) -> None: ...
 
 class Lending(_message.Message):
-    __slots__ = ("lends", "share_millis", "floor", "models", "projects", "caps", "kinds", "data_classes", "hours", "longest_run", "notice", "revision")
+    __slots__ = ("lends", "share_millis", "floor", "models", "projects", "caps", "kinds", "data_classes", "hours", "longest_run", "notice", "revision", "allow_exec")
     LENDS_FIELD_NUMBER: _ClassVar[int]
     SHARE_MILLIS_FIELD_NUMBER: _ClassVar[int]
     FLOOR_FIELD_NUMBER: _ClassVar[int]
@@ -64,6 +64,7 @@ class Lending(_message.Message):
     LONGEST_RUN_FIELD_NUMBER: _ClassVar[int]
     NOTICE_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_EXEC_FIELD_NUMBER: _ClassVar[int]
     lends: bool
     share_millis: int
     floor: Quantity
@@ -76,7 +77,8 @@ class Lending(_message.Message):
     longest_run: _duration_pb2.Duration
     notice: _duration_pb2.Duration
     revision: int
-    def __init__(self, lends: bool = ..., share_millis: _Optional[int] = ..., floor: _Optional[_Union[Quantity, _Mapping]] = ..., models: _Optional[_Iterable[str]] = ..., projects: _Optional[_Iterable[str]] = ..., caps: _Optional[_Iterable[_Union[ProjectCap, _Mapping]]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., hours: _Optional[_Iterable[_Union[Hours, _Mapping]]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
+    allow_exec: bool
+    def __init__(self, lends: bool = ..., share_millis: _Optional[int] = ..., floor: _Optional[_Union[Quantity, _Mapping]] = ..., models: _Optional[_Iterable[str]] = ..., projects: _Optional[_Iterable[str]] = ..., caps: _Optional[_Iterable[_Union[ProjectCap, _Mapping]]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., hours: _Optional[_Iterable[_Union[Hours, _Mapping]]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., revision: _Optional[int] = ..., allow_exec: bool = ...) -> None: ...
 
 class Reclaim(_message.Message):
     __slots__ = ("name", "quantity", "deadline", "reason", "state", "create_time", "reclaim_time", "return_time", "until_time", "guests", "guests_left")

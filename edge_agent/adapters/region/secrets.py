@@ -1,0 +1,45 @@
+"""Fetch the secrets of a run from the region."""
+
+import asyncio
+from collections.abc import Callable
+
+import grpc.aio
+
+from edge_agent.adapters.region.connection import Connection
+from intertie.api.federation.v1.secret_service_pb2 import GetRunSecretsRequest
+from intertie.errors import Reason
+from intertie.model.agent_session import StartRun
+
+TIMEOUT_S = 60.0
+MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
+
+_PERMANENT = {
+    Reason.INVALID_FIELD,
+    Reason.NOT_FOUND,
+    Reason.RESIDENCY_VIOLATION,
+    Reason.WRONG_STATE,
+}
+
+
+async def fetch_secrets(
+    connection: Connection, command: StartRun, progress: Callable[[str], None]
+) -> dict[str, str]:
+    """Return the values by name. Wait while they are unreachable, because the run was accepted.
+
+    Raises:
+        IntertieError: A secret was deleted, or may no longer go to this region.
+    """
+    request = GetRunSecretsRequest(task=command.task, run=command.run)
+    backoff_s = MIN_BACKOFF_S
+    while True:
+        try:
+            response = await connection.secret_stub().GetRunSecrets(request, timeout=TIMEOUT_S)
+        except grpc.aio.AioRpcError as failure:
+            exc = connection.to_error(failure)
+            if exc.reason in _PERMANENT:
+                raise exc from None
+            progress(f"waiting for secrets: {exc.message}")
+        else:
+            return {each.name: each.value.decode(errors="replace") for each in response.secrets}
+        await asyncio.sleep(backoff_s)
+        backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)

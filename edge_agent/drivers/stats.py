@@ -1,0 +1,73 @@
+"""Measure the current resource usage of a run, for `intertie task top`."""
+
+import asyncio
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from edge_agent.domain.events import RunKey
+from edge_agent.drivers import translate
+from edge_agent.drivers.supervisor_session import SupervisorSession
+from edge_agent.fingerprint.runner import sample_devices
+from edge_agent.staging.directories import Directories
+from edge_agent.supervisor.logs import LogReader
+from intertie.model.agent_session import StartRun
+from intertie.model.debug import RankStats
+from intertie.model.pool import Device
+from intertie.ports import NS_PER_MS, Clock
+
+WINDOW_S = 1.0
+"""The CPU usage is the average over this time."""
+
+
+class StatsReader:
+    """Reads the supervisor's counters, the devices' meters and the age of the logs."""
+
+    def __init__(
+        self,
+        node: str,
+        supervisor: SupervisorSession,
+        directories: Directories,
+        devices: Sequence[Device],
+        clock: Clock,
+    ) -> None:
+        self._node = node
+        self._supervisor = supervisor
+        self._directories = directories
+        self._devices: Mapping[int, Device] = {device.index: device for device in devices}
+        self._clock = clock
+
+    async def read(self, command: StartRun) -> RankStats:
+        """Measure a running process. Raises NODE_UNREACHABLE if the supervisor does not answer."""
+        key = RunKey(command.task, command.token)
+        fields = translate.run_fields(key, command.run)
+        before = await self._supervisor.call("usage", fields)
+        devices, _ = await asyncio.gather(
+            sample_devices([self._devices[i] for i in command.devices if i in self._devices]),
+            asyncio.sleep(WINDOW_S),
+        )
+        after = await self._supervisor.call("usage", fields)
+        usage, cpu = after["usage"], None
+        if None not in (usage["cpu_ns"], before["usage"]["cpu_ns"]):
+            used_ns = max(0, usage["cpu_ns"] - before["usage"]["cpu_ns"])
+            cpu = 1000 * used_ns // max(1, after["boot_ns"] - before["boot_ns"])
+        return RankStats(
+            rank=command.rank,
+            node=self._node,
+            cpu_millis=cpu,
+            cpu_limit_millis=command.cpu,
+            memory_bytes=usage["memory_bytes"],
+            memory_limit_bytes=command.memory,
+            disk_bytes=usage["disk_bytes"],
+            pids=usage["pids"],
+            output_age_ms=self._output_age_ms(key),
+            devices=devices,
+        )
+
+    def _output_age_ms(self, key: RunKey) -> int | None:
+        written_ms = []
+        for stream in ("stdout", "stderr"):
+            with suppress(OSError, IndexError):
+                newest = LogReader(self._directories.for_run(key).log(stream)).segments()[-1]
+                written_ms.append(os.stat(newest.path).st_mtime_ns // NS_PER_MS)
+        return max(0, self._clock.now().utc_ms - max(written_ms)) if written_ms else None

@@ -1,0 +1,54 @@
+"""The federation's DebugService: authorize a session, then relay it to the run's region."""
+
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+
+from federation.server.policy.egress import Egress
+from federation.server.task.reader import TaskReader
+from intertie.api.federation.v1 import debug_service_pb2 as pb
+from intertie.api.federation.v1 import debug_service_pb2_grpc as pb_grpc
+from intertie.audit.trail import AuditTrail
+from intertie.model.debug import not_running_error
+from intertie.model.names import TaskName
+from intertie.model.states import RunState
+from intertie.pki.spiffe import Role
+from intertie.transport.call import Context, caller
+from intertie.transport.layers.authorization import check_relation, denied
+from intertie.transport.tunnels import Requests, Responses, Tunnels, read_start
+
+
+class DebugServicer(pb_grpc.DebugServiceServicer):
+    """Implements DebugService. Statistics are not payload, so residency applies only to exec."""
+
+    def __init__(
+        self, tasks: TaskReader, egress: Egress, tunnels: Tunnels, trail: AuditTrail
+    ) -> None:
+        self._tasks = tasks
+        self._egress = egress
+        self._tunnels = tunnels
+        self._trail = trail
+
+    async def Debug(self, request_iterator: Requests, context: Context) -> Responses:
+        start, identity = await read_start(request_iterator), caller()
+        name = TaskName.parse(start.task, "task")
+        check_relation(identity, str(name))
+        task = await self._tasks.get(name)
+        run = next((run for run in task.runs if run.n == start.run), None)
+        if run is None or run.state is RunState.ENDED:
+            raise not_running_error(str(name), task.state)
+        start.actor, start.reader = str(identity), self._egress.reader(identity)
+        start.relay = self._egress.relays()[-1].path
+        if start.command:
+            if identity.role is not Role.PROJECT:
+                raise denied(f"Only project {name.project} may run commands in its tasks.")
+            self._egress.check(task, run.region, identity)
+            details = {"run": run.n, "rank": start.rank, "region": run.region}
+            await self._trail.record_exec(start.actor, str(name), details)
+        async with aclosing(self._tunnels.open(run.region, start, request_iterator)) as responses:
+            async for response in responses:
+                yield response
+
+    async def DialBack(
+        self, request_iterator: AsyncIterator[pb.DialBackRequest], context: Context
+    ) -> None:
+        await self._tunnels.accept(caller().region or "", request_iterator, context)

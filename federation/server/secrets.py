@@ -1,0 +1,278 @@
+"""The federation's SecretService (docs/secrets.md, ADR 20)."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+
+from federation.domain.deletions import SECRET, TASK_SECRETS
+from federation.domain.effects import GLOBAL_SHARD
+from federation.domain.events import ChangeSecrets
+from federation.server.policy.ingress import Ingress
+from federation.server.task.reader import TaskReader, not_found, parse_project
+from intertie.api.federation.v1 import secret_service_pb2 as pb
+from intertie.api.federation.v1 import secret_service_pb2_grpc as pb_grpc
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model import secrets as rules
+from intertie.model.names import TaskName
+from intertie.model.secrets import Secret, StoredSecret, secret_key, secret_names
+from intertie.model.spec import Residency, RunSpec, TaskSpec
+from intertie.model.states import RegionState, RunState
+from intertie.model.validate import limits, validate
+from intertie.model.validate.run import secret_name_error
+from intertie.pki.sealing import KEY_BYTES, seal, unseal
+from intertie.ports import Clock
+from intertie.residency import constraints_of, day_of, decide
+from intertie.residency.spec_checks import check_against
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.store.codec import decoder
+from intertie.transport.call import Context, caller
+from intertie.values import changed
+from intertie.wire.secrets import RESIDENCY, SECRET_INFO
+
+UNUSED_MS = 86_400_000
+"""How long the values of `submit --secret` wait for their task, whose upload may be slow."""
+_PAGE = 1_000
+
+_decode = decoder(StoredSecret)
+
+
+class Secrets(pb_grpc.SecretServiceServicer):
+    """Implements SecretService, and checks the secrets that a submitted task names.
+
+    Args:
+        commit_loop: Commits changes.
+        tasks: Finds the run that asks for secrets.
+        ingress: Has the residency policy, and decides whether the replicas may store a value.
+        key: Encrypts the stored values.
+        clock: Timestamps changes.
+    """
+
+    def __init__(
+        self, commit_loop: CommitLoop, tasks: TaskReader, ingress: Ingress, key: bytes, clock: Clock
+    ) -> None:
+        self._commit_loop = commit_loop
+        self._tasks = tasks
+        self._ingress = ingress
+        self._key = key
+        self._clock = clock
+        self._changing = asyncio.Lock()
+
+    async def SetSecret(self, request: pb.SetSecretRequest, context: Context) -> pb.Secret:
+        project = parse_project(request.parent)
+        _check_set_request(request)
+        spec = self._bounds(Residency(within=tuple(request.within)))
+        if not request.regions:
+            await self._ingress.check(project, spec)
+        elif outside := set(request.regions) - set(self._eligible(spec.residency)):
+            raise invalid("regions", f"{min(outside)[:60]!r} is not an eligible region")
+        secret = Secret(
+            name=request.secret,
+            within=spec.residency.within,
+            regions=tuple(dict.fromkeys(request.regions)),
+            updated_ms=self._clock.now().utc_ms,
+            updated_by=str(caller()),
+        )
+        key = secret_key(project, request.scope, secret.name)
+        stored = StoredSecret(
+            project=project,
+            scope=request.scope,
+            secret=secret,
+            version=request.version,
+            sealed=seal(self._key, request.value, key),
+        )
+        async with self._changing:
+            before = await self._get(key)
+            if before is None and not request.scope:
+                await self._check_quota(project)
+            is_replaced = before is not None and before.version != stored.version
+            await self._change(stored, [before] if before and is_replaced else [])
+        return SECRET_INFO.to_pb(secret)
+
+    async def ListSecrets(
+        self, request: pb.ListSecretsRequest, context: Context
+    ) -> pb.ListSecretsResponse:
+        listed = self._list(parse_project(request.parent))
+        return pb.ListSecretsResponse(secrets=[SECRET_INFO.to_pb(s.secret) async for s in listed])
+
+    async def DeleteSecret(self, request: pb.DeleteSecretRequest, context: Context) -> pb.Secret:
+        project = parse_project(request.parent)
+        if problem := secret_name_error(request.secret):
+            raise invalid("secret", problem)
+        async with self._changing:
+            stored = await self._find(project, "", request.secret, Reason.NOT_FOUND)
+            await self._change(None, [stored])
+        return SECRET_INFO.to_pb(stored.secret)
+
+    async def LocateSecret(
+        self, request: pb.LocateSecretRequest, context: Context
+    ) -> pb.LocateSecretResponse:
+        spec, core = self._bounds(RESIDENCY.from_pb(request.residency)), self._tasks.core
+        regions = [
+            id_ for id_ in self._eligible(spec.residency) if core.registry.records[id_].gateway
+        ]
+        if not regions:
+            try:
+                await self._ingress.check(parse_project(request.parent), spec)
+            except IntertieError as exc:
+                raise error(
+                    Reason.RESIDENCY_VIOLATION,
+                    "The secret cannot be stored: no region in its area has a gateway, and the "
+                    "federation is not known to be in that area.",
+                    remedy="Ask an operator there to set `gateway.listen`, or allow a larger area.",
+                ) from exc
+        regions.sort(key=lambda id_: not core.fleet.session_of(id_))
+        return pb.LocateSecretResponse(regions=regions)
+
+    async def GetRunSecrets(
+        self, request: pb.GetRunSecretsRequest, context: Context
+    ) -> pb.GetRunSecretsResponse:
+        name, region = TaskName.parse(request.task, "task"), caller().region or ""
+        task = await self._tasks.get(name)
+        run = None if task.is_final else task.run_at(region)
+        if run is None or run.n != request.run or run.state is RunState.ENDED or task.spec is None:
+            raise not_found(name)
+        response = pb.GetRunSecretsResponse()
+        for stored in await self._of_task(task.project, task.spec):
+            secret = stored.secret
+            # The secret or the policy may have changed since the task was submitted.
+            if secret.within and region not in self._eligible(Residency(within=secret.within)):
+                raise _outside_error(secret, f"{region} is not")
+            value = unseal(self._key, stored.sealed, stored.key)
+            if value is None:
+                raise error(
+                    Reason.WRONG_STATE,
+                    f"Secret {secret.name} cannot be decrypted with the federation's secret.key.",
+                    remedy="Set it again, or ask an administrator to restore the key.",
+                )
+            response.secrets.add(
+                name=secret.name, value=value, regions=secret.regions, version=stored.version
+            )
+        return response
+
+    async def admit(self, project: str, spec: TaskSpec) -> TaskSpec:
+        """Return the spec, with `placement.only` narrowed to where its secrets may go.
+
+        Raises:
+            IntertieError: INVALID_FIELD for a missing secret; RESIDENCY_VIOLATION if no region is
+                left.
+        """
+        for stored in await self._of_task(project, spec):
+            if not stored.secret.within:
+                continue
+            placement, allowed = spec.placement, set(self._eligible(spec.residency))
+            only = [
+                id_
+                for id_ in self._eligible(Residency(within=stored.secret.within))
+                if id_ in allowed
+                and id_ in (placement.only or allowed)
+                and id_ not in placement.never
+            ][: limits.MAX_LIST]
+            if not only:
+                raise _outside_error(stored.secret, "no region that the task may use is")
+            prefer = tuple(id_ for id_ in placement.prefer if id_ in only)
+            spill_after = placement.spill_after if prefer else 0
+            narrowed = changed(placement, only=tuple(only), prefer=prefer, spill_after=spill_after)
+            spec = changed(spec, placement=narrowed)
+        return spec
+
+    async def of_scope(self, project: str, scope: str) -> list[StoredSecret]:
+        """Return the secrets that were submitted with a task."""
+        prefix = secret_key(project, scope, "")
+        return [stored async for stored in self._list(TASK_SECRETS, prefix, f"{prefix}~")]
+
+    async def sweep(self) -> int:
+        """Delete the secrets of tasks that were purged or never created. Return their number."""
+        before_ms = self._clock.now().utc_ms - UNUSED_MS
+        old = [s async for s in self._list(TASK_SECRETS) if s.secret.updated_ms < before_ms]
+        used = {
+            (project, spec.run.secret_scope)
+            for project in {stored.project for stored in old}
+            async for _, spec in self._tasks.specs(project)
+        }
+        unused = [stored for stored in old if (stored.project, stored.scope) not in used]
+        for stored in unused:
+            await self._change(None, [stored])
+        return len(unused)
+
+    def _bounds(self, residency: Residency) -> TaskSpec:
+        """Validate the bounds of a secret, and return them as a spec for the residency checks."""
+        spec = TaskSpec(run=RunSpec(command=("-",)), residency=residency)
+        validate(spec)
+        check_against(self._ingress.policy(), spec)
+        return spec
+
+    def _eligible(self, residency: Residency) -> list[str]:
+        constraints = constraints_of(TaskSpec(run=RunSpec(), residency=residency))
+        policy, day = self._ingress.policy(), day_of(self._clock.now().utc_ms)
+        return sorted(
+            record.id
+            for record in self._tasks.core.registry.records.values()
+            if record.state is not RegionState.REMOVED
+            and decide(policy, constraints, record.jurisdiction, day).allowed
+        )
+
+    async def _of_task(self, project: str, spec: TaskSpec) -> list[StoredSecret]:
+        scope = spec.run.secret_scope
+        return [
+            await self._find(project, scope, name, Reason.INVALID_FIELD)
+            for name in secret_names(spec.run)
+        ]
+
+    async def _find(self, project: str, scope: str, name: str, reason: Reason) -> StoredSecret:
+        for each in dict.fromkeys((scope, "")):
+            if stored := await self._get(secret_key(project, each, name)):
+                return stored
+        if reason is Reason.NOT_FOUND:
+            message = f"Project {project} has no secret {name}."
+            raise error(reason, message, remedy="List the secrets: intertie secret list.")
+        raise invalid(
+            "run.secrets",
+            f"project {project} has no secret {name}",
+            remedy=f"Store it with `intertie secret set {name}`, or export it and submit with "
+            f"`--secret {name}`.",
+        )
+
+    async def _get(self, key: str) -> StoredSecret | None:
+        body = await self._commit_loop.store.get(GLOBAL_SHARD, SECRET, key)
+        return None if body is None else _decode(body)
+
+    async def _list(
+        self, listed: str, after: str = "", before: str = ""
+    ) -> AsyncIterator[StoredSecret]:
+        store = self._commit_loop.store
+        while rows := await store.list_rows(
+            SECRET, listed, after=after, before=before, limit=_PAGE
+        ):
+            for row in rows:
+                yield _decode(row.body)
+            after = rows[-1].ord
+
+    async def _check_quota(self, project: str) -> None:
+        limit = rules.MAX_SECRETS_PER_PROJECT
+        if len(await self._commit_loop.store.list_rows(SECRET, project, limit=limit)) >= limit:
+            message = f"Project {project} has reached the limit of {limit} secrets."
+            raise error(Reason.QUOTA_EXCEEDED, message, remedy="Delete some first.")
+
+    async def _change(self, put: StoredSecret | None, remove: Sequence[StoredSecret]) -> None:
+        await self._commit_loop.call(
+            lambda id_: ChangeSecrets(correlation_id=id_, put=put, remove=tuple(remove))
+        )
+
+
+def _check_set_request(request: pb.SetSecretRequest) -> None:
+    if problem := secret_name_error(request.secret):
+        raise invalid("secret", problem)
+    if request.scope and not rules.OPAQUE_ID.fullmatch(request.scope):
+        raise invalid("scope", "must be 32 hex digits")
+    if not request.regions:
+        if problem := rules.value_error(request.value):
+            raise invalid("value", problem)
+    elif len(request.value) != KEY_BYTES or not rules.OPAQUE_ID.fullmatch(request.version):
+        raise invalid("regions", f"needs a key of {KEY_BYTES} bytes and a version of 32 hex digits")
+
+
+def _outside_error(secret: Secret, what: str) -> IntertieError:
+    return error(
+        Reason.RESIDENCY_VIOLATION,
+        f"Secret {secret.name} must stay within {', '.join(secret.within)}, but {what} there.",
+        remedy="Change the task's residency or placement, or set the secret with another --within.",
+    )

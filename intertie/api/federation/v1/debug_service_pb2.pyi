@@ -1,0 +1,122 @@
+from google.rpc import status_pb2 as _status_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class DebugRequest(_message.Message):
+    __slots__ = ("start", "stdin", "size")
+    START_FIELD_NUMBER: _ClassVar[int]
+    STDIN_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    start: DebugStart
+    stdin: bytes
+    size: WindowSize
+    def __init__(self, start: _Optional[_Union[DebugStart, _Mapping]] = ..., stdin: _Optional[bytes] = ..., size: _Optional[_Union[WindowSize, _Mapping]] = ...) -> None: ...
+
+class DebugStart(_message.Message):
+    __slots__ = ("task", "run", "rank", "command", "terminal", "term", "actor", "relay", "reader")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    RANK_FIELD_NUMBER: _ClassVar[int]
+    COMMAND_FIELD_NUMBER: _ClassVar[int]
+    TERMINAL_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    ACTOR_FIELD_NUMBER: _ClassVar[int]
+    RELAY_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    run: int
+    rank: int
+    command: _containers.RepeatedScalarFieldContainer[str]
+    terminal: WindowSize
+    term: str
+    actor: str
+    relay: str
+    reader: str
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., command: _Optional[_Iterable[str]] = ..., terminal: _Optional[_Union[WindowSize, _Mapping]] = ..., term: _Optional[str] = ..., actor: _Optional[str] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ...) -> None: ...
+
+class WindowSize(_message.Message):
+    __slots__ = ("rows", "columns")
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    rows: int
+    columns: int
+    def __init__(self, rows: _Optional[int] = ..., columns: _Optional[int] = ...) -> None: ...
+
+class DebugResponse(_message.Message):
+    __slots__ = ("stdout", "stderr", "exit_code", "stats")
+    STDOUT_FIELD_NUMBER: _ClassVar[int]
+    STDERR_FIELD_NUMBER: _ClassVar[int]
+    EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
+    STATS_FIELD_NUMBER: _ClassVar[int]
+    stdout: bytes
+    stderr: bytes
+    exit_code: int
+    stats: RankStats
+    def __init__(self, stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., exit_code: _Optional[int] = ..., stats: _Optional[_Union[RankStats, _Mapping]] = ...) -> None: ...
+
+class RankStats(_message.Message):
+    __slots__ = ("rank", "node", "cpu_millis", "cpu_limit_millis", "memory_bytes", "memory_limit_bytes", "disk_bytes", "pids", "output_age_ms", "devices", "error")
+    RANK_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
+    CPU_LIMIT_MILLIS_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_LIMIT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
+    PIDS_FIELD_NUMBER: _ClassVar[int]
+    OUTPUT_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    DEVICES_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    rank: int
+    node: str
+    cpu_millis: int
+    cpu_limit_millis: int
+    memory_bytes: int
+    memory_limit_bytes: int
+    disk_bytes: int
+    pids: int
+    output_age_ms: int
+    devices: _containers.RepeatedCompositeFieldContainer[DeviceStats]
+    error: str
+    def __init__(self, rank: _Optional[int] = ..., node: _Optional[str] = ..., cpu_millis: _Optional[int] = ..., cpu_limit_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_limit_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., pids: _Optional[int] = ..., output_age_ms: _Optional[int] = ..., devices: _Optional[_Iterable[_Union[DeviceStats, _Mapping]]] = ..., error: _Optional[str] = ...) -> None: ...
+
+class DeviceStats(_message.Message):
+    __slots__ = ("index", "model", "utilization_percent", "memory_bytes", "memory_total_bytes", "temperature_c", "power_mw", "error")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    MODEL_FIELD_NUMBER: _ClassVar[int]
+    UTILIZATION_PERCENT_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TEMPERATURE_C_FIELD_NUMBER: _ClassVar[int]
+    POWER_MW_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    model: str
+    utilization_percent: int
+    memory_bytes: int
+    memory_total_bytes: int
+    temperature_c: int
+    power_mw: int
+    error: str
+    def __init__(self, index: _Optional[int] = ..., model: _Optional[str] = ..., utilization_percent: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_total_bytes: _Optional[int] = ..., temperature_c: _Optional[int] = ..., power_mw: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+
+class DialBack(_message.Message):
+    __slots__ = ("tunnel",)
+    TUNNEL_FIELD_NUMBER: _ClassVar[int]
+    tunnel: int
+    def __init__(self, tunnel: _Optional[int] = ...) -> None: ...
+
+class DialBackRequest(_message.Message):
+    __slots__ = ("tunnel", "response", "error")
+    TUNNEL_FIELD_NUMBER: _ClassVar[int]
+    RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    tunnel: int
+    response: DebugResponse
+    error: _status_pb2.Status
+    def __init__(self, tunnel: _Optional[int] = ..., response: _Optional[_Union[DebugResponse, _Mapping]] = ..., error: _Optional[_Union[_status_pb2.Status, _Mapping]] = ...) -> None: ...

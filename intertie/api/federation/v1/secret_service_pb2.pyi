@@ -1,0 +1,131 @@
+import datetime
+
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class Secret(_message.Message):
+    __slots__ = ("name", "within", "regions", "update_time", "updated_by")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    WITHIN_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_TIME_FIELD_NUMBER: _ClassVar[int]
+    UPDATED_BY_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    within: _containers.RepeatedScalarFieldContainer[str]
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    update_time: _timestamp_pb2.Timestamp
+    updated_by: str
+    def __init__(self, name: _Optional[str] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., updated_by: _Optional[str] = ...) -> None: ...
+
+class SetSecretRequest(_message.Message):
+    __slots__ = ("parent", "secret", "scope", "value", "within", "regions", "version")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    SECRET_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    WITHIN_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    secret: str
+    scope: str
+    value: bytes
+    within: _containers.RepeatedScalarFieldContainer[str]
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    version: str
+    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., scope: _Optional[str] = ..., value: _Optional[bytes] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ...) -> None: ...
+
+class ListSecretsRequest(_message.Message):
+    __slots__ = ("parent",)
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    def __init__(self, parent: _Optional[str] = ...) -> None: ...
+
+class ListSecretsResponse(_message.Message):
+    __slots__ = ("secrets",)
+    SECRETS_FIELD_NUMBER: _ClassVar[int]
+    secrets: _containers.RepeatedCompositeFieldContainer[Secret]
+    def __init__(self, secrets: _Optional[_Iterable[_Union[Secret, _Mapping]]] = ...) -> None: ...
+
+class DeleteSecretRequest(_message.Message):
+    __slots__ = ("parent", "secret")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    SECRET_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    secret: str
+    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ...) -> None: ...
+
+class LocateSecretRequest(_message.Message):
+    __slots__ = ("parent", "residency")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    RESIDENCY_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    residency: _task_spec_pb2.Residency
+    def __init__(self, parent: _Optional[str] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ...) -> None: ...
+
+class LocateSecretResponse(_message.Message):
+    __slots__ = ("regions",)
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, regions: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class GetRunSecretsRequest(_message.Message):
+    __slots__ = ("task", "run")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    run: int
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ...) -> None: ...
+
+class GetRunSecretsResponse(_message.Message):
+    __slots__ = ("secrets",)
+    SECRETS_FIELD_NUMBER: _ClassVar[int]
+    secrets: _containers.RepeatedCompositeFieldContainer[RunSecret]
+    def __init__(self, secrets: _Optional[_Iterable[_Union[RunSecret, _Mapping]]] = ...) -> None: ...
+
+class RunSecret(_message.Message):
+    __slots__ = ("name", "value", "regions", "version")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    value: bytes
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    version: str
+    def __init__(self, name: _Optional[str] = ..., value: _Optional[bytes] = ..., regions: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ...) -> None: ...
+
+class PutCiphertextRequest(_message.Message):
+    __slots__ = ("parent", "version", "ciphertext")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    CIPHERTEXT_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    version: str
+    ciphertext: bytes
+    def __init__(self, parent: _Optional[str] = ..., version: _Optional[str] = ..., ciphertext: _Optional[bytes] = ...) -> None: ...
+
+class PutCiphertextResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetCiphertextRequest(_message.Message):
+    __slots__ = ("parent", "version")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    version: str
+    def __init__(self, parent: _Optional[str] = ..., version: _Optional[str] = ...) -> None: ...
+
+class GetCiphertextResponse(_message.Message):
+    __slots__ = ("ciphertext",)
+    CIPHERTEXT_FIELD_NUMBER: _ClassVar[int]
+    ciphertext: bytes
+    def __init__(self, ciphertext: _Optional[bytes] = ...) -> None: ...

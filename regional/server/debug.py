@@ -1,0 +1,83 @@
+"""The region's DebugService: check a session, then relay it to the run's node."""
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
+
+from intertie.api.federation.v1 import debug_service_pb2 as pb
+from intertie.api.federation.v1 import debug_service_pb2_grpc as pb_grpc
+from intertie.audit.trail import AuditTrail
+from intertie.errors import Reason, error, invalid
+from intertie.model.debug import not_running_error
+from intertie.model.lending import Lending
+from intertie.transport.call import Context, caller
+from intertie.transport.layers.authorization import denied
+from intertie.transport.layers.capability import capability
+from intertie.transport.tunnels import Requests, Responses, Tunnels, read_start
+from regional.adapters.egress import Egress
+from regional.server.secrets import Ranks
+
+
+class DebugServicer(pb_grpc.DebugServiceServicer):
+    """Serves Debug at the gateway, DialBack for nodes, and sessions that the federation relays.
+
+    Args:
+        ranks: Finds the run.
+        lending: Returns the current lending policy.
+        egress: Checks residency, as for logs.
+        tunnels: Connects to nodes.
+        trail: Records each command.
+    """
+
+    def __init__(
+        self,
+        ranks: Ranks,
+        lending: Callable[[], Lending],
+        egress: Egress,
+        tunnels: Tunnels,
+        trail: AuditTrail,
+    ) -> None:
+        self._ranks = ranks
+        self._lending = lending
+        self._egress = egress
+        self._tunnels = tunnels
+        self._trail = trail
+
+    async def Debug(self, request_iterator: Requests, context: Context) -> Responses:
+        start, granted = await read_start(request_iterator), capability()
+        if start.task != granted.resource:
+            raise denied(f"The capability is for {granted.resource}.")
+        start.actor, start.reader = granted.subject, granted.reader
+        async with aclosing(self.serve(start, request_iterator, is_relayed=False)) as responses:
+            async for response in responses:
+                yield response
+
+    async def DialBack(
+        self, request_iterator: AsyncIterator[pb.DialBackRequest], context: Context
+    ) -> None:
+        await self._tunnels.accept(caller().name, request_iterator, context)
+
+    async def serve(
+        self, start: pb.DebugStart, requests: Requests, *, is_relayed: bool = True
+    ) -> Responses:
+        """Serve a session whose user is authorized for the task."""
+        ranks = [rank for rank in self._ranks(start.task, start.run) if not rank.native]
+        if ranks and not 0 <= start.rank < len(ranks):
+            raise invalid("rank", f"the task has ranks 0 to {len(ranks) - 1}")
+        run = next((rank for rank in ranks if rank.rank == start.rank), None)
+        if run is None or not (run.is_live and run.node):
+            raise not_running_error(start.task, run.state if run else "not in this region")
+        if start.command:
+            if not self._lending().allow_exec:
+                raise error(
+                    Reason.PERMISSION_DENIED,
+                    "The lending policy of the task's region does not allow `task exec`.",
+                    remedy="Ask its operator to set `allow_exec`, or run the task elsewhere.",
+                )
+            self._egress.check_reader(run, start.reader, start.relay if is_relayed else None)
+            # Arguments are payload and may contain a secret, so only the program is recorded.
+            details = {"run": start.run, "rank": start.rank, "node": run.node}
+            details |= {"program": start.command[0][:200], "tty": start.HasField("terminal")}
+            await self._trail.record_exec(start.actor, run.task, details)
+        async with aclosing(self._tunnels.open(run.node, start, requests)) as responses:
+            async for response in responses:
+                yield response

@@ -1,0 +1,67 @@
+"""Assemble the region's services for secrets, debug sessions and deletion."""
+
+from collections.abc import Iterable
+
+from intertie.api.federation.v1.debug_service_pb2_grpc import add_DebugServiceServicer_to_server
+from intertie.api.federation.v1.secret_service_pb2_grpc import add_SecretServiceServicer_to_server
+from intertie.audit.trail import AuditTrail
+from intertie.errors import Reason
+from intertie.model.lending import Lending
+from intertie.ports import Clock
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.transport.gateways import Gateways
+from intertie.transport.server import Server
+from intertie.transport.tunnels import DialBacks, Tunnels
+from regional.adapters.deletions import Deleter
+from regional.adapters.egress import Egress
+from regional.adapters.secrets import Ciphertexts, SecretSource
+from regional.adapters.stubs import FederationStubs
+from regional.config import Config
+from regional.domain.rows import LENDING, RUN, SINGLETON_KEY
+from regional.domain.runs.run import RegionRun
+from regional.server.agent.sessions import AgentSessions
+from regional.server.debug import DebugServicer
+from regional.server.secrets import SecretServicer
+
+
+class TaskAccess:
+    """The services, and the handlers of the federation's `DialBack` and `DeleteData`."""
+
+    def __init__(
+        self,
+        config: Config,
+        commit_loop: CommitLoop,
+        nodes: AgentSessions,
+        stubs: FederationStubs,
+        gateways: Gateways,
+        trail: AuditTrail,
+        clock: Clock,
+    ) -> None:
+        self._commit_loop = commit_loop
+        ciphertexts = Ciphertexts(config.state_dir / "secrets")
+        source = SecretSource(config.region, ciphertexts, stubs.secrets, gateways)
+        self._secrets = SecretServicer(self._ranks, source, ciphertexts)
+        egress = Egress(commit_loop, config.jurisdiction, clock)
+        tunnels = Tunnels(nodes.dial_back, Reason.NODE_UNREACHABLE)
+        self._debug = DebugServicer(self._ranks, self._lending, egress, tunnels, trail)
+        self.dial_backs = DialBacks(stubs.debug, self._debug.serve)
+        self.deleter = Deleter(ciphertexts)
+
+    def add_to(self, server: Server) -> None:
+        """Add the services to the pool's server or the gateway. Their tables select the methods."""
+        add_SecretServiceServicer_to_server(self._secrets, server)
+        add_DebugServiceServicer_to_server(self._debug, server)
+
+    async def stop(self) -> None:
+        """End the debug sessions that the federation relays."""
+        await self.dial_backs.stop()
+
+    def _ranks(self, task: str, n: int) -> Iterable[RegionRun]:
+        runs = self._commit_loop.runtime.view.values(RUN)
+        return (
+            r for r in runs if isinstance(r, RegionRun) and (r.task, r.token.epoch.n) == (task, n)
+        )
+
+    def _lending(self) -> Lending:
+        policy = self._commit_loop.runtime.view.get(LENDING, SINGLETON_KEY)
+        return policy if isinstance(policy, Lending) else Lending()
