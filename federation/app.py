@@ -53,6 +53,7 @@ from federation.server.services import ServiceDeps, add_enrollment, add_services
 from federation.server.status import add_status
 from federation.server.task.event_feed import EventFeed
 from federation.server.task.lists import decode_event
+from federation.server.task.payloads import rank_regions
 from federation.server.task.reader import TaskReader
 from intertie.audit.wiring import Auditing
 from intertie.billing.prices import SignedPrices
@@ -481,6 +482,7 @@ class Application(BaseApplication):
             replicas=partial(read_locations, commit_loop.store, self.config),
             submitters=self.config.readers,
             regions=lambda: tasks.core.router.places,
+            ranked=lambda project, spec: rank_regions(tasks.core, project, spec, self._clock.now()),
             policy=lambda: policies.policy,
             clock=self._clock,
         )

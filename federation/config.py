@@ -291,8 +291,8 @@ class Config(ServiceSettings):
     readers: dict[str, str] = Field(
         default={},
         description=(
-            "Jurisdiction paths where users upload data and read results, keyed by project or "
-            "admin/NAME. Users who are not listed cannot read results of tasks with a residency."
+            "Jurisdiction paths where users upload data and read results, keyed by project, "
+            "PROJECT/USER or admin/NAME. Users who are not listed cannot read results of tasks with a residency."
         ),
     )
     prices_file: Path | None = Field(

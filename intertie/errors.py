@@ -31,6 +31,7 @@ class Reason(StrEnum):
     RESIDENCY_VIOLATION = "RESIDENCY_VIOLATION"
     STALE_TOKEN = "STALE_TOKEN"  # noqa: S105 - the name of a reason, not a secret
     GRANT_INVALID = "GRANT_INVALID"
+    PAYLOAD_INVALID = "PAYLOAD_INVALID"
     NOT_LENT = "NOT_LENT"
     UNAUTHENTICATED = "UNAUTHENTICATED"
     IDENTITY_INVALID = "IDENTITY_INVALID"
@@ -128,6 +129,9 @@ CATALOGUE: Mapping[Reason, Entry] = {
     Reason.ETAG_MISMATCH: Entry("ABORTED", Exit.CONFLICT, _C, "The resource has changed."),
     Reason.RESIDENCY_VIOLATION: Entry(_PRE, Exit.REFUSED, _C, "A residency policy forbids this."),
     Reason.STALE_TOKEN: Entry(_PRE, Exit.CONFLICT, _P, "A newer run replaced this one."),
+    Reason.PAYLOAD_INVALID: Entry(
+        _PRE, Exit.REFUSED, _C, "The payload that regions store for a task is missing or invalid."
+    ),
     Reason.GRANT_INVALID: Entry(_PRE, Exit.REFUSED, _P, "The federation's grant is invalid."),
     Reason.NOT_LENT: Entry(_PRE, Exit.REFUSED, _P, "The region does not lend these resources."),
     Reason.UNAUTHENTICATED: Entry("UNAUTHENTICATED", Exit.DENIED, _C, "No client certificate."),

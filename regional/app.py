@@ -9,10 +9,6 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import assert_never
 
-from intertie.api.federation.v1.task_service_pb2_grpc import (
-    TaskServiceServicer,
-    add_TaskServiceServicer_to_server,
-)
 from intertie.audit.trail import AuditTrail
 from intertie.audit.wiring import Auditing
 from intertie.blobs.service import BlobServicer, SharedBlobs
@@ -41,7 +37,6 @@ from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import BUILD, LOG_SIZE, REGION_NODES, REGION_RUNS
 from intertie.transport.channels import Channels
-from intertie.transport.gateways import Gateways
 from intertie.transport.server import Server
 from intertie.transport.versions import software
 from intertie.wire.tokens import Tokens
@@ -49,10 +44,8 @@ from regional.adapters.assignments import AssignmentVerifier
 from regional.adapters.audit import audited_ban_handler, head_exchanger
 from regional.adapters.bans import FederationBans
 from regional.adapters.beacon.monitor import NetworkMonitor
-from regional.adapters.blob_source import BlobSource, CheckpointRelay
-from regional.adapters.checkpoints import CheckpointIndex
+from regional.adapters.blob_source import BlobSource
 from regional.adapters.coalesce import coalesce_run_updates
-from regional.adapters.egress import Egress
 from regional.adapters.enrollment import SHARD as ENROLLMENT_SHARD
 from regional.adapters.enrollment import open_authority
 from regional.adapters.federation_client import ClientDeps, FederationClient
@@ -60,9 +53,9 @@ from regional.adapters.hello import region_hello
 from regional.adapters.keys import Keys, load_keys
 from regional.adapters.retention import make_sweepers
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
-from regional.adapters.run_reader import RunReader
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
+from regional.data_plane import DataPlane
 from regional.domain.core import RegionCore
 from regional.domain.effects import (
     Alarm,
@@ -198,18 +191,10 @@ class Application(BaseApplication):
         # This must follow the commit loop's start, which acquires the epoch of the log's shard.
         await replayer.start(is_standalone=self.publisher is None)
         blobs = BlobStore(config.blobs_url)
-        relay = CheckpointRelay(blobs, stubs.tasks, lambda: commit_loop.runtime.view.values(RUN))
-        self._source = BlobSource(
-            blobs, stubs.blobs, self._clock, config.peer_blobs, self._network.on_transfer, relay
-        )
+        data = await self._make_data_plane(commit_loop, blobs, channels, stubs)
         self._serve(commit_loop, store, log, keys, blobs, identity, auditing)
         assert self._server is not None, "server is not created"
-        gateways = Gateways(
-            channels,
-            config.trust_domain,
-            lambda request: stubs.tasks().IssueCapability(request, timeout=10),
-            self._clock,
-        )
+        gateways = data.peers.gateways
         self._access = TaskAccess(
             config, commit_loop, self.nodes, stubs, gateways, auditing.trail, self._clock
         )
@@ -217,14 +202,17 @@ class Application(BaseApplication):
         self.port = self._server.listen(config.listen)
         await self._add_enrollment(store, keys, identity)
         await self._server.start()
-        await self._start_gateway(identity, auditing.trail)
+        await self._start_gateway(identity, auditing.trail, data)
         await self._network.start(lambda: self._clients)
-        self._make_clients(commit_loop, store, blobs, keys, channels, auditing.trail)
+        self._make_clients(commit_loop, store, data, keys, channels, auditing.trail)
         if not replayer.is_pending:  # A restored region connects after it has replayed its log.
             self._connect()
         if self.publisher is not None:
             self.publisher.start()
-        self._sweepers = (*make_sweepers(config, commit_loop, blobs, self._clock), auditing)
+        self._sweepers = (
+            *make_sweepers(config, commit_loop, blobs, data.payloads, self._clock),
+            auditing,
+        )
         for sweeper in self._sweepers:
             sweeper.start(self._server.is_clock_trusted)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
@@ -338,7 +326,26 @@ class Application(BaseApplication):
             self._server, config, commit_loop, self._clock, self.metrics, self._federation_state
         )
 
-    async def _start_gateway(self, identity: IdentityDirectory, trail: AuditTrail) -> None:
+    async def _make_data_plane(
+        self, commit_loop: CommitLoop, blobs: BlobStore, channels: Channels, stubs: FederationStubs
+    ) -> DataPlane:
+        clock = self._clock
+        data = DataPlane(self.config, commit_loop, blobs, channels, stubs, self.nodes.read, clock)
+        await data.payloads.load()
+        self._source = BlobSource(
+            blobs,
+            stubs.blobs,
+            clock,
+            data.peers,
+            lambda: commit_loop.runtime.view.values(RUN),
+            data.payloads.has_file,
+            self._network.on_transfer,
+        )
+        return data
+
+    async def _start_gateway(
+        self, identity: IdentityDirectory, trail: AuditTrail, data: DataPlane
+    ) -> None:
         gateway = self._gateway = GatewayListener(
             self.config,
             identity,
@@ -348,7 +355,7 @@ class Application(BaseApplication):
             metrics=self.metrics,
             trail=trail,
         )
-        add_TaskServiceServicer_to_server(TaskServiceServicer(), gateway.server)
+        data.add_to(gateway.server)
         assert self._access is not None, "task access is not created"
         self._access.add_to(gateway.server)
         await gateway.start()
@@ -385,7 +392,7 @@ class Application(BaseApplication):
         self,
         commit_loop: CommitLoop,
         store: Store,
-        blobs: BlobStore,
+        data: DataPlane,
         keys: Keys,
         channels: Channels,
         trail: AuditTrail,
@@ -402,13 +409,8 @@ class Application(BaseApplication):
         deps = ClientDeps(
             core=commit_loop,
             store=store,
-            reader=RunReader(
-                store,
-                blobs,
-                self.nodes.read,
-                Egress(commit_loop, config.jurisdiction, self._clock),
-                CheckpointIndex(blobs, self._clock),
-            ),
+            reader=data.reader,
+            payloads=data.loader,
             assignments=AssignmentVerifier(config.region, config.statement_keys),
             hello=hello,
             channels=channels,

@@ -372,14 +372,6 @@ class Config(ServiceSettings):
         ),
     )
     trust_domain: str = Field(description="Trust domain of the federation.")
-    peer_blobs: dict[str, str] = Field(
-        default_factory=dict,
-        description=(
-            "Blob roots of other regions that this region may read, by region. Tasks can "
-            "then resume "
-            "from checkpoints in those regions, even if their scheduler is down."
-        ),
-    )
     listen: str = Field(default="127.0.0.1:7171", description="host:port for agents and operators.")
     metrics_host: str = Field(
         default="127.0.0.1", description="Private address of /metrics and /healthz."

@@ -72,6 +72,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             payer=task.project,
             excluded=tuple(sorted(excluded)),
             checkpoint=task.checkpoint,
+            checkpoint_origin=task.checkpoint_origin if task.checkpoint else None,
             places=self.places,
             relays=task.relays,
             deadline_ms=self.deadline_ms,

@@ -49,12 +49,13 @@ class BlobCollector:
         uploads = await self._blobs.collect_uploads(now_ms - self._upload_ms)
         seen = deleted = 0
         async for sha256 in self._blobs.list_older_than(now_ms - self._keep_ms):
-            deleted += await self._collect(sha256, now_ms - self._keep_ms)
+            deleted += await self.collect(sha256, now_ms - self._keep_ms)
             seen += 1
             if seen % PAUSE_EVERY == 0:
                 await asyncio.sleep(PAUSE_S)
         return uploads + deleted
 
-    async def _collect(self, sha256: str, before_ms: int) -> bool:
+    async def collect(self, sha256: str, before_ms: int) -> bool:
+        """Delete a blob if it is unreferenced and unused since the cutoff. Return whether it was."""
         async with self._blobs.lock(sha256):
             return await self._release_blob(sha256, before_ms) and await self._blobs.delete(sha256)

@@ -44,7 +44,8 @@ def federation(
     """Return the configuration of a federation replica."""
     ports = description.replicas[name]
     place = description.jurisdiction
-    readers = {PROJECT: place, "admin/dev": place, **description.readers}
+    local_users = {f"{PROJECT}/{user}": at for user, at in description.local_users.items()}
+    readers = {PROJECT: place, "admin/dev": place, **local_users, **description.readers}
     return {
         "": {
             "state_dir": str(layout.process(name)),
@@ -127,7 +128,6 @@ def region(layout: Layout, description: Description, name: str) -> dict[str, Tab
             "summary_interval": "1s",
         },
         "log": {"heartbeat": "10s"},
-        "peer_blobs": {peer: str(layout.process(peer) / "blobs") for peer in region_info.reads},
         "gateway": {"listen": f"127.0.0.1:{region_info.gateway}" if region_info.gateway else ""},
         **_beacon(region_info),
         **_region_enrollment(layout, region_info),

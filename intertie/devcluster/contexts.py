@@ -19,8 +19,8 @@ def write_contexts(layout: Layout, description: Description) -> None:
 
     Other contexts in the file and its current context are kept.
 
-    With several regions, each region also gets an operator context with its name. That context has
-    the region's delays to the other regions; all other contexts have the federation's delays.
+    With several regions, each region also gets an operator context with its name. Its user is
+    located in that region and has its delays. All other contexts are where the federation is.
     """
 
     def context(name: str, identity: str, process: str) -> Context:
@@ -44,7 +44,7 @@ def write_contexts(layout: Layout, description: Description) -> None:
     identities = {"dev": "user", "dev-admin": "admin", "dev-billing": "billing"}
     contexts = [context(name, identity, first) for name, identity in identities.items()]
     if description.is_delayed:
-        contexts += [context(name, "user", name) for name in description.present]
+        contexts += [context(name, f"user-{name}", name) for name in description.present]
     existing = load_contexts(layout.context_file, missing_ok=True)
     merged = {**existing.by_name, **{new.name: new for new in contexts}}
     current = existing.current if existing.current in merged else "dev"

@@ -46,6 +46,10 @@ def identity_specs(description: Description) -> list[IdentitySpec]:
             for name in description.replicas
         ),
         IdentitySpec("user", f"spiffe://{TRUST_DOMAIN}/project/{PROJECT}/user", "root"),
+        *(
+            IdentitySpec(name, f"spiffe://{TRUST_DOMAIN}/project/{PROJECT}/{name}", "root")
+            for name in description.local_users
+        ),
         IdentitySpec("admin", f"spiffe://{TRUST_DOMAIN}/admin/dev", "root"),
         IdentitySpec("billing", f"spiffe://{TRUST_DOMAIN}/billing/dev", "root"),
         IdentitySpec("etcd", f"spiffe://{ETCD_DOMAIN}/federation/etcd", "etcd"),

@@ -66,7 +66,6 @@ class Region:
         gateway: Port of the gateway. 0 disables it.
         joins: The region joins later with a token.
         is_pending: The region has not joined yet.
-        reads: Regions whose blob stores it may read.
     """
 
     id: str
@@ -82,7 +81,6 @@ class Region:
     gateway: int = 0
     joins: bool = False
     is_pending: bool = False
-    reads: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,6 +177,12 @@ class Description:
         """The jurisdiction of the replicas, and of users that are not listed in `readers`."""
         first = next(iter(self.regions.values()))
         return (self.regions[self.near] if self.near else first).jurisdiction
+
+    @property
+    def local_users(self) -> dict[str, str]:
+        """With several regions: the name of one user in each region, and its jurisdiction."""
+        regions = self.regions if self.is_delayed else {}
+        return {f"user-{name}": region.jurisdiction for name, region in regions.items()}
 
     def region_of(self, agent: str) -> Region:
         """Return the region that an agent belongs to."""
@@ -408,7 +412,6 @@ def _planned(
         gateway=ports.take() if region.gateway else 0,
         joins=region.later,
         is_pending=region.later,
-        reads=region.reads,
     )
 
 
@@ -481,7 +484,6 @@ def _region(raw: Mapping[str, Any]) -> Region:
         gateway=raw.get("gateway", 0),
         joins=raw.get("joins", False),
         is_pending=raw.get("is_pending", False),
-        reads=tuple(raw.get("reads", ())),
     )
 
 

@@ -13,7 +13,6 @@ place = "Hamburg"
 coordinates = [53.55, 9.99]           # latitude, longitude in degrees
 agents = 2
 sites = ["DE/DE-HH/port/hall-1"]      # more specific jurisdictions for the first agents
-reads = ["south"]                     # regions whose blob stores it may read checkpoints from
 gateway = true                        # false: its data passes through the federation
 later = false                         # true: it joins the running cluster with a token
 prices = {device_hour = "1.20", core_hour = "0.04", gib_hour = "0.005"}
@@ -105,7 +104,6 @@ class RegionPlan(_Strict):
     ]
     agents: int = Field(default=2, ge=1, le=50)
     sites: tuple[Annotated[str, AfterValidator(_path)], ...] = ()
-    reads: tuple[str, ...] = ()
     gateway: bool = True
     later: bool = False
     prices: PricesPlan | None = None
@@ -155,11 +153,6 @@ class Plan(_Strict):
             raise ValueError(
                 f"federation: {self.federation} hosts the replicas, so it cannot join later"
             )
-        for region in self.region:
-            if unknown := set(region.reads) - (set(ids) - {region.id}):
-                raise ValueError(
-                    f"reads: {', '.join(sorted(unknown))} is not another region in the plan"
-                )
         pairs = [frozenset(rtt.between) for rtt in self.rtt]
         for rtt in self.rtt:
             if not set(rtt.between) <= set(ids) or rtt.between[0] == rtt.between[1]:

@@ -12,7 +12,7 @@ from intertie.model.gateway import Gateway
 from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
 from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.model.task import CheckpointRef, StoredFile, Wait
+from intertie.model.task import CheckpointOrigin, CheckpointRef, StoredFile, Wait
 from intertie.model.token import Epoch, Token
 from intertie.values import Value, field
 
@@ -315,6 +315,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
     last_seen: LastSeenRun | None = None
+    checkpoint_origin: CheckpointOrigin | None = None
     image_digests: Mapping[int, str] = field(default_factory=dict)
     relays: tuple[str, ...] = ()
     queue: QueueInfo = QueueInfo()

@@ -6,6 +6,15 @@ from intertie.values import Value
 
 CAPABILITY_TTL_MS = 900_000
 """Longer than the permitted clock skew, so that a new capability is valid at every gateway."""
+PAYLOAD_COPIES = 2
+"""How many regions a payload is uploaded to, so that the loss of one strands no task."""
+REPORT = "report"
+"""A log stream that holds a run's complete `RunUpdate` as JSON."""
+MAX_REPORT_BYTES = 16 << 20
+WITHHELD = "the region keeps the details; see `intertie task show`"
+"""What the federation receives instead of a message that may quote a task's payload."""
+DIRECT = "-"
+"""The `relay` of a read that passes through no replica."""
 
 
 class Gateway(Value, frozen=True, kw_only=True):

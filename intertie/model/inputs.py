@@ -62,3 +62,11 @@ def staged_files(spec: TaskSpec) -> tuple[FileRef, ...]:
 def _file(item: DataItem) -> FileRef:
     digest = digest_of(item)
     return FileRef(path=path_of(item), sha256=digest, size=item.size, mode=READ_ONLY)
+
+
+def uploaded_digests(spec: TaskSpec) -> set[str]:
+    """Return the digests of the uploaded blobs that a spec references."""
+    digests = {ref.sha256 for ref in spec.run.files if ref.is_file}
+    digests.update(digest_of(item) for _, item in items_of(spec))
+    digests.add(spec.run.function)
+    return digests - {""}

@@ -296,6 +296,14 @@ class Parameter(Value, frozen=True, kw_only=True):
     values: tuple[str, ...]
 
 
+class PayloadRef(Value, frozen=True, kw_only=True):
+    """Identifies a payload that regions store (`intertie.residency.payload`)."""
+
+    sha256: str = ""
+    regions: tuple[str, ...] = ()
+    salt: str = ""
+
+
 class TaskSpec(Value, frozen=True, kw_only=True):
     """Describes what to run, which resources it needs and where it may run (docs/tasks.md)."""
 
@@ -325,3 +333,4 @@ class TaskSpec(Value, frozen=True, kw_only=True):
     budget: Budget | None = None
     estimate: Estimate | None = None
     priority: Priority = Priority.NORMAL
+    payload: PayloadRef | None = None

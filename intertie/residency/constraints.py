@@ -45,17 +45,24 @@ class Constraints(Value, frozen=True):
 
 def constraints_of(spec: TaskSpec, regions: Mapping[str, str] | None = None) -> Constraints:
     """Return the constraints of a spec. `regions` maps region IDs to jurisdiction paths."""
+    if spec.payload is not None and spec.payload.regions:
+        # The task's class also applies to its command and files, which regions pass to each other.
+        items = (*spec.data, *spec.model_weights, DataItem(name="payload", at=spec.payload.regions))
+        return build_constraints(spec.residency, items, regions, spec.payload.regions)
     if not (spec.data or spec.model_weights):  # fast path: most tasks have no inputs
         return _cached_constraints(spec.residency, ())
     return build_constraints(spec.residency, (*spec.data, *spec.model_weights), regions)
 
 
 def build_constraints(
-    residency: Residency, items: Sequence[DataItem] = (), regions: Mapping[str, str] | None = None
+    residency: Residency,
+    items: Sequence[DataItem] = (),
+    regions: Mapping[str, str] | None = None,
+    stores: Sequence[str] = (FEDERATION,),
 ) -> Constraints:
     """Build constraints from the parts of a spec.
 
-    A blob is always transferred from the federation, even if regions have copies. An unknown
+    A blob is always transferred from `stores`, even if other regions have copies. An unknown
     region, or a federation without a declared jurisdiction, keeps its name instead of a path. That
     is an invalid location, so classified data cannot be transferred from it.
     """
@@ -63,18 +70,20 @@ def build_constraints(
         return _cached_constraints(residency, ())
     known = regions or {}
     sources = tuple(
-        _source(item, data_class, known)
+        _source(item, data_class, known, stores)
         for item in items
         if (item.at or digest_of(item)) and (data_class := item.data_class or residency.data_class)
     )
     return _cached_constraints(residency, sources)
 
 
-def _source(item: DataItem, data_class: str, known: Mapping[str, str]) -> Source:
+def _source(
+    item: DataItem, data_class: str, known: Mapping[str, str], stores: Sequence[str]
+) -> Source:
     copies = tuple(known.get(place, place) for place in item.at)
     if not digest_of(item):
         return Source(item.name, copies, data_class)
-    return Source(item.name, (known.get(FEDERATION, FEDERATION),), data_class, copies)
+    return Source(item.name, tuple(known.get(store, store) for store in stores), data_class, copies)
 
 
 @lru_cache(maxsize=10_000)

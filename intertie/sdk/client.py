@@ -45,8 +45,8 @@ from intertie.model.secrets import Secret
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.ports import IdSource
-from intertie.residency import Policy, constraints_of
-from intertie.residency.payload import without_payload
+from intertie.residency import Policy
+from intertie.residency.payload import with_payload, without_payload
 from intertie.sdk.calls.batches import BatchSubmitter
 from intertie.sdk.calls.checkpoints import Checkpoint, read_blob, read_checkpoint
 from intertie.sdk.calls.client import ServiceClient
@@ -59,10 +59,11 @@ from intertie.sdk.calls.log_read import STREAMS, read_log
 from intertie.sdk.calls.names import find_task
 from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
+from intertie.sdk.calls.payloads import PayloadSender, check_repeated, with_details
 from intertie.sdk.calls.pipelines import PIPELINE_LABEL, link, standalone, with_ids
 from intertie.sdk.calls.secrets import attach_secrets, set_secret
 from intertie.sdk.calls.status import get_status
-from intertie.sdk.calls.upload import OnProgress, Progress, Uploader
+from intertie.sdk.calls.upload import OnProgress, Progress
 from intertie.sdk.calls.watch import OnTask, wait_all, watch
 from intertie.sdk.connection import Endpoint, OnRetry, Timeouts
 from intertie.sdk.contexts import Context, load_contexts
@@ -187,7 +188,7 @@ class Client(ServiceClient):
     # --- submit ----------------------------------------------------------------------------------
 
     async def upload(self, packed: Packed, on_progress: OnProgress | None = None) -> int:
-        """Upload the files of a packed spec that the federation does not have yet.
+        """Upload the files of a packed spec: to regions if it is restricted, else to the federation.
 
         Args:
             packed: The result of `pack`.
@@ -197,18 +198,10 @@ class Client(ServiceClient):
             The total size of the uploaded files, in bytes.
 
         Raises:
-            IntertieError: RESIDENCY_VIOLATION, before anything is sent, if a federation replica may
-                not store the task's payload.
+            IntertieError: RESIDENCY_VIOLATION, before anything is sent, if neither a gateway nor
+                the federation may store the task's payload.
         """
-        await self._check_residency(packed.spec)
-        return await Uploader(self.connection, on_progress).upload(packed.blobs)
-
-    async def _check_residency(self, spec: TaskSpec) -> None:
-        """Check that the spec's payload may be sent. The request carries only routing metadata."""
-        if constraints_of(spec).is_restricted:
-            metadata = spec_to_pb(without_payload(spec))
-            request = pb.CheckResidencyRequest(parent=self._parent, spec=metadata)
-            await self.connection.unary(TaskServiceStub, "CheckResidency", request)
+        return await PayloadSender(self.connection, self._parent).upload(packed, on_progress)
 
     async def measure_latency(self, spec: TaskSpec) -> TaskSpec:
         """Add measured round-trip times to a spec with `latency.origin: here`.
@@ -308,18 +301,20 @@ class Client(ServiceClient):
             The new task or array.
 
         Raises:
-            IntertieError: INVALID_FIELD for an invalid spec; RESIDENCY_VIOLATION if the federation
-                may not store the task's payload.
+            IntertieError: INVALID_FIELD for an invalid spec; RESIDENCY_VIOLATION if neither a
+                gateway nor the federation may store the task's payload.
         """
         packed = pack(await self._resolve(spec), base or Path())
-        await self.upload(packed, on_progress)
+        sent = await PayloadSender(self.connection, self._parent).send(packed, on_progress)
         request = pb.CreateTaskRequest(
             parent=self._parent,
-            canonical_spec=encode_spec(packed.spec),
+            canonical_spec=encode_spec(sent),
             request_id=request_id or self._ids.uuid7(),
             fail_if_unmatched=fail_if_unmatched,
         )
-        return task_from_pb(await self.connection.unary(TaskServiceStub, "CreateTask", request))
+        task = task_from_pb(await self.connection.unary(TaskServiceStub, "CreateTask", request))
+        await check_repeated(self.connection, task, sent, packed.spec)
+        return task
 
     async def validate_task(
         self, spec: TaskSpec, *, base: Path | None = None, fail_if_unmatched: bool = False
@@ -330,17 +325,18 @@ class Client(ServiceClient):
             The spec as the federation would accept it.
         """
         packed = pack(await self._resolve(spec), base or Path())
-        await self._check_residency(packed.spec)
+        sent = await PayloadSender(self.connection, self._parent).dry_run(packed.spec)
         request = pb.CreateTaskRequest(
             parent=self._parent,
-            canonical_spec=encode_spec(packed.spec),
+            canonical_spec=encode_spec(sent),
             request_id=self._ids.uuid7(),
             validate_only=True,
             fail_if_unmatched=fail_if_unmatched,
-            pending_uploads=[ref.sha256 for ref in packed.blobs],
+            pending_uploads=[] if sent.payload else [ref.sha256 for ref in packed.blobs],
         )
         response = await self.connection.unary(TaskServiceStub, "CreateTask", request)
-        return spec_from_pb(response.spec)
+        accepted = changed(spec_from_pb(response.spec), payload=None)
+        return (sent.payload and with_payload(accepted, packed.spec)) or accepted
 
     async def create_tasks(
         self, specs: Iterable[TaskSpec], *, request_ids: Sequence[str] = ()
@@ -352,36 +348,19 @@ class Client(ServiceClient):
             request_ids: One idempotency key per spec. Generated if empty.
 
         Returns:
-            One result per spec, in order. A spec whose payload the federation may not store is not
-            sent; its result is RESIDENCY_VIOLATION.
+            One result per spec, in order. A spec whose payload may be stored nowhere is not sent;
+            its result is RESIDENCY_VIOLATION.
         """
         spec_list = list(specs)
         ids = list(request_ids) or [self._ids.uuid7() for _ in spec_list]
-        refused = await self._residency_errors(spec_list)
-        encoded = [encode_spec(spec) for i, spec in enumerate(spec_list) if i not in refused]
+        prepared = await PayloadSender(self.connection, self._parent).send_all(spec_list)
+        refused = {i: exc for i, exc in enumerate(prepared) if isinstance(exc, IntertieError)}
+        encoded = [encode_spec(spec) for spec in prepared if isinstance(spec, TaskSpec)]
         ids = [id_ for i, id_ in enumerate(ids) if i not in refused]
         sent = iter(await BatchSubmitter(self.connection, self._parent).create(encoded, ids))
         return [
             Created(error=refused[i]) if i in refused else next(sent) for i in range(len(spec_list))
         ]
-
-    async def _residency_errors(self, specs: Sequence[TaskSpec]) -> dict[int, IntertieError]:
-        """Return residency errors by spec index. Constraints that passed are not checked again."""
-        passed: set[object] = set()
-        errors: dict[int, IntertieError] = {}
-        for i, spec in enumerate(specs):
-            constraints = constraints_of(spec)
-            if constraints in passed:
-                continue
-            try:
-                await self._check_residency(spec)
-            except IntertieError as exc:
-                if exc.entry.code not in ("INVALID_ARGUMENT", "FAILED_PRECONDITION"):
-                    raise
-                errors[i] = exc
-            else:
-                passed.add(constraints)
-        return errors
 
     # --- tasks -----------------------------------------------------------------------------------
 
@@ -405,6 +384,18 @@ class Client(ServiceClient):
         assert array.members is not None, "the task is not an array"
         limit = array.members.created if created_only else None
         return self.list_tasks(f'group = "{array.id}"', limit=limit)
+
+    async def with_details(self, task: Task, *, payload: bool = True) -> Task:
+        """Complete a task whose payload regions store. Other tasks are returned unchanged.
+
+        The federation has placeholders for such a task's command, files, outputs and most error
+        messages. This reads them from gateways, and logs a warning for what it cannot read.
+
+        Args:
+            task: A task from any other method.
+            payload: False reads only the messages.
+        """
+        return await with_details(self.connection, task, payload=payload)
 
     async def list_tasks(
         self,
@@ -668,12 +659,9 @@ class Client(ServiceClient):
         rank: int = 0,
     ) -> AsyncGenerator[LogChunk, None]:
         """Stream a log as `logs` does, with the run number and offset of each chunk."""
-        if run == 0:
-            newest = (await self.get_task(name)).run
-            run = newest.n if newest is not None else 0
         chunks = read_log(
             self.connection,
-            name,
+            await self.get_task(name),
             run=run,
             stream=stream,
             offset=offset,
@@ -787,7 +775,7 @@ class Client(ServiceClient):
 
         Raises:
             IntertieError: NOT_FOUND if there is no such snapshot; RESIDENCY_VIOLATION if the
-                checkpoint may not be relayed to this client.
+                checkpoint may not be sent to this client.
         """
         task = await self.get_task(name)
         return await read_checkpoint(self.connection, task, rank=rank, previous=previous)
@@ -808,10 +796,11 @@ class Client(ServiceClient):
             force: Overwrite existing files (docs/files.md).
             on_progress: Called with the bytes received so far.
         """
+        task = await self.get_task(checkpoint.task)
         return await download_files(
             directory,
             {f: checkpoint.bundled.get(f.sha256, (f.sha256, 0)) for f in checkpoint.files},
-            lambda sha256, offset: read_blob(self.connection, checkpoint.task, sha256, offset),
+            lambda sha256, offset: read_blob(self.connection, task, sha256, offset),
             on_progress,
             force=force,
         )

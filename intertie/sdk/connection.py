@@ -125,7 +125,8 @@ class Connection:
         self._started = False
         self._on_retry = on_retry
         issue = partial(self.unary, TaskServiceStub, "IssueCapability")
-        self._gateways = Gateways(self._channels, endpoint.trust_domain, issue, self.clock)
+        relay = partial(self._stub, TaskServiceStub)
+        self.gateways = Gateways(self._channels, endpoint.trust_domain, issue, relay, self.clock)
         self._target: Target | None = None
         self._check_not_expired()
 
@@ -267,23 +268,22 @@ class Connection:
             raise self._error(failure) from failure
 
     def _error(self, failure: grpc.aio.AioRpcError) -> IntertieError:
-        exc = self._channels.convert_error(failure)
-        if self._target is None:
-            return shorten_connection_error(exc, self.endpoint.target)
-        self._gateways.invalidate(self._target)
-        remedy = "Check that this machine can reach its address (intertie region list -o wide)."
-        return shorten_connection_error(exc, f"the gateway of {self._target.region}", remedy)
+        if self._target is not None:
+            return self.gateways.convert_error(self._target, failure)
+        return shorten_connection_error(self._channels.convert_error(failure), self.endpoint.target)
 
     async def _open(self, stub_class: StubFactory) -> tuple[Any, Metadata]:
         """Return a stub and the metadata for one call."""
         if self._target is not None:
-            return await self._gateways.open(self._target, stub_class)
+            return await self.gateways.open(self._target, stub_class)
+        return self._stub(stub_class), clock_metadata(self.clock)
+
+    def _stub(self, stub_class: StubFactory) -> Any:  # noqa: ANN401 - a generated stub
         if not self._started:
             self._started = True
             self._channels.start()
             self._renewal.start()
-        stub = self._channels.stub(self.endpoint.target, self.endpoint.server_name, stub_class)
-        return stub, clock_metadata(self.clock)
+        return self._channels.stub(self.endpoint.target, self.endpoint.server_name, stub_class)
 
     def _before_retry(self, state: RetryCallState) -> None:
         exc = state.outcome.exception() if state.outcome is not None else None

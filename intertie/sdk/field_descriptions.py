@@ -46,6 +46,10 @@ FIELDS: Mapping[str, str] = {
     "TaskSpec.budget": "Cost limits.",
     "TaskSpec.estimate": "Expected run time, if known.",
     "TaskSpec.priority": "Priority class.",
+    "TaskSpec.payload": "Identifies a payload that regions store. Set only by the SDK.",
+    "PayloadRef.sha256": "Salted digest of the complete spec.",
+    "PayloadRef.regions": "Regions that the payload was uploaded to.",
+    "PayloadRef.salt": "Random value that the federation never receives.",
     "RunSpec.command": "Program and arguments, as a list. With shell: true, a single string.",
     "RunSpec.shell": (
         "Run command as a script with bash -e (sh -e on a node without bash). The script stops at "

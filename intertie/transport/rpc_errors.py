@@ -74,7 +74,7 @@ def _remedy(reason: Reason, text: str) -> str:
     return "Check the address and that the server is running."
 
 
-def shorten_connection_error(exc: IntertieError, target: str, remedy: str = "") -> IntertieError:
+def shorten_connection_error(exc: IntertieError, target: str) -> IntertieError:
     """Shorten the message of a connection error. TLS and proxy errors are left unchanged."""
     text = exc.message.lower()
     is_tls_error = any(marker in exc.message for marker in _TLS_MARKERS)
@@ -85,8 +85,7 @@ def shorten_connection_error(exc: IntertieError, target: str, remedy: str = "") 
             return error(
                 Reason.UNREACHABLE,
                 f"Cannot reach {target}: {cause}.",
-                remedy=remedy
-                or "Check the address (intertie context list) and that the server is running.",
+                remedy="Check the address (intertie context list) and that the server is running.",
             )
     return exc
 

@@ -8,18 +8,25 @@ residency and available resources afterwards.
 from collections.abc import Sequence
 from hashlib import sha256
 
-from intertie.errors import IntertieError, PeerError, Reason
+from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.metering.dsse import StatementKey
 from intertie.metering.grant import Grant, SignedGrant, verify_grant
 from intertie.metering.rids import ID
 from intertie.model.federation_session import Assign, Assignment
 from intertie.model.names import TaskName
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.validate import limits, resource_requests, validate
-from intertie.wire.canonical import decode_spec
+from intertie.ports import StoreUnavailableError
+from intertie.telemetry.logs import logger
+from intertie.values import changed
+from intertie.wire.canonical import decode_spec, open_payload
+from regional.adapters.payloads import PayloadStore
+from regional.adapters.peers import Peers
 from regional.domain.events import Assigned, AssignRefused
 
 MAX_RETRIES = 1_000
+
+_log = logger(__name__)
 
 
 class AssignmentVerifier:
@@ -74,6 +81,72 @@ class AssignmentVerifier:
         if ID.fullmatch(assignment.principal) is None:
             raise _invalid("assign.principal: is not an opaque ID")
         return grant
+
+
+class PayloadLoader:
+    """Completes the spec of an assignment whose payload regions store.
+
+    The grant binds the payload's digest, so the payload may come from any region.
+    """
+
+    def __init__(self, region: str, payloads: PayloadStore, peers: Peers) -> None:
+        self._region = region
+        self._payloads = payloads
+        self._peers = peers
+
+    async def load(self, event: Assigned, *, may_fetch: bool) -> Assigned | AssignRefused | None:
+        """Return the event for the core, or None if the payload would have to be fetched.
+
+        A rejection goes to the federation, so its message never quotes the payload.
+        """
+        ref, task = event.spec.payload, event.assignment.task
+        if ref is None:
+            return event
+        project = TaskName.parse(task).project
+        try:
+            data = await self._payloads.read(project, ref.sha256)
+            if data is None and not may_fetch:
+                return None
+            data = data or await self._fetch(task, ref)
+            spec = _complete(event.spec, data, task)
+            await self._payloads.claim(project, ref.sha256, data)
+        except (OSError, StoreUnavailableError):
+            reason, message = Reason.STORE_UNAVAILABLE, "the region cannot store the payload"
+        except IntertieError as exc:
+            reason, message = exc.reason, exc.message
+        else:
+            return changed(event, spec=spec)
+        return AssignRefused(
+            session_id=event.session_id, assignment=event.assignment, reason=reason, message=message
+        )
+
+    async def _fetch(self, task: str, ref: PayloadRef) -> bytes:
+        errors = []
+        for region in (region for region in ref.regions if region != self._region):
+            try:
+                data = await self._peers.payload(region, task)
+            except IntertieError as exc:
+                errors += [exc] if exc.reason is not Reason.NOT_FOUND else []
+                continue
+            if sha256(data).hexdigest() == ref.sha256:
+                return data
+        if errors:  # Another attempt, or another region, may succeed.
+            raise error(errors[0].reason, f"cannot fetch the payload: {errors[0].message}")
+        raise error(
+            Reason.PAYLOAD_INVALID,
+            f"its payload is no longer stored at {' or '.join(ref.regions)}; submit it again",
+        )
+
+
+def _complete(metadata: TaskSpec, data: bytes, task: str) -> TaskSpec:
+    try:
+        spec = open_payload(metadata, data)
+        validate(spec)
+    except IntertieError as exc:
+        _log.warning("invalid payload", task=task, error=exc.message)
+        message = "its payload is invalid or does not match its metadata"
+        raise error(Reason.PAYLOAD_INVALID, message) from None
+    return spec
 
 
 def _signed(assign: Assign) -> SignedGrant:

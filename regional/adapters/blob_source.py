@@ -1,86 +1,46 @@
 """Fetch blobs that a node requests and the region does not have.
 
-The sources are, in order: the federation's blob store, the blob roots of peer regions (read-only),
-and checkpoints relayed by the federation. Concurrent requests for one digest share one fetch. An
-interrupted fetch resumes, and a blob is verified against its digest before it can be read.
+A node asks only by digest, so the source follows from the runs that are being staged: the region
+that stores a run's payload or checkpoint, or else the federation. The federation is not asked for
+the blobs of a payload, because their digests are confidential.
+
+Concurrent requests for one digest share one fetch. An interrupted fetch resumes, and a blob is
+verified against its digest before it can be read.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 
 import grpc.aio
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
-from intertie.api.federation.v1.task_service_pb2 import ReadTaskCheckpointRequest
-from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.blobs.root import BlobFile, BlobRoot
-from intertie.blobs.store import BlobStore, Upload
+from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.inputs import uploaded_digests
+from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.states import RunState
-from intertie.ports import Clock, StoreUnavailableError
+from intertie.model.task import CheckpointOrigin
+from intertie.ports import Clock
 from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 from intertie.transport.client import clock_metadata
+from intertie.transport.gateways import Metadata
 from intertie.transport.rpc_errors import error_from_rpc
+from regional.adapters.peers import Peers
 from regional.domain.runs.run import RegionRun
 
 FETCH_TIMEOUT_S = 3_600.0
 """Timeout for fetching one blob."""
-PEER_CHUNK = 256 << 10
-_UNOBTAINABLE = {Reason.NOT_FOUND, Reason.REGION_UNREACHABLE, Reason.RESIDENCY_VIOLATION}
+MAX_SOURCES = 4
+"""How many sources are tried. The members of an array all name the same ones."""
+_UNOBTAINABLE = {Reason.REGION_UNREACHABLE, Reason.RESIDENCY_VIOLATION}
 
 _log = logger(__name__)
 
 Stubs = Callable[[], Sequence[BlobServiceStub]]
 """Returns the BlobService stubs of the replicas, in the order to try them."""
-
-
-class CheckpointRelay:
-    """Fetches checkpoint blobs from other regions through the federation.
-
-    Args:
-        blobs: the region's own blob root.
-        stub: the federation's TaskService.
-        runs: the region's live runs. A node asks only by digest, so each resuming task is tried.
-    """
-
-    def __init__(
-        self,
-        blobs: BlobStore,
-        stub: Callable[[], TaskServiceStub],
-        runs: Callable[[], Iterable[object]],
-    ) -> None:
-        self._blobs = blobs
-        self._stub = stub
-        self._runs = runs
-
-    async def fetch(self, sha256: str) -> bool:
-        """Return whether the blob was fetched. Raises IntertieError if a retry may help."""
-        runs = [run for run in self._runs() if isinstance(run, RegionRun) and not run.native]
-        for task in {r.task for r in runs if r.state is RunState.STAGING and r.checkpoint}:
-            try:
-                await self._copy(task, sha256)
-            except grpc.aio.AioRpcError as failure:
-                last_error = error_from_rpc(failure)
-                if last_error.reason not in _UNOBTAINABLE:
-                    raise last_error from None
-                _log.info("checkpoint blob not relayed", task=task, error=last_error.message)
-            else:
-                return True
-        return False
-
-    async def _copy(self, task: str, sha256: str) -> None:
-        read = self._stub().ReadTaskCheckpoint
-        # The position of the last byte gives the size.
-        request, size = ReadTaskCheckpointRequest(name=task, sha256=sha256, offset=-1), 0
-        async for chunk in read(request, timeout=FETCH_TIMEOUT_S):
-            size = chunk.offset + len(chunk.data)
-        upload = await self._blobs.begin(sha256, size, owner="relay")
-        request.offset = upload.offset
-        async for chunk in read(request, timeout=FETCH_TIMEOUT_S):
-            await upload.append(chunk.offset, chunk.data)
-        await upload.finish()
 
 
 class BlobSource:
@@ -90,9 +50,10 @@ class BlobSource:
         blobs: The region's own blob store.
         stubs: The federation's BlobService.
         clock: Times transfers, and is sent to the federation for the clock skew check.
-        peers: URLs of readable blob roots, by region.
+        peers: Fetches from other regions.
+        runs: Returns the region's open runs.
+        is_payload: Returns whether a blob belongs to a payload.
         on_transfer: Receives the bytes and nanoseconds of each transfer from the federation.
-        relay: The last resort, for checkpoints in regions that are not peers.
     """
 
     def __init__(
@@ -100,16 +61,20 @@ class BlobSource:
         blobs: BlobStore,
         stubs: Stubs,
         clock: Clock,
-        peers: Mapping[str, str] | None = None,
+        peers: Peers,
+        runs: Callable[[], Iterable[object]],
+        is_payload: Callable[[str], bool],
         on_transfer: Callable[[int, int], None] | None = None,
-        relay: CheckpointRelay | None = None,
     ) -> None:
         self._blobs = blobs
         self._stubs = stubs
         self._clock = clock
-        self._peers = dict(peers or {})
+        self._peers = peers
         self._on_transfer = on_transfer
-        self._relay = relay
+        self._runs = runs
+        self._is_payload = is_payload
+        self._needs: dict[str, set[str]] = {}
+        """The digests of the uploaded files of each staging run, and of each manifest's files."""
         self._fetching: dict[str, asyncio.Task[None]] = {}
 
     async def fetch(self, sha256: str) -> None:
@@ -131,31 +96,74 @@ class BlobSource:
         await cancel_and_wait(*self._fetching.values())
 
     async def _fetch(self, sha256: str) -> None:
-        last_error = error(
-            Reason.NOT_FOUND,
-            f"The region has no blob {sha256} and is not part of a federation.",
-            remedy="Upload it first.",
-            metadata={"sha256": sha256},
-        )
-        for stub in self._stubs():
+        errors = []
+        for copy in await self._sources(sha256):
             try:
-                await self._copy(stub, sha256)
+                return await copy()
             except grpc.aio.AioRpcError as failure:
-                last_error = error_from_rpc(failure)
+                errors.append(error_from_rpc(failure))
             except IntertieError as exc:
-                last_error = exc
-            else:
-                return
-        for peer, url in self._peers.items():
-            if await self._copy_from_peer(peer, url, sha256):
-                return
-        if self._relay is None or not await self._relay.fetch(sha256):
-            raise last_error
+                errors.append(exc)
+        # The node retries while any source is only unavailable.
+        errors.sort(key=lambda exc: exc.entry.code != "UNAVAILABLE")
+        raise errors[0] if errors else _missing(sha256)
 
-    async def _copy(self, stub: BlobServiceStub, sha256: str) -> None:
-        stats = await stub.StatBlobs(pb.StatBlobsRequest(sha256=[sha256]))
-        (stat,) = stats.blobs
-        if not stat.exists:
+    async def _sources(self, sha256: str) -> list[Callable[[], Awaitable[None]]]:
+        runs = [r for r in self._runs() if isinstance(r, RegionRun) and r.state is RunState.STAGING]
+        sources: list[Callable[[], Awaitable[None]]] = []
+        old, needs, is_public = self._needs, dict[str, set[str]](), False
+        for run in runs:
+            ref, origin = run.spec.payload, run.request.checkpoint_origin
+            needs[run.task] = old.get(run.task) or uploaded_digests(run.spec)
+            if sha256 in needs[run.task]:
+                is_public |= ref is None
+                regions = ref.regions if ref is not None else ()
+                sources += [partial(self._copy_payload_file, r, run, sha256) for r in regions]
+            if origin is None or run.checkpoint is None:
+                continue
+            for manifest in {m for s in run.checkpoint.snapshots for m in s.manifests}:
+                needs[manifest] = old.get(manifest) or await self._files_of(manifest)
+                if sha256 == manifest or sha256 in needs[manifest]:
+                    sources.append(partial(self._copy_checkpoint, run, origin, sha256))
+        self._needs = needs
+        if is_public or not (sources or self._is_payload(sha256)):
+            return [partial(self._copy_from_federation, s, sha256) for s in self._stubs()] + sources
+        return sources[:MAX_SOURCES]
+
+    async def _files_of(self, manifest: str) -> set[str]:
+        try:
+            files = decode_manifest(await self._blobs.get(manifest, MAX_BYTES)).files
+        except IntertieError:
+            return set()  # A node fetches the manifest before its files.
+        return {file.sha256 for file in files}
+
+    async def _copy_checkpoint(self, run: RegionRun, origin: CheckpointOrigin, sha256: str) -> None:
+        """Report a checkpoint in a lost region as missing, so that the task can start without it."""
+        try:
+            await self._peers.copy_checkpoint(run, origin, sha256)
+        except IntertieError as exc:
+            if exc.reason not in _UNOBTAINABLE:
+                raise
+            _log.info("checkpoint blob not fetched", task=run.task, error=exc.message)
+            raise error(Reason.NOT_FOUND, exc.message) from None
+
+    async def _copy_payload_file(self, region: str, run: RegionRun, sha256: str) -> None:
+        stub, metadata = await self._peers.payload_files(region, run.task)
+        await self._copy(stub, metadata, sha256)
+
+    async def _copy_from_federation(self, stub: BlobServiceStub, sha256: str) -> None:
+        await self._copy(stub, clock_metadata(self._clock), sha256, self._on_transfer)
+
+    async def _copy(
+        self,
+        stub: BlobServiceStub,
+        metadata: Metadata,
+        sha256: str,
+        on_transfer: Callable[[int, int], None] | None = None,
+    ) -> None:
+        stats = await stub.StatBlobs(pb.StatBlobsRequest(sha256=[sha256]), metadata=metadata)
+        stat = next(iter(stats.blobs), None)
+        if stat is None or not stat.exists:
             raise _missing(sha256)
         upload = await self._blobs.begin(sha256, stat.size_bytes, owner="federation")
         if upload.offset < upload.size:
@@ -163,53 +171,19 @@ class BlobSource:
             call = stub.ReadBlob(
                 pb.ReadBlobRequest(sha256=sha256, offset=upload.offset),
                 timeout=FETCH_TIMEOUT_S,
-                metadata=clock_metadata(self._clock),
+                metadata=metadata,
             )
             async for chunk in call:
                 await upload.append(chunk.offset, chunk.data)
-            if self._on_transfer is not None:
-                self._on_transfer(
-                    upload.offset - start_offset, self._clock.now().boot_ns - start_ns
-                )
+            if on_transfer is not None:
+                on_transfer(upload.offset - start_offset, self._clock.now().boot_ns - start_ns)
         await upload.finish()
-
-    async def _copy_from_peer(self, peer: str, url: str, sha256: str) -> bool:
-        """Copy a blob from a peer's blob root, and return whether it was there.
-
-        Raises:
-            StoreUnavailableError: The blob root cannot be read.
-        """
-        try:
-            root = await asyncio.to_thread(BlobRoot, url, create=False)
-            size = await asyncio.to_thread(root.size, sha256)
-            if size is None:
-                return False
-            upload = await self._blobs.begin(sha256, size, owner=f"peer/{peer}")
-            file = await asyncio.to_thread(root.open, sha256)
-            try:
-                await _append_all(upload, file)
-            finally:
-                await asyncio.to_thread(file.close)
-        except OSError as exc:
-            raise StoreUnavailableError(f"blob root of {peer}: {exc}") from exc
-        await upload.finish()
-        _log.info("copied blob from peer", peer=peer, sha256=sha256, size=size)
-        return True
-
-
-async def _append_all(upload: Upload, file: BlobFile) -> None:
-    await asyncio.to_thread(file.seek, upload.offset)
-    while upload.offset < upload.size:
-        data = await asyncio.to_thread(file.read, PEER_CHUNK)
-        if not data:
-            raise OSError(f"blob {upload.sha256} ends at {upload.offset} of {upload.size}")
-        await upload.append(upload.offset, data)
 
 
 def _missing(sha256: str) -> IntertieError:
     return error(
         Reason.NOT_FOUND,
-        f"Neither the region nor the federation has the blob {sha256}.",
+        f"The region does not have the blob {sha256} and cannot fetch it.",
         remedy="Upload it again.",
         metadata={"sha256": sha256},
     )

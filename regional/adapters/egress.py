@@ -4,16 +4,22 @@ The federation declares the jurisdictions of the reader and the relay. If either
 data of a restricted run is not sent.
 """
 
+from collections.abc import Sequence
 from hashlib import sha256
 
 from intertie.errors import Reason, error, invalid
 from intertie.model.federation_session import PolicyUpdate, ReadBytes
+from intertie.model.gateway import DIRECT
+from intertie.model.inputs import digest_of, items_of
+from intertie.model.spec import TaskSpec
 from intertie.ports import Clock
 from intertie.residency import (
     EMPTY_POLICY,
     NO_POLICY,
+    Constraints,
     Hop,
     Policy,
+    build_constraints,
     check_egress,
     constraints_of,
     day_of,
@@ -42,23 +48,28 @@ class Egress:
 
     def check(self, run: RegionRun, request: ReadBytes) -> None:
         """Raise RESIDENCY_VIOLATION, naming the rule, unless the requested data may leave."""
-        self.check_reader(run, request.reader, request.relay)
+        self.check_reader(run, request.reader, None if request.relay == DIRECT else request.relay)
 
     def check_reader(self, run: RegionRun, reader: str, relay: str | None) -> None:
         """Like `check`, given the jurisdictions. `relay` is None for a reader at the gateway."""
         stops = [*([] if relay is None else [Hop("relay", relay)]), Hop("reader", reader)]
+        self._check(f"Logs and outputs of {run.task}", constraints_of(run.spec), stops)
+
+    def check_payload(self, spec: TaskSpec, reader: str, sha256: str = "") -> None:
+        """Like `check`, for a payload or its blob `sha256`, which a gateway sends to `reader`."""
+        inputs = [item for _, item in items_of(spec) if sha256 and digest_of(item) == sha256]
+        constraints = build_constraints(spec.residency, inputs)
+        self._check("The task's payload", constraints, (Hop("reader", reader),))
+
+    def _check(self, what: str, constraints: Constraints, stops: Sequence[Hop]) -> None:
         day = day_of(self._clock.now().utc_ms)
-        ruling = check_egress(
-            self._policy(), constraints_of(run.spec), self._jurisdiction, stops, day
-        )
+        ruling = check_egress(self._policy(), constraints, self._jurisdiction, stops, day)
         if ruling.allowed:
             return
         raise error(
             Reason.RESIDENCY_VIOLATION,
-            f"Logs and outputs of {run.task} may not leave {self._jurisdiction}: {ruling.reason} "
-            f"(rule: {ruling.rule}).",
-            remedy="Read them from a location that the task's residency allows "
-            "(docs/residency.md).",
+            f"{what} may not leave {self._jurisdiction}: {ruling.reason} (rule: {ruling.rule}).",
+            remedy="Read from a location that the task's residency allows (docs/residency.md).",
             metadata={"rule": ruling.rule},
         )
 

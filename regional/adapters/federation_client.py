@@ -47,10 +47,11 @@ from intertie.transport.rpc_errors import error_of_call, preserve_status
 from intertie.transport.session_stream import MAX_BACKLOG, EventSink
 from intertie.transport.versions import negotiate
 from intertie.wire.federation_session import federation_message_from_pb, region_message_to_pb
-from regional.adapters.assignments import AssignmentVerifier
+from regional.adapters.assignments import AssignmentVerifier, PayloadLoader
 from regional.adapters.egress import decode_policy_update
 from regional.adapters.resync import resync_page
 from regional.domain.events import (
+    Assigned,
     FederationConnected,
     FederationDisconnected,
     FederationMessage,
@@ -82,6 +83,7 @@ class ClientDeps:
     store: Store
     reader: Reader
     assignments: AssignmentVerifier
+    payloads: PayloadLoader
     hello: Callable[[], RegionHello]
     channels: Channels
     clock: Clock
@@ -296,17 +298,35 @@ class FederationClient:
                     group.create_task(self._serve_delete(message, number))
                 elif isinstance(message, ResyncRequest):
                     group.create_task(self._serve_resync(message, number))
+                elif isinstance(message, Assign):
+                    await self._assign(number, message, group)
                 else:
                     self._dispatch(number, message)
             start = 0
             await self._deps.core.wait_for_backlog(MAX_BACKLOG)
 
+    async def _assign(self, number: int, assign: Assign, group: asyncio.TaskGroup) -> None:
+        """Post an assignment in order, unless its payload must come from another region.
+
+        A cancellation may then overtake it. The core remembers that and rejects the assignment.
+        """
+        deps = self._deps
+
+        async def load(event: Assigned, *, may_fetch: bool) -> None:
+            if (loaded := await deps.payloads.load(event, may_fetch=may_fetch)) is not None:
+                deps.core.post(loaded)
+            else:
+                group.create_task(load(event, may_fetch=True))
+
+        event = deps.assignments.read(number, assign, deps.clock.now().utc_ms)
+        if isinstance(event, Assigned):
+            await load(event, may_fetch=False)
+        else:
+            deps.core.post(event)
+
     def _dispatch(self, number: int, message: FromFederation) -> None:
         deps = self._deps
         match message:
-            case Assign():
-                utc_ms = deps.clock.now().utc_ms
-                deps.core.post(deps.assignments.read(number, message, utc_ms))
             case Beacons():
                 deps.on_beacons(message)
             case DialBack():

@@ -10,6 +10,7 @@ from intertie.ports import Store
 from intertie.store.codec import decoder
 from regional.domain.rows import DONE, GRANT, LISTED, RUN, SHARD
 from regional.domain.runs.gangs import build_update
+from regional.domain.runs.redaction import redact
 from regional.domain.runs.run import RegionRun, key_of
 
 PAGE_ROWS = 200
@@ -52,7 +53,7 @@ async def _describe_run(store: Store, head: RegionRun) -> ResyncRun | None:
     stored = await store.get(SHARD, GRANT, head.key)
     signed = _grant(stored) if stored is not None else _NO_GRANT
     return ResyncRun(
-        update=build_update(ranks),
+        update=redact(build_update(ranks), head),
         variant=head.request.variant,
         grant=signed.grant,
         grant_index=signed.index,

@@ -14,6 +14,7 @@ from intertie.runtime.commit_loop import CommitLoop
 from intertie.store.codec import decoder
 from intertie.store.request_ids import Retention
 from intertie.store.sweeper import Sweeper
+from regional.adapters.payloads import PayloadStore
 from regional.config import Config
 from regional.domain.events import PurgeRuns
 from regional.domain.rows import DONE, LISTED, REQUESTS, RUN, SHARD, UNFENCED
@@ -124,18 +125,30 @@ def _direct_references(run: RegionRun) -> Iterator[str]:
 
 
 def make_sweepers(
-    config: Config, commit_loop: CommitLoop, blobs: BlobStore, clock: Clock
+    config: Config, commit_loop: CommitLoop, blobs: BlobStore, payloads: PayloadStore, clock: Clock
 ) -> tuple[Sweeper, ...]:
     """Create the sweepers of a region, without starting them."""
+    references = BlobReferences(commit_loop.store, blobs)
+
+    async def release(sha256: str, before_utc_ms: int) -> bool:
+        # An upload may reference the blob while the runs are scanned, so check payloads last.
+        return await references.try_release(sha256, before_utc_ms) and not payloads.has_file(sha256)
+
+    async def sweep_uploads() -> int:
+        abandoned = await payloads.expire()
+        before_ms = clock.now().utc_ms - config.blob.upload_timeout
+        return sum([await collector.collect(sha256, before_ms) for sha256 in abandoned])
+
     collector = BlobCollector(
         blobs,
         clock,
         upload_ms=config.blob.upload_timeout,
         keep_ms=config.blob.retention,
-        release_blob=BlobReferences(commit_loop.store, blobs).try_release,
+        release_blob=release,
     )
     return (
         Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),
         Sweeper("ended runs", RunRetention(commit_loop, clock, config.retention.runs).sweep),
+        Sweeper("unclaimed uploads", sweep_uploads, config.blob.gc_interval / 1000),
         Sweeper("blobs", collector.sweep, config.blob.gc_interval / 1000),
     )

@@ -1,4 +1,4 @@
-"""Serve the federation's reads of logs, outputs and checkpoints.
+"""Read logs, outputs and checkpoints, for the gateway and for the federation's relay.
 
 Logs of live runs come from their node. Everything else comes from the region's blob store.
 
@@ -7,12 +7,15 @@ bytes, so a response may start after the requested offset.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+
+import msgspec
 
 from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.agent_session import AgentByteChunk, AgentRead
 from intertie.model.federation_session import ByteChunk, ReadBytes
+from intertie.model.gateway import REPORT
 from intertie.model.names import TaskName, order_of_id
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
@@ -23,12 +26,15 @@ from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.egress import Egress
 from regional.domain.rows import DONE, LISTED, RUN
 from regional.domain.runs.checkpoints import newest_checkpoint
+from regional.domain.runs.gangs import build_update
 from regional.domain.runs.run import RegionRun
 
 MAX_CHUNK = 64 << 10
 MAX_WAIT_MS = 30_000
 MAX_READS = 512
 """Maximum number of concurrent reads. Further reads get RATE_LIMITED."""
+PAUSE_S = 0.1
+"""Delay after an empty chunk. A node answers at once when the process has exited."""
 STREAMS = ("stdout", "stderr")
 _ON_NODE = frozenset({RunState.STARTING, RunState.RUNNING, RunState.STOPPING, RunState.STAGING})
 
@@ -79,17 +85,48 @@ class RunReader:
         finally:
             self._active_reads -= 1
 
+    async def stream(self, request: ReadBytes) -> AsyncIterator[tuple[int, bytes]]:
+        """Yield (offset, data) up to the end. With `wait_ms`, follow a log until its run ends."""
+        if request.path or request.checkpoint_blob:
+            run, segments = await self._find_file(request)
+            for file in segments:
+                offset = (
+                    request.offset if request.offset >= 0 else max(0, file.size + request.offset)
+                )
+                async for data in self._blobs.read(file.sha256, offset):
+                    self._egress.check(run, request)
+                    yield offset, data
+                    offset += len(data)
+            return
+        while True:
+            chunk = await self._read(request)
+            if chunk.error:
+                raise error(_reason(chunk.error), chunk.error_message)
+            if chunk.data:
+                yield chunk.offset, chunk.data
+            if chunk.final or not (chunk.data or request.wait_ms):
+                return
+            request = changed(request, offset=chunk.next_offset)
+            if not chunk.data:
+                await asyncio.sleep(PAUSE_S)
+
     async def _read(self, request: ReadBytes) -> ByteChunk:
-        if request.checkpoint_blob:
-            return await self._read_checkpoint(request)
+        if request.checkpoint_blob and request.limit < 1:
+            await self._load_checkpoint(await self._find_run(request), request)
+            return _chunk(request, b"", 0, final=True)
         if request.limit < 1:
             raise invalid("limit", "must be at least 1")
-        if not request.path and request.stream not in STREAMS:
+        if request.path or request.checkpoint_blob:
+            return await self._read_stored((await self._find_file(request))[1], request)
+        if request.stream not in (*STREAMS, REPORT):
             raise invalid("stream", f"{request.stream[:40]!r} is not one of {', '.join(STREAMS)}")
         run = await self._find_run(request)
         self._egress.check(run, request)
-        if request.path:
-            return await self._read_output(run, request)
+        if request.stream == REPORT:
+            report = msgspec.json.encode(build_update(await self._ranks(run, request)))
+            start = request.offset if request.offset >= 0 else max(0, len(report) + request.offset)
+            data = report[start : start + MAX_CHUNK]
+            return _chunk(request, data, start, final=start + len(data) >= len(report))
         if run.state in _ON_NODE:
             response = await self._read_live(run, request)
             if response.error != Reason.NOT_FOUND:
@@ -123,22 +160,25 @@ class RunReader:
             remedy="List the runs of the task.",
         )
 
-    async def _read_checkpoint(self, request: ReadBytes) -> ByteChunk:
+    async def _ranks(self, run: RegionRun, request: ReadBytes) -> list[RegionRun]:
+        return [await self._find_run(changed(request, rank=n)) for n in range(run.resources.nodes)]
+
+    async def _load_checkpoint(self, run: RegionRun, request: ReadBytes) -> Mapping[str, int]:
+        ref = newest_checkpoint(await self._ranks(run, request))
+        return await self._checkpoints.load(run.task, ref)
+
+    async def _find_file(self, request: ReadBytes) -> tuple[RegionRun, list[StoredFile]]:
+        """Return the run and the requested output or checkpoint blob, if it may be sent."""
         run, digest = await self._find_run(request), request.checkpoint_blob
-        size = self._checkpoints.cached_size(run.task, digest)
-        if size is None or request.limit < 1:
-            others = [
-                await self._find_run(changed(request, rank=n))
-                for n in range(1, run.resources.nodes)
-            ]
-            sizes = await self._checkpoints.load(run.task, newest_checkpoint([run, *others]))
-            size = sizes.get(digest)
-        if request.limit < 1:
-            return _chunk(request, b"", 0, final=True)
         self._egress.check(run, request)
+        if not digest:
+            return run, _output(run, request)
+        size = self._checkpoints.cached_size(run.task, digest)
+        if size is None:
+            size = (await self._load_checkpoint(run, request)).get(digest)
         if size is None:
             raise error(Reason.NOT_FOUND, f"The checkpoint of {run.task} has no blob {digest}.")
-        return await self._read_stored([StoredFile(path="", sha256=digest, size=size)], request)
+        return run, [StoredFile(path="", sha256=digest, size=size)]
 
     async def _read_live(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
         response = await self._read_from_node(
@@ -163,22 +203,6 @@ class RunReader:
             final=False,  # The log is complete only when the run has ended.
         )
 
-    async def _read_output(self, run: RegionRun, request: ReadBytes) -> ByteChunk:
-        if run.state is not RunState.ENDED:
-            raise error(
-                Reason.WRONG_STATE,
-                f"Run {request.run} of {request.task} has not ended, so it has no outputs yet.",
-                remedy="Wait until the run has ended.",
-            )
-        files = _segments(run.result.outputs, request.path)
-        if not files:
-            raise error(
-                Reason.NOT_FOUND,
-                f"Run {request.run} of {request.task} has no output {request.path[:200]!r}.",
-                remedy="List its outputs.",
-            )
-        return await self._read_stored(files, request)
-
     async def _read_stored(self, segments: Sequence[StoredFile], request: ReadBytes) -> ByteChunk:
         """Read from the first segment that extends beyond the offset, skipping any gap."""
         end = _end(segments[-1]) if segments else 0
@@ -191,6 +215,22 @@ class RunReader:
         read = self._blobs.read(segment.sha256, offset - segment.start, limit)
         data = b"".join([part async for part in read])
         return _chunk(request, data, offset, final=offset + len(data) >= end)
+
+
+def _output(run: RegionRun, request: ReadBytes) -> list[StoredFile]:
+    if run.state is not RunState.ENDED:
+        raise error(
+            Reason.WRONG_STATE,
+            f"Run {request.run} of {request.task} has not ended, so it has no outputs yet.",
+            remedy="Wait until the run has ended.",
+        )
+    if not any(file.path == request.path for file in run.result.outputs):
+        raise error(
+            Reason.NOT_FOUND,
+            f"Run {request.run} of {request.task} has no output {request.path[:200]!r}.",
+            remedy="List its outputs.",
+        )
+    return _segments(run.result.outputs, request.path)
 
 
 def _segments(files: tuple[StoredFile, ...], path: str) -> list[StoredFile]:

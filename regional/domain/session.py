@@ -19,6 +19,7 @@ from regional.domain.events import FederationConnected, FederationDisconnected, 
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.rows import HIGH_WATER, LEADER, SHARD, SINGLETON_KEY
 from regional.domain.runs.gangs import build_update, inventory_entry
+from regional.domain.runs.redaction import redact
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
 from regional.domain.settings import Site, Timing
@@ -231,7 +232,7 @@ class FederationSession:
         if run.native:
             return
         ranks = self.runs.ranks(run)
-        update = build_update(ranks)
+        update = redact(build_update(ranks), ranks[0])
         may_be_alive = any(map(self.restore.is_held, ranks))
         if not may_be_alive or update.outcome in (None, Outcome.SUCCEEDED):
             self.send(update)

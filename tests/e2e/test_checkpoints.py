@@ -8,17 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from intertie.devcluster.plan import Plan
 from intertie.errors import IntertieError
 from intertie.model.money import Money
 from intertie.model.retry import RetryLimits
-from intertie.model.spec import Budget, CheckpointSpec, Estimate, Gang, Placement, Residency
+from intertie.model.spec import Budget, CheckpointSpec, Estimate, Gang, Residency
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
-from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
 from intertie.values import changed
-from tests.support.cluster import LARGE, RealCluster, User, make_cluster
+from tests.support.cluster import LARGE, RealCluster, User
 
 CD = 'cd "$INTERTIE_CHECKPOINT_DIR"\n'
 OFTEN = CheckpointSpec(interval=200, settle=300)
@@ -169,31 +167,6 @@ async def test_a_task_that_its_budget_stopped_continues_with_a_higher_one(
     assert (await user.wait(task)).failure_class is FailureClass.BUDGET
     await cli(cluster, "task", "retry", task.id, "--wait", "--set", "budget.total=1 EUR")
     assert await output(user, task) == ["saved"]
-
-
-@pytest.mark.heavy
-@pytest.mark.timeout(300)
-async def test_a_checkpoint_reaches_a_region_that_shares_no_storage() -> None:
-    regions = [
-        {"id": id_, "jurisdiction": "DE", "agents": 1, "coordinates": [50, 9]}
-        for id_ in ("north", "south")
-    ]
-    rtt = {"between": ["north", "south"], "ms": 1, "source": "test"}
-    cluster = make_cluster()
-    cluster.changes.clear()
-    try:
-        plan = Plan.model_validate({"federation": "north", "region": regions, "rtt": [rtt]})
-        await asyncio.to_thread(cluster.up, plan=plan)
-        async with Client.from_context("dev", config=cluster.layout.context_file) as client:
-            user = User(client)
-            script = CD + "seq 200000 > big; touch empty; cksum *"
-            source = await user.submit(script, placement=Placement(only=("north",)))
-            expected = await output(user, source)
-            south = Placement(only=("south",))
-            task = await user.submit(CD + "cksum *", placement=south, resume_from=source.id)
-            assert await output(user, task) == expected
-    finally:
-        cluster.end()
 
 
 @pytest.mark.heavy

@@ -36,7 +36,7 @@ from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.policy.client import PolicyClient
 from intertie.values import changed
-from tests.support.cluster import User, last_run
+from tests.support.cluster import User, last_run, separate_regions
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
@@ -84,6 +84,7 @@ def cluster() -> Iterator[Cluster]:
     file.write_text(PLAN)
     file.with_name("policy.yaml").write_text(POLICY)
     cluster = Cluster(root / "dev")
+    separate_regions(cluster)
     try:
         cluster.up(plan=read_plan(file))
         yield cluster

@@ -319,3 +319,16 @@ async def _until_attached(cluster: RealCluster) -> None:
             return True
 
         await eventually(check, WAIT_TIMEOUT_S, 0.1, what="all nodes attached")
+
+
+def separate_regions(cluster: Cluster, tap: Path | None = None) -> None:
+    """Deny each service the directories of other regions. Call it before `up`.
+
+    Args:
+        cluster: A cluster with several regions.
+        tap: A directory in which each service records all that it receives.
+    """
+    hooks = Path(__file__).parents[1] / "e2e" / "regions"
+    paths = filter(None, [str(hooks), os.environ.get("PYTHONPATH", "")])
+    environment = {"PYTHONPATH": os.pathsep.join(paths), "INTERTIE_TAP": str(tap or "")}
+    cluster.processes.environment = environment

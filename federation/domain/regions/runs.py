@@ -69,6 +69,15 @@ class RunTracker:
         after = lifecycle.reject_run(primary, ack.reason, ack.message, now.utc_ms)
         if ack.reason in _PERMANENT_REJECTIONS and not after.is_final:
             after = lifecycle.exclude_region(after, region)
+        if ack.reason == "PAYLOAD_INVALID" and after.state is TaskState.PENDING:
+            after = lifecycle.transition(
+                after,
+                TaskState.FAILED,
+                now.utc_ms,
+                failure_class=FailureClass.USER,
+                message=ack.message,
+                region=region,
+            )
         self._router.rejections.record(self._router.classes.of_task(after), region, now.boot_ns)
         self._tasks.update(task, after, "REJECTED", ack.message, actor=region)
 

@@ -130,6 +130,8 @@ def _lending(s: FilterInput) -> tuple[str, str, bool]:
 
 
 def _data(s: FilterInput) -> tuple[str, str, bool]:
+    if s.scheduling_class.needs_gateway and s.member.hello.gateway is None:
+        return "a gateway, because the task's data bypasses the federation", "no gateway", False
     if not s.scheduling_class.inputs:
         return "no inputs", "-", True
     missing = unavailable_inputs(s.scheduling_class.inputs, s.region)

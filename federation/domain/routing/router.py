@@ -133,6 +133,7 @@ class Router:
         """Return the known jurisdictions of the places that have copies of a task's data."""
         assert task.spec is not None, "a live task has its spec"
         locations = [place for _, item in items_of(task.spec) for place in (*item.at, FEDERATION)]
+        locations += task.spec.payload.regions if task.spec.payload else ()
         return {name: self.places[name] for name in locations if name in self.places}
 
     def checkpoint_for(self, task: Task, region: str, now: Now) -> CheckpointRef | None:

@@ -104,6 +104,7 @@ class SchedulingClass:
     project: str = ""
     priority: Priority = Priority.NORMAL
     level: int = 0
+    needs_gateway: bool = False
     barred: frozenset[str] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -196,6 +197,7 @@ class SchedulingClasses:
             excluded,
             project,
             spec.kind,
+            spec.payload is None,
             spec.priority,
             level,
             work,
@@ -261,6 +263,7 @@ def _new_class(
         deadline_ms=spec.tolerance.deadline,
         timeout_ms=spec.run.timeout,
         attempts=attempts,
+        needs_gateway=spec.payload is not None,
         priority=spec.priority,
         level=level,
     )

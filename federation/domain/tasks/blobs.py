@@ -11,7 +11,7 @@ from federation.domain.effects import GLOBAL_SHARD, EffectBuffer
 from federation.domain.events import AdoptBlobs, PurgeBlob, RetainBlob
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
-from intertie.model.inputs import class_of, digest_of, items_of
+from intertie.model.inputs import class_of, digest_of, items_of, uploaded_digests
 from intertie.model.names import SHARDS
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
@@ -22,6 +22,7 @@ BLOB = "blob"
 """Row kind of owners. The key is `digest/project`, the scope the digest, the order the project."""
 ADOPTED = ("migration", "blob owners", "1")
 """The unique name (space, name, digest) that makes `AdoptBlobs` run only once."""
+MAX_ENDED_PAYLOADS = 100_000
 
 
 class BlobOwner(Value, frozen=True, kw_only=True):
@@ -45,6 +46,8 @@ def blob_key(sha256: str, project: str) -> str:
 
 def blobs_of(spec: TaskSpec) -> Iterator[tuple[str, str, int]]:
     """Yield the field, digest and size (0 if not given) of each blob that a spec references."""
+    if spec.payload is not None:
+        return
     if spec.run.function:
         yield "run.function", spec.run.function, 0
     for number, ref in enumerate(spec.run.files):
@@ -55,12 +58,8 @@ def blobs_of(spec: TaskSpec) -> Iterator[tuple[str, str, int]]:
 
 
 def digests_of(spec: TaskSpec) -> set[str]:
-    """Return the digests of the blobs that a spec references."""
-    digests = {ref.sha256 for ref in spec.run.files if ref.is_file}
-    digests.update(digest_of(item) for _, item in items_of(spec))
-    if spec.run.function:
-        digests.add(spec.run.function)
-    return digests
+    """Return the digests of a spec's blobs, or of its payload if regions store that."""
+    return {spec.payload.sha256} if spec.payload else uploaded_digests(spec)
 
 
 class BlobUsage:
@@ -72,10 +71,19 @@ class BlobUsage:
     def __init__(self) -> None:
         self._counts: dict[str, dict[str, int]] = {}
         self.classified: dict[str, set[str]] = {}
+        self._ended_payloads: dict[str, int] = {}
 
     def __contains__(self, sha256: str) -> bool:
         """Return whether any live task needs the blob."""
         return sha256 in self._counts
+
+    def claims_payload(self, sha256: str, since_ms: int) -> bool:
+        """Return whether a live task uses a payload, or one that ended after `since_ms` (UTC).
+
+        Ended tasks are remembered only in memory. The region that ran a task keeps its payload
+        regardless.
+        """
+        return sha256 in self._counts or self._ended_payloads.get(sha256, 0) > since_ms
 
     def is_needed_at(self, region: str, sha256: str) -> bool:
         """Return whether a live task at the region needs the blob."""
@@ -88,6 +96,10 @@ class BlobUsage:
     def on_task_change(self, before: Task | None, task: Task) -> None:
         """Update the counts after a task was added, changed its regions, or ended."""
         after = None if task.is_final else task
+        if after is None and (payload := spec_of(task).payload) is not None:
+            self._ended_payloads[payload.sha256] = task.ended_ms
+            if len(self._ended_payloads) > MAX_ENDED_PAYLOADS:
+                del self._ended_payloads[next(iter(self._ended_payloads))]
         if before is None or after is None:
             self._track_classified(task, is_live=after is not None)
         elif before.regions == after.regions:

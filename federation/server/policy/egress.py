@@ -17,13 +17,19 @@ from intertie.residency import Constraints, Hop, Policy, check_egress, constrain
 from intertie.transport.call import forwarder_jurisdiction
 
 
+def user_location(readers: Mapping[str, str], project: str, identity: Identity) -> str:
+    """Return the declared location of a user, or else of the project, or empty."""
+    is_member = identity.project == project != "admin"
+    return (is_member and readers.get(f"{project}/{identity.name}")) or readers.get(project, "")
+
+
 @dataclass(frozen=True, slots=True)
 class Egress:
     """Checks outgoing logs, outputs and blobs against the residency policy.
 
     Args:
         relay: Jurisdiction path of this replica, or empty if undeclared.
-        readers: Jurisdiction paths by project or `admin/NAME`.
+        readers: Jurisdiction paths by project, `PROJECT/USER` or `admin/NAME`.
         policy: Returns the current residency policy.
         jurisdiction_of: Returns a region's jurisdiction, or empty if unknown.
         clock: For transfer rules that expire.
@@ -44,7 +50,7 @@ class Egress:
             return self.jurisdiction_of(identity.region or "")
         if identity.role is Role.ADMIN:
             return self.readers.get(f"admin/{identity.name}", "")
-        return self.readers.get(identity.project or "", "")
+        return user_location(self.readers, identity.project or "", identity)
 
     def relays(self) -> tuple[Hop, ...]:
         """Return the replicas on the path of the current call: this one and any forwarder."""

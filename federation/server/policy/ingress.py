@@ -1,18 +1,26 @@
-"""Decide whether the federation may receive and store the payload of a task.
+"""Decide where the payload of a task may be stored: at the federation, or at gateways.
 
 Every replica is checked, not only those that handle the call: they share one store, a client or
 region may fail over to any of them, and any of them may become the leader.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from intertie.errors import IntertieError, Reason, error
-from intertie.model.spec import TaskSpec
+from federation.domain.regions.registry import RegionRecord
+from federation.server.policy.egress import user_location
+from intertie.blobs.root import is_digest
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.gateway import PAYLOAD_COPIES
+from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.ports import Clock
 from intertie.residency import Policy, ResidencyDecision, constraints_of, day_of
-from intertie.residency.payload import payload_violation
+from intertie.residency.payload import payload_violation, without_payload
+from intertie.transport.call import caller
+from intertie.values import changed
 
+MAX_GATEWAYS = 5
+"""How many gateways a client may try."""
 _REMEDIES = {
     "undeclared relay": "Ask an administrator to set `jurisdiction` for that replica",
     "undeclared submitter": "Ask an administrator to add the project to `[readers]`",
@@ -25,8 +33,9 @@ class Ingress:
 
     Args:
         replicas: reads the jurisdiction paths by replica ID.
-        submitters: jurisdiction paths by project.
+        submitters: jurisdiction paths by project or `PROJECT/USER`.
         regions: returns the jurisdiction paths by region ID.
+        ranked: returns the regions that a project's task may use, best first.
         policy: returns the current residency policy.
         clock: for transfer rules that expire.
     """
@@ -34,8 +43,33 @@ class Ingress:
     replicas: Callable[[], Awaitable[Mapping[str, str]]]
     submitters: Mapping[str, str]
     regions: Callable[[], Mapping[str, str]]
+    ranked: Callable[[str, TaskSpec], Sequence[RegionRecord]]
     policy: Callable[[], Policy]
     clock: Clock
+
+    async def destinations(
+        self, project: str, spec: TaskSpec, policy: Policy | None = None
+    ) -> tuple[list[str], bool]:
+        """Return the regions to upload a payload to, and whether the federation may store it.
+
+        There are no regions if the federation should store it: the task is not restricted, or an
+        eligible region has no gateway and can only be reached through the relay.
+
+        Raises:
+            IntertieError: RESIDENCY_VIOLATION if the payload may be stored nowhere.
+        """
+        if not constraints_of(spec).is_restricted:
+            return [], True
+        ranked = self.ranked(project, spec)
+        eligible = [r for r in ranked if not self._violation(project, spec, r.jurisdiction, policy)]
+        gateways = [region.id for region in eligible if region.gateway is not None]
+        try:
+            await self.check(project, changed(spec, payload=None), policy)
+        except IntertieError as exc:
+            if exc.reason is not Reason.RESIDENCY_VIOLATION or not gateways:
+                raise
+            return gateways[:MAX_GATEWAYS], False
+        return gateways[:MAX_GATEWAYS] if len(gateways) == len(eligible) else [], True
 
     async def check(
         self, project: str, spec: TaskSpec, policy: Policy | None = None
@@ -50,18 +84,14 @@ class Ingress:
         Raises:
             IntertieError: RESIDENCY_VIOLATION if there is one and the task does not allow it.
         """
+        if spec.payload is not None:
+            self._check_reference(project, spec, spec.payload)
+            return ()
         if not constraints_of(spec).is_restricted:
             return ()
         relays: set[str] = set()
         for replica, path in sorted((await self.replicas()).items()):
-            violation = payload_violation(
-                policy or self.policy(),
-                spec,
-                replica=path,
-                submitter=self.submitters.get(project, ""),
-                regions=self.regions(),
-                day=day_of(self.clock.now().utc_ms),
-            )
+            violation = self._violation(project, spec, path, policy)
             if violation is None:
                 continue
             if not spec.residency.allow_relay:
@@ -69,15 +99,38 @@ class Ingress:
             relays.add(path or "an undeclared jurisdiction")
         return tuple(sorted(relays))
 
+    def _check_reference(self, project: str, spec: TaskSpec, ref: PayloadRef) -> None:
+        """Check a task whose payload regions store. They validate the payload itself."""
+        if without_payload(spec) != spec or not is_digest(ref.sha256):
+            raise invalid("payload", "needs a digest, and placeholders in all payload fields")
+        if not 1 <= len(ref.regions) <= PAYLOAD_COPIES:
+            raise invalid("payload.regions", f"must name 1 to {PAYLOAD_COPIES} regions")
+        for region in ref.regions:
+            path = self.regions().get(region)
+            if path is None or self._violation(project, spec, path, None):
+                raise invalid("payload.regions", f"{region[:60]!r} may not store the payload")
+
+    def _violation(
+        self, project: str, spec: TaskSpec, path: str, policy: Policy | None
+    ) -> ResidencyDecision | None:
+        return payload_violation(
+            policy or self.policy(),
+            spec,
+            replica=path,
+            submitter=user_location(self.submitters, project, caller()),
+            regions=self.regions(),
+            day=day_of(self.clock.now().utc_ms),
+        )
+
 
 def _refusal(replica: str, violation: ResidencyDecision) -> IntertieError:
     remedy = _REMEDIES.get(
-        violation.rule, "Use a federation whose replicas all satisfy the task's residency"
+        violation.rule, "Ask the operator of an eligible region to open a gateway"
     )
     return error(
         Reason.RESIDENCY_VIOLATION,
         "The task's command, environment and files may not pass through federation replica"
-        f" {replica}: {violation.reason}.",
+        f" {replica}: {violation.reason}. No eligible region has a gateway to receive them.",
         remedy=f"{remedy}, or set `residency.allow_relay: true` to have them stored there anyway.",
         metadata={"rule": violation.rule, "replica": replica},
     )

@@ -15,6 +15,7 @@ from intertie.pki.spiffe import Role
 from intertie.ports import Clock
 from intertie.transport.layers.authorization import denied
 from intertie.transport.layers.capability import sign_capability
+from intertie.values import changed
 
 
 class Capabilities:
@@ -51,7 +52,9 @@ class Capabilities:
         )
         if capability.scope is Scope.TASK:
             name = TaskName.parse(request.name)
-            await self._tasks.get_for(name, caller, request.consumer)
+            spec = (await self._tasks.get_for(name, caller, request.consumer)).spec
+            if spec is not None and spec.payload is not None:
+                capability = changed(capability, payload=spec.payload.sha256)
         elif capability.scope is Scope.EXEC:
             task = await self._tasks.get_for(TaskName.parse(request.name), caller)
             if caller.role is not Role.PROJECT:

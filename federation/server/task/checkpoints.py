@@ -5,7 +5,8 @@ from collections.abc import AsyncIterator
 from federation.domain.tasks.resume import check_residency
 from federation.server.policy.egress import Egress
 from federation.server.task.files import CHUNK, Relay
-from federation.server.task.reader import TaskReader, not_found
+from federation.server.task.lists import run_of
+from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.blobs.store import check_digests
 from intertie.errors import Reason, error, invalid
@@ -13,7 +14,6 @@ from intertie.model.federation_session import ReadBytes
 from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
-from intertie.pki.spiffe import Role
 from intertie.transport.call import caller
 from intertie.values import changed
 
@@ -32,12 +32,11 @@ class Checkpoints:
         """Stream one blob. A region may read only for a task that is assigned to it."""
         name, identity = TaskName.parse(request.name), caller()
         check_digests([request.sha256])
-        task = await self._tasks.get(name)
-        if identity.role is Role.SCHEDULER and (
-            task.is_final or identity.region not in task.regions
-        ):
-            raise not_found(name)
+        task = await self._tasks.get_for(name, identity, request.consumer)
         region, read = _locate(task)
+        if request.run:
+            region = run_of(task, request.run).region
+            read = changed(read, task=str(name), run=request.run)
         self._egress.check(task, region, identity)
         read = changed(
             read,

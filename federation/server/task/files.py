@@ -14,10 +14,13 @@ from federation.server.task.reader import TaskReader, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import invalid
 from intertie.model.federation_session import ByteChunk, ReadBytes
+from intertie.model.gateway import REPORT
 from intertie.model.names import TaskName
 from intertie.model.states import RunState
-from intertie.model.task import Run, StoredFile, Task
+from intertie.model.task import Run, Task
+from intertie.pki.spiffe import Role
 from intertie.transport.call import caller
+from intertie.transport.layers.authorization import denied
 from intertie.values import changed
 
 CHUNK = 64 << 10
@@ -50,11 +53,14 @@ class FileReader:
         """Stream one log of one run; with `follow`, until the run has ended."""
         name = TaskName.parse(request.name)
         stream = request.stream or STREAMS[0]
-        if stream not in STREAMS:
+        if stream not in (*STREAMS, REPORT):
             raise invalid("stream", f"{stream[:40]!r} is neither stdout nor stderr")
         for field, value in (("offset", request.offset), ("tail_bytes", request.tail_bytes)):
             if value < 0:
                 raise invalid(field, "must not be negative")
+        if caller().role is Role.SCHEDULER and stream != REPORT:
+            raise denied("A region may read only the stream `report`.")
+        await self._tasks.get_for(name, caller(), request.consumer)
         run = await self._find_run(name, request)
         relay, reader = await self._check_residency(name, run)
         # Only the region knows the size of the log, so a negative offset counts from the end.
@@ -80,14 +86,14 @@ class FileReader:
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
         """Stream one output file."""
         name = TaskName.parse(request.name)
-        task = await self._tasks.get(name)
-        file, run = _find_output(task, request.path, request.rank)
-        if not 0 <= request.offset <= file.size:
-            raise invalid("offset", f"{request.offset} is not between 0 and {file.size}")
+        task = await self._tasks.get_for(name, caller(), request.consumer)
+        if request.offset < 0:
+            raise invalid("offset", "must not be negative")
+        run = run_of(task, request.run) if request.run else _run_of_output(task, request)
         relay, reader = await self._check_residency(name, run)
         offset = request.offset
-        while offset < file.size:
-            read = _read_request(name, run, offset, path=file.path, rank=file.rank)
+        while True:
+            read = _read_request(name, run, offset, path=request.path, rank=request.rank)
             response = await self._relay.read(run.region, changed(read, relay=relay, reader=reader))
             if response.data:
                 yield pb.ReadTaskOutputResponse(data=response.data, offset=response.offset)
@@ -117,11 +123,13 @@ class FileReader:
         return run.state is RunState.ENDED
 
 
-def _find_output(task: Task, path: str, rank: int) -> tuple[StoredFile, Run]:
+def _run_of_output(task: Task, request: pb.ReadTaskOutputRequest) -> Run:
     for file, run in outputs_of(task):
-        if (file.path, file.rank) == (path, rank):
-            return file, run
-    raise not_found(f"output {path[:120]!r} of {task.name}")
+        if (file.path, file.rank) == (request.path, request.rank):
+            if request.offset > file.size:
+                raise invalid("offset", f"{request.offset} is not between 0 and {file.size}")
+            return run
+    raise not_found(f"output {request.path[:120]!r} of {task.name}")
 
 
 def _read_request(

@@ -172,6 +172,12 @@ class TaskLister:
         """List the outputs of a task, sorted by path."""
         name = TaskName.parse(request.parent, "parent")
         task = await self._tasks.get(name)
+        if task.spec is not None and task.spec.payload is not None:
+            raise error(
+                Reason.WRONG_STATE,
+                f"Only the regions that ran {name} know its outputs.",
+                remedy="Read the log stream `report` of its runs at their gateways, as the SDK does.",
+            )
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
         after = self._tokens.open_page("outputs", bound, request.page_token)

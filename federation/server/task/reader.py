@@ -8,6 +8,8 @@ from federation.domain.rows import DONE, LIVE, SPEC
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import array_id_of, uncreated_member
 from intertie.model.decision import Decision
+from intertie.model.dependencies import split_task_uri
+from intertie.model.inputs import items_of
 from intertie.model.names import PROJECT, TaskName, shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
@@ -83,7 +85,7 @@ class TaskReader:
         if caller.role is not Role.SCHEDULER:
             return task
         running = await self.get(TaskName.parse(consumer, "consumer")) if consumer else task
-        if running.is_final or caller.region not in running.regions or running.id != task.id:
+        if running.is_final or caller.region not in running.regions or not _reads(running, task):
             raise not_found(name)
         return task
 
@@ -159,6 +161,18 @@ class TaskReader:
         spec = self._commit_loop.runtime.view.get(SPEC, task.spec_ref)
         assert isinstance(spec, TaskSpec), f"no spec {task.spec_ref}"
         return changed(task, spec=spec)
+
+
+def _reads(consumer: Task, source: Task) -> bool:
+    """Return whether a task needs the data of `source` to run."""
+    origin = consumer.resumed_from
+    if consumer.id == source.id or (origin is not None and origin.task == str(source.name)):
+        return True
+    inputs = items_of(consumer.spec) if consumer.spec is not None else ()
+    producers = {split_task_uri(item.uri)[0] for _, item in inputs} - {""}
+    return consumer.project == source.project and not producers.isdisjoint(
+        (source.id, source.group)
+    )
 
 
 def parse_project(parent: str) -> str:

@@ -146,7 +146,9 @@ class ManualRecovery:
         task = await self._tasks.get(name)
         if task.state is not TaskState.FAILED or task.spec is None:
             return None
-        if await self._uploads.missing(task.project, digests_of(task.spec)):
+        if not task.spec.payload and await self._uploads.missing(
+            task.project, digests_of(task.spec)
+        ):
             raise error(
                 Reason.NOT_FOUND,
                 f"The uploaded files of {name} have expired.",

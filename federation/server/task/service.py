@@ -18,7 +18,9 @@ from intertie.api.federation.v1 import gateway_pb2, task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1 import task_service_pb2_grpc as pb_grpc
 from intertie.errors import CallerError, IntertieError, Reason, invalid
+from intertie.model.gateway import PAYLOAD_COPIES
 from intertie.model.names import TaskName
+from intertie.model.spec import PayloadRef
 from intertie.model.states import TaskState
 from intertie.model.task import Plan
 from intertie.model.validate import validate, with_defaults
@@ -30,6 +32,8 @@ from intertie.transport.call import Context, caller
 from intertie.values import changed
 from intertie.wire.tasks import WHAT_IF_RECLAIM, plan_to_pb, run_to_pb, spec_from_pb, task_to_pb
 
+CLAIM_MS = 86_400_000
+"""How long an ended task still claims its payload, so that regions notice short tasks."""
 MAX_WHAT_IF_REGIONS = 1_000
 """Maximum number of regions in one what-if request."""
 
@@ -89,8 +93,15 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         spec = spec_from_pb(request.spec)
         validate(spec)
         self._submissions.check_areas(spec)
-        await self._ingress.check(parse_project(request.parent), spec)
-        return pb.CheckResidencyResponse()
+        gateways, may_relay = await self._ingress.destinations(parse_project(request.parent), spec)
+        return pb.CheckResidencyResponse(gateways=gateways, relay_allowed=may_relay)
+
+    async def CheckPayloads(
+        self, request: pb.CheckPayloadsRequest, context: Context
+    ) -> pb.CheckPayloadsResponse:
+        usage, since_ms = self._tasks.core.blob_usage, self._clock.now().utc_ms - CLAIM_MS
+        claimed = [sha256 for sha256 in request.sha256 if usage.claims_payload(sha256, since_ms)]
+        return pb.CheckPayloadsResponse(claimed=claimed)
 
     async def GetTask(self, request: pb.GetTaskRequest, context: Context) -> task_pb2.Task:
         task = await self._tasks.get(TaskName.parse(request.name))
@@ -127,6 +138,15 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         what_if = what_if_from_pb(request.what_if)
         if what_if.policy is None:  # With a what-if policy, the plan reports unknown zones itself.
             self._submissions.check_areas(spec)
+        gateways: list[str] = []
+        try:
+            gateways, _ = await self._ingress.destinations(project, spec, what_if.policy)
+        except IntertieError as exc:
+            if exc.reason is not Reason.RESIDENCY_VIOLATION:
+                raise
+            refusal = f"{exc.message} {exc.remedy}"
+        ref = PayloadRef(regions=tuple(gateways[:PAYLOAD_COPIES])) if gateways else None
+        spec = changed(spec, payload=ref)
         plan = await self._commit_loop.call(
             lambda correlation_id: PlanTask(
                 correlation_id=correlation_id, spec=spec, project=project, what_if=what_if
@@ -138,12 +158,6 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             refusal=refusal or plan.refusal,
             warnings=unknown_region_warnings(spec, self._tasks.core.registry.records),
         )
-        try:
-            await self._ingress.check(project, spec, what_if.policy)
-        except IntertieError as exc:
-            if exc.reason is not Reason.RESIDENCY_VIOLATION:
-                raise
-            plan = changed(plan, refusal=f"{exc.message} {exc.remedy}")
         return plan_to_pb(plan)
 
     async def ExplainTask(self, request: pb.ExplainTaskRequest, context: Context) -> task_pb2.Plan:

@@ -32,6 +32,7 @@ from intertie.residency.spec_checks import check_against
 from intertie.runtime.commit_loop import CommitLoop, EventFactory, RequestKey
 from intertie.runtime.effects import Replayed
 from intertie.transport.status import status_of
+from intertie.values import changed
 from intertie.wire.canonical import (
     check_request_id,
     check_size,
@@ -120,7 +121,7 @@ class Submissions:
         upstream = await self._upstream(project, request.request_id, spec)
         if request.validate_only:
             return self._dry_run_task(request, project, spec, principal)
-        digest = request_digest(request)
+        digest = _digest(request, spec)
         must_match = request.fail_if_unmatched
         make_event, claim = self._core_request(
             project,
@@ -218,7 +219,7 @@ class Submissions:
         """
         named: set[str] = set()
         for spec in specs:
-            if isinstance(spec, TaskSpec):
+            if isinstance(spec, TaskSpec) and spec.payload is None:
                 named |= digests_of(spec)
         named.difference_update(pending)
         missing = await self._uploads.missing(project, named) if named else frozenset[str]()
@@ -303,7 +304,7 @@ class Submissions:
             return spec
         try:
             relays = await self._ingress.check(project, spec)
-            digest = request_digest(item)
+            digest = _digest(item, spec)
             spec = await self._with_secrets(project, item.request_id, spec)
             source = await self._resume_source(project, item.request_id, spec)
             upstream = await self._upstream(project, item.request_id, spec)
@@ -384,6 +385,14 @@ def _parse_spec(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem) -> Task
         raise invalid("canonical_spec", "cannot be combined with spec")
     check_size(request.canonical_spec)
     return read_spec(request.canonical_spec)
+
+
+def _digest(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem, spec: TaskSpec) -> str:
+    """Ignore the payload's digest, whose salt differs when a client repeats a submission."""
+    if spec.payload is None:
+        return request_digest(request)
+    metadata = encode_spec(changed(spec, payload=None))
+    return request_digest(pb.BatchCreateTasksItem(canonical_spec=metadata))
 
 
 def _validated(spec: TaskSpec) -> TaskSpec:

@@ -149,7 +149,7 @@ def outputs(
 
     async def call() -> list[TaskOutput]:
         async with open_client(ctx, project) as client:
-            task = await resolve(client, task_id)
+            task = await client.with_details(await resolve(client, task_id), payload=False)
             name = str(task.name)
             selected = _select([item async for item in client.list_outputs(name)], only or [])
             if not task.is_final:

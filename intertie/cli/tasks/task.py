@@ -116,8 +116,11 @@ def show(
     ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
 ) -> None:
     """Show one task."""
-    result = call_api(open_client(ctx, project), lambda client: resolve(client, task_id))
-    TASK.print_one(result, output)
+
+    async def call(client: Client) -> Task:
+        return await client.with_details(await resolve(client, task_id))
+
+    TASK.print_one(call_api(open_client(ctx, project), call), output)
 
 
 @app.command()
@@ -212,8 +215,7 @@ def runs(
 
     async def call() -> list[Run]:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
-            return [item async for item in client.list_runs(name)]
+            return list((await client.with_details(await resolve(client, task_id))).runs)
 
     task_runs = run(call())
     RUNS.print_list(task_runs, output)

@@ -58,6 +58,10 @@ def _failed(task: Task) -> str:
     )
 
 
+def _payload_regions(task: Task) -> str:
+    return ", ".join(task.spec.payload.regions) if task.spec and task.spec.payload else ""
+
+
 def _checkpoint(task: Task) -> str:
     checkpoint = task.checkpoint
     return f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}" if checkpoint else ""
@@ -109,6 +113,7 @@ TASK: View[Task] = View(
         Column("next", _next),
         Column("region", lambda task: task.region),
         Column("node", _node),
+        Column("payload at", _payload_regions),
         Column("relayed through", lambda task: ", ".join(task.relays)),
         Column("exit code", lambda task: format_number(task.exit_code)),
         Column("attempts", lambda task: str(task.attempts)),

@@ -8,6 +8,7 @@ from intertie.cli.printing import print_notice
 from intertie.cli.tasks.log_tail import show_stderr_tail
 from intertie.cli.tasks.views import state_reason
 from intertie.errors import Exit, IntertieError
+from intertie.model.gateway import WITHHELD
 from intertie.model.states import FailureClass, RunState, TaskState
 from intertie.model.task import Task
 from intertie.runtime.background import cancel_and_wait
@@ -113,6 +114,10 @@ async def wait_for(
     finally:
         await cancel_and_wait(progress)
     tasks = [by_name[name] for name in names]
+    for i in [i for i, task in enumerate(tasks) if WITHHELD in task.message][:_MAX_EXCERPTS]:
+        tasks[i] = await client.with_details(tasks[i], payload=False)
+        if print_final and not quiet and WITHHELD not in tasks[i].message:
+            print_notice(state_line(tasks[i]))
     if print_final and not quiet:
         failed = [task for task in tasks if has_failed(task) and task.run]
         for task in failed[:_MAX_EXCERPTS]:

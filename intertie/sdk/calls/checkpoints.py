@@ -5,12 +5,12 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Reason, error, invalid
 from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.sdk.calls.download import read_bundle_header
+from intertie.sdk.calls.payloads import read_result
 from intertie.sdk.connection import Connection
 from intertie.tree.bundle import is_bundle
 from intertie.values import Value, field
@@ -48,11 +48,11 @@ async def read_checkpoint(
     name, manifests = str(task.name), snapshots[0].manifests
     if not 0 <= rank < len(manifests):
         raise invalid("rank", f"{rank} is not between 0 and {len(manifests) - 1}")
-    trees = [list(await _manifest(connection, name, digest)) for digest in manifests]
+    trees = [list(await _manifest(connection, task, digest)) for digest in manifests]
     bundled: dict[str, tuple[str, int]] = {}
     for tree in trees:
         for bundle in list(filter(is_bundle, tree)):
-            entries, offsets = await read_bundle_header(read_blob(connection, name, bundle.sha256))
+            entries, offsets = await read_bundle_header(read_blob(connection, task, bundle.sha256))
             bundled |= {sha256: (bundle.sha256, offset) for sha256, offset in offsets.items()}
             tree.remove(bundle)
             tree.extend(entries)
@@ -69,9 +69,9 @@ async def read_checkpoint(
     )
 
 
-async def _manifest(connection: Connection, name: str, sha256: str) -> tuple[FileRef, ...]:
+async def _manifest(connection: Connection, task: Task, sha256: str) -> tuple[FileRef, ...]:
     data = bytearray()
-    async with aclosing(read_blob(connection, name, sha256)) as chunks:
+    async with aclosing(read_blob(connection, task, sha256)) as chunks:
         async for chunk in chunks:
             data += chunk
             if len(data) > MAX_BYTES:
@@ -79,19 +79,24 @@ async def _manifest(connection: Connection, name: str, sha256: str) -> tuple[Fil
     if hashlib.sha256(data).hexdigest() != sha256:
         raise error(
             Reason.DIGEST_MISMATCH,
-            f"The checkpoint manifest of {name} does not match its digest.",
+            f"The checkpoint manifest of {task.name} does not match its digest.",
             remedy="Try the previous snapshot, and report this to the region's operator.",
         )
     return decode_manifest(bytes(data)).files
 
 
 async def read_blob(
-    connection: Connection, name: str, sha256: str, offset: int = 0
+    connection: Connection, task: Task, sha256: str, offset: int = 0
 ) -> AsyncGenerator[bytes, None]:
     """Stream a checkpoint blob, resuming after a disconnect. The caller verifies the digest."""
-    request = pb.ReadTaskCheckpointRequest(name=name, sha256=sha256, offset=offset)
+    origin = task.checkpoint_origin
+    if origin is None:
+        raise error(Reason.NOT_FOUND, f"No run of {task.name} has a checkpoint.")
+    request = pb.ReadTaskCheckpointRequest(
+        name=origin.task, run=origin.run, sha256=sha256, offset=offset
+    )
     stream = connection.resumable_stream(
-        lambda: connection.stream(TaskServiceStub, "ReadTaskCheckpoint", request),
+        lambda: read_result(connection, task, origin.region, "ReadTaskCheckpoint", request),
         reconnect_timeout_s=connection.timeouts.retry_s,
     )
     async with aclosing(stream) as responses:

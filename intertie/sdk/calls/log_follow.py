@@ -37,7 +37,7 @@ async def follow(
                     if run.n <= last_run:
                         continue
                     last_run = run.n
-                    async for chunk in _follow_run(connection, name, run.n, streams):
+                    async for chunk in _follow_run(connection, task, run.n, streams):
                         yield chunk
                 newest = await _get_task(connection, name) if task.runs else task
                 if is_settled(newest) and (newest.run is None or newest.run.n <= last_run):
@@ -45,10 +45,10 @@ async def follow(
 
 
 async def _follow_run(
-    connection: Connection, name: TaskName, run: int, streams: Sequence[str]
+    connection: Connection, task: Task, run: int, streams: Sequence[str]
 ) -> AsyncIterator[LogChunk]:
     sources = [
-        mark_gaps(_follow_stream(connection, name, run, stream), 0, follow=True)
+        mark_gaps(_follow_stream(connection, task, run, stream), 0, follow=True)
         for stream in streams
     ]
     async for chunk in merge_streams(sources):
@@ -56,7 +56,7 @@ async def _follow_run(
 
 
 async def _follow_stream(
-    connection: Connection, name: TaskName, run: int, stream: str
+    connection: Connection, task: Task, run: int, stream: str
 ) -> AsyncGenerator[LogChunk, None]:
     """Stream one log of one run to its end, waiting for it if it does not exist yet.
 
@@ -69,7 +69,7 @@ async def _follow_stream(
     while True:
         reading = read_log(
             connection,
-            str(name),
+            task,
             run=run,
             stream=stream,
             offset=offset,
@@ -86,7 +86,7 @@ async def _follow_stream(
             absent = exc.reason is Reason.NOT_FOUND
             if not absent and not is_unavailable(exc):
                 raise
-            task = await _get_task(connection, name)
+            task = await _get_task(connection, task.name)
             if task.run is not None and task.run.n > run:
                 if not absent:
                     _log.warning("the rest of the %s of run %d is unreachable", stream, run)

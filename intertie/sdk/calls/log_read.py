@@ -5,15 +5,19 @@ from contextlib import aclosing
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.model.gateway import Scope
+from intertie.model.task import Task
+from intertie.sdk.calls.watch import watch
 from intertie.sdk.connection import Connection
 from intertie.sdk.resources import LogChunk
+from intertie.transport.gateways import Target
 
 STREAMS = ("stdout", "stderr")
 
 
 async def read_log(
     connection: Connection,
-    name: str,
+    task: Task,
     *,
     run: int,
     stream: str = "stdout",
@@ -27,8 +31,8 @@ async def read_log(
 
     Args:
         connection: Connection to the federation.
-        name: Full name of the task.
-        run: Run number.
+        task: The task.
+        run: Run number. 0 selects the newest run.
         stream: `stdout` or `stderr`.
         offset: Absolute byte offset to start at.
         tail_bytes: If positive, start this many bytes before the end instead.
@@ -39,10 +43,14 @@ async def read_log(
     if reconnect_timeout_s is None and not follow:
         reconnect_timeout_s = connection.timeouts.retry_s
     next_offset, tail = offset, tail_bytes
+    if follow and not run and task.run is None:
+        task = await _wait_for_run(connection, task)
+    run = run or (task.run.n if task.run is not None else 0)
+    region = next((each.region for each in task.runs if each.n == run), "")
 
     async def reopen() -> AsyncGenerator[pb.ReadTaskLogsResponse, None]:
         request = pb.ReadTaskLogsRequest(
-            name=name,
+            name=str(task.name),
             run=run,
             rank=rank,
             stream=stream,
@@ -50,7 +58,13 @@ async def read_log(
             tail_bytes=tail,
             follow=follow,
         )
-        opened = connection.stream(TaskServiceStub, "ReadTaskLogs", request)
+        if region:
+            target = Target(region, Scope.TASK, request.name)
+            opened = connection.gateways.read(
+                target, "ReadTaskLogs", request, is_confidential=False
+            )
+        else:  # The federation explains why there is no such run.
+            opened = connection.stream(TaskServiceStub, "ReadTaskLogs", request)
         async with aclosing(opened) as responses:
             async for response in responses:
                 yield response
@@ -61,3 +75,16 @@ async def read_log(
         async for response in responses:
             next_offset, tail = response.offset + len(response.data), 0
             yield LogChunk(run, stream, response.offset, response.data)
+
+
+async def _wait_for_run(connection: Connection, task: Task) -> Task:
+    """Return the task once it has a run, or has ended without one."""
+    batches = watch(
+        connection, f"projects/{task.project}", tasks=[str(task.name)], send_initial=True
+    )
+    async with aclosing(batches):
+        async for batch in batches:
+            for changed in batch.tasks:
+                if changed.run is not None or changed.is_final:
+                    return changed
+    return task

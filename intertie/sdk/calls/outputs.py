@@ -15,6 +15,7 @@ from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.download import download_files, read_bundle_header
+from intertie.sdk.calls.payloads import read_report, read_result, read_spec
 from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.connection import Connection
 from intertie.sdk.resources import TASK_OUTPUT, TaskOutput
@@ -27,12 +28,10 @@ _log = logging.getLogger("intertie.files")
 async def list_outputs(connection: Connection, task: Task) -> list[TaskOutput]:
     """Return the declared outputs of all runs and ranks as one tree, sorted by path."""
     outputs: list[TaskOutput] = []
-    request = pb.ListTaskOutputsRequest(parent=str(task.name))
-    async for page in connection.pages(TaskServiceStub, "ListTaskOutputs", request):
-        for output in map(TASK_OUTPUT.from_pb, page.outputs):
-            is_bundle = output.path.startswith(BUNDLE_PREFIX)
-            outputs += await _expand(connection, task, output) if is_bundle else [output]
-    patterns = _patterns(task)
+    for output in await _stored_outputs(connection, task):
+        is_bundle = output.path.startswith(BUNDLE_PREFIX)
+        outputs += await _expand(connection, task, output) if is_bundle else [output]
+    patterns = await _patterns(connection, task)
     undeclared = {output.path for output in outputs if not is_declared(patterns, output.path)}
     if undeclared:
         names = abbreviated([repr(path) for path in sorted(undeclared)])
@@ -52,7 +51,7 @@ async def download_outputs(
     """Write listed outputs below `directory` and return their paths; see `download_tree`."""
     files = {
         FileRef(**{name: getattr(output, name) for name in FileRef.__struct_fields__}): (
-            (output.stored_path, output.rank),
+            (output.run, output.stored_path, output.rank),
             output.stored_offset,
         )
         for output in outputs
@@ -63,20 +62,34 @@ async def download_outputs(
         lambda blob, offset: _stream(connection, task, *blob, offset),
         on_progress,
         force=force,
-        declared=_patterns(task),
+        declared=await _patterns(connection, task),
     )
     for warning in warnings:
         _log.warning("%s", warning)
     return [directory / local_name(output.path) for output in outputs]
 
 
-def _patterns(task: Task) -> list[str]:
-    assert task.spec is not None, "GetTask returns the spec"
-    return [output.path for output in task.spec.outputs]
+async def _patterns(connection: Connection, task: Task) -> list[str]:
+    return [output.path for output in (await read_spec(connection, task)).outputs]
+
+
+async def _stored_outputs(connection: Connection, task: Task) -> list[TaskOutput]:
+    """List outputs at the federation, or at the regions if they keep the task's details."""
+    if task.spec is None or task.spec.payload is None:
+        request = pb.ListTaskOutputsRequest(parent=str(task.name))
+        pages = connection.pages(TaskServiceStub, "ListTaskOutputs", request)
+        return [TASK_OUTPUT.from_pb(output) async for page in pages for output in page.outputs]
+    newest: dict[tuple[str, int], TaskOutput] = {}
+    for run in (run for run in task.runs if run.outputs):
+        for file in (await read_report(connection, task, run)).outputs:
+            entry = {name: getattr(file, name) for name in FileRef.__struct_fields__}
+            output = TaskOutput(**entry, run=run.n, rank=file.rank, stored_path=file.path)
+            newest[file.path, file.rank] = output
+    return list(newest.values())
 
 
 async def _expand(connection: Connection, task: Task, bundle: TaskOutput) -> list[TaskOutput]:
-    stream = _stream(connection, task, bundle.stored_path, bundle.rank, 0)
+    stream = _stream(connection, task, bundle.run, bundle.stored_path, bundle.rank, 0)
     entries, offsets = await read_bundle_header(stream)
     return [changed(bundle, **asdict(e), stored_offset=offsets.get(e.sha256, 0)) for e in entries]
 
@@ -119,13 +132,16 @@ def _merge(outputs: Sequence[TaskOutput]) -> list[TaskOutput]:
 
 
 async def _stream(
-    connection: Connection, task: Task, path: str, rank: int, offset: int
+    connection: Connection, task: Task, run: int, path: str, rank: int, offset: int
 ) -> AsyncGenerator[bytes, None]:
     """Stream a stored output from an offset to its end, resuming after a disconnect."""
+    region = next((each.region for each in task.runs if each.n == run), task.region)
 
     def reopen() -> AsyncGenerator[pb.ReadTaskOutputResponse, None]:
-        request = pb.ReadTaskOutputRequest(name=str(task.name), path=path, rank=rank, offset=offset)
-        return connection.stream(TaskServiceStub, "ReadTaskOutput", request)
+        request = pb.ReadTaskOutputRequest(
+            name=str(task.name), run=run, path=path, rank=rank, offset=offset
+        )
+        return read_result(connection, task, region, "ReadTaskOutput", request)
 
     async with aclosing(connection.resumable_stream(reopen)) as responses:
         async for response in responses:

@@ -25,6 +25,7 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.events import Assigned, AssignRefused
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.runs.controller import RunController
+from regional.domain.runs.redaction import mask_image_digest
 from regional.domain.runs.run import (
     Attempts,
     RegionRun,
@@ -165,11 +166,13 @@ class Assignments:
                 deadline_ms=now_ms + assignment.deadline_ms if assignment.deadline_ms else 0,
                 places=assignment.places,
                 relays=assignment.relays,
+                checkpoint_origin=assignment.checkpoint_origin,
                 queue=assignment.queue,
             ),
             checkpoint=assignment.checkpoint,
-            image_digest=inherited_digest(
-                event.spec.run, assignment.variant, assignment.image_digests
+            image_digest=mask_image_digest(
+                event.spec,
+                inherited_digest(event.spec.run, assignment.variant, assignment.image_digests),
             ),
             attempts=Attempts(retries_left=assignment.local_retries, excluded=assignment.excluded),
             billing=RunBilling(grant_sha256=event.grant_sha256, budget_ms=event.budget_ms),

@@ -99,6 +99,8 @@ _EVIDENCE_CAUSES: Mapping[str, Cause] = {
     "timeout": Cause(Outcome.TIMED_OUT, FailureClass.TIME_LIMIT, "task", "it exceeded run.timeout"),
     "disk": Cause(Outcome.FAILED, FailureClass.IO, "task", "it filled its disk quota"),
 }
+FIXED_MESSAGES = frozenset(cause.message for cause in _EVIDENCE_CAUSES.values())
+"""Messages that contain nothing from the task."""
 
 
 def _lease_expiry_cause(federation_was_down: bool) -> Cause:

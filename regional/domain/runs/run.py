@@ -17,7 +17,7 @@ from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
-from intertie.model.task import CheckpointRef, StoredFile, Wait
+from intertie.model.task import CheckpointOrigin, CheckpointRef, StoredFile, Wait
 from intertie.model.token import Epoch, Token
 from intertie.values import Value, changed, field
 
@@ -56,6 +56,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     places: Mapping[str, str] = field(default_factory=dict)
     """The jurisdictions of the regions that the input data comes from."""
     relays: tuple[str, ...] = ()
+    checkpoint_origin: CheckpointOrigin | None = None
+    """The run whose region stores the checkpoint that this run was assigned with."""
     queue: QueueInfo = QueueInfo()
     """The inputs of the queue order, as of `queued_ms`."""
 

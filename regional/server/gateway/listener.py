@@ -29,6 +29,8 @@ class GatewayRule(NamedTuple):
 
 
 _FEDERATION = "/intertie.api.federation.v1."
+_REGIONAL = "/intertie.api.regional.v1."
+_UPLOAD = GatewayRule(frozenset({Role.PROJECT}), frozenset({Scope.UPLOAD}))
 _READ = GatewayRule(frozenset({Role.PROJECT, Role.ADMIN, Role.SCHEDULER}), frozenset({Scope.TASK}))
 
 GATEWAY_RULES: Mapping[str, GatewayRule] = {
@@ -44,6 +46,11 @@ GATEWAY_RULES: Mapping[str, GatewayRule] = {
     _FEDERATION + "TaskService/ReadTaskLogs": _READ,
     _FEDERATION + "TaskService/ReadTaskOutput": _READ,
     _FEDERATION + "TaskService/ReadTaskCheckpoint": _READ,
+    _FEDERATION + "BlobService/UploadBlob": _UPLOAD,
+    _FEDERATION + "BlobService/StatBlobs": GatewayRule(_READ.roles, _READ.scopes | _UPLOAD.scopes),
+    _FEDERATION + "BlobService/ReadBlob": _READ,
+    _REGIONAL + "PayloadService/StorePayload": _UPLOAD,
+    _REGIONAL + "PayloadService/GetPayload": _READ,
 }
 """The authorization table of a gateway. All other methods are refused."""
 

@@ -1,7 +1,6 @@
 """Reading logs, outputs and blobs through a region."""
 
 import hashlib
-from pathlib import Path
 from typing import Any
 
 import grpc.aio
@@ -200,37 +199,6 @@ async def test_unknown_blob_is_not_found(harness: RegionHarness) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as failure:
         await _read(stub, "ab" * 32)
     assert error_from_rpc(failure.value).reason is Reason.NOT_FOUND
-
-
-async def test_missing_blob_is_fetched_from_a_peer_without_a_federation(
-    harness: RegionHarness, tmp_path: Path
-) -> None:
-    lost = tmp_path / "lost-region"
-    data = b"state of step 7" * 100_000
-    sha256 = await BlobStore(str(lost)).put(data)
-    harness.overrides |= {
-        "peer_blobs.far": str(tmp_path / "no-such-root"),
-        "peer_blobs.near": str(lost),
-        "federation.endpoints": "[]",
-    }
-    await harness.start()
-    stub = _blobs(harness, "eu:node/n1")
-    assert await _read(stub, sha256) == data
-    (stat,) = await BlobStore(str(harness.state / "blobs")).stat([sha256])
-    assert stat.exists
-    assert not (tmp_path / "no-such-root").exists(), "what is another's is only read"
-
-
-async def test_corrupt_blob_of_a_peer_is_rejected(harness: RegionHarness, tmp_path: Path) -> None:
-    sha256 = await BlobStore(str(tmp_path / "peer")).put(b"state")
-    kept = tmp_path / "peer" / sha256[:2] / sha256
-    kept.chmod(0o600)
-    kept.write_bytes(b"other")
-    harness.overrides["peer_blobs.near"] = str(tmp_path / "peer")
-    await harness.start()
-    with pytest.raises(grpc.aio.AioRpcError) as failure:
-        await _read(_blobs(harness, "eu:node/n1"), sha256)
-    assert error_from_rpc(failure.value).reason is Reason.DIGEST_MISMATCH
 
 
 async def test_only_nodes_and_operators_of_the_region_can_upload(harness: RegionHarness) -> None:

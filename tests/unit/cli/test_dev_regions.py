@@ -244,24 +244,6 @@ def test_beacon_probes_go_through_delay_proxy(tmp_path: Path) -> None:
     assert tables["beacon"]["via"] == {"south": f"127.0.0.1:{north.beacon_routes['south']}"}
 
 
-def test_region_reads_only_listed_peer_blobs(
-    tmp_path: Path,
-) -> None:
-    layout = Layout.at(tmp_path)
-    plan = TWO.replace("agents = 1", 'agents = 1\nreads = ["north"]')
-    layout.save(describe_plan(read_plan(plan_of(tmp_path, plan))))
-    description = layout.load()
-    keys = layout.process("federation") / "keys"
-    keys.mkdir(parents=True)
-    for name in ("grant.pub", "witness.vkey"):
-        (keys / name).write_text("key\n")
-    peers = {
-        name: configs.region(layout, description, name)["peer_blobs"]
-        for name in description.regions
-    }
-    assert peers == {"north": {}, "south": {"north": str(layout.process("north") / "blobs")}}
-
-
 @pytest.mark.parametrize(
     ("old", "new", "reason"),
     [

@@ -205,6 +205,8 @@ class Candidates:
             result.append(("lending", np.array(lent, bool)))
         if any(not item.has_uri for item in scheduling_class.inputs):
             by_name("data", lambda r: not unavailable_inputs(scheduling_class.inputs, r))
+        if scheduling_class.needs_gateway:
+            by_name("data", columns.has_gateway.__getitem__)
         if scheduling_class.latency is not None:
             by_name("latency", lambda r: _is_near(scheduling_class, r, facts))
         if scheduling_class.total is not None or scheduling_class.per_hour is not None:

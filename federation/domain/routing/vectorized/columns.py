@@ -37,6 +37,7 @@ class Columns:
         self._place_of: dict[str, int] = {}
         self.classes: dict[int, tuple[NodeClass, ...]] = {}
         self.lending: dict[int, LendingTerms] = {}
+        self.has_gateway: dict[str, bool] = {}
         self.compatible_kinds: dict[ResourceRequest, NDArray[np.bool_]] = {}
         self.loads = 0
         self._journal: list[int] = []
@@ -146,6 +147,7 @@ class Columns:
         self.lending.pop(row, None)
         if summary is not None and summary.lending is not None:
             self.lending[row] = summary.lending
+        self.has_gateway[member.hello.region] = member.hello.gateway is not None
         self.place[row] = self._place(member.hello.jurisdiction)
         self.kind[row, :] = NO_KIND
         self.kind[row, : len(classes)] = [self._kind(c) for c in classes]

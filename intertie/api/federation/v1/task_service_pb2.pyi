@@ -39,8 +39,24 @@ class CheckResidencyRequest(_message.Message):
     def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ...) -> None: ...
 
 class CheckResidencyResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("gateways", "relay_allowed")
+    GATEWAYS_FIELD_NUMBER: _ClassVar[int]
+    RELAY_ALLOWED_FIELD_NUMBER: _ClassVar[int]
+    gateways: _containers.RepeatedScalarFieldContainer[str]
+    relay_allowed: bool
+    def __init__(self, gateways: _Optional[_Iterable[str]] = ..., relay_allowed: bool = ...) -> None: ...
+
+class CheckPayloadsRequest(_message.Message):
+    __slots__ = ("sha256",)
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    sha256: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, sha256: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CheckPayloadsResponse(_message.Message):
+    __slots__ = ("claimed",)
+    CLAIMED_FIELD_NUMBER: _ClassVar[int]
+    claimed: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, claimed: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class BatchCreateTasksItem(_message.Message):
     __slots__ = ("spec", "request_id", "canonical_spec")
@@ -149,14 +165,18 @@ class RetryLimits(_message.Message):
     def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ...) -> None: ...
 
 class ReadTaskCheckpointRequest(_message.Message):
-    __slots__ = ("name", "sha256", "offset")
+    __slots__ = ("name", "sha256", "offset", "run", "consumer")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
     name: str
     sha256: str
     offset: int
-    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ...) -> None: ...
+    run: int
+    consumer: str
+    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ...) -> None: ...
 
 class ReadTaskCheckpointResponse(_message.Message):
     __slots__ = ("data", "offset")
@@ -283,7 +303,7 @@ class ListRunsResponse(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[_task_pb2.Run, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class ReadTaskLogsRequest(_message.Message):
-    __slots__ = ("name", "run", "rank", "stream", "offset", "tail_bytes", "follow")
+    __slots__ = ("name", "run", "rank", "stream", "offset", "tail_bytes", "follow", "consumer")
     NAME_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
@@ -291,6 +311,7 @@ class ReadTaskLogsRequest(_message.Message):
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     TAIL_BYTES_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
     name: str
     run: int
     rank: int
@@ -298,7 +319,8 @@ class ReadTaskLogsRequest(_message.Message):
     offset: int
     tail_bytes: int
     follow: bool
-    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., tail_bytes: _Optional[int] = ..., follow: bool = ...) -> None: ...
+    consumer: str
+    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., tail_bytes: _Optional[int] = ..., follow: bool = ..., consumer: _Optional[str] = ...) -> None: ...
 
 class ReadTaskLogsResponse(_message.Message):
     __slots__ = ("data", "offset")
@@ -355,16 +377,20 @@ class ListTaskOutputsResponse(_message.Message):
     def __init__(self, outputs: _Optional[_Iterable[_Union[TaskOutput, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class ReadTaskOutputRequest(_message.Message):
-    __slots__ = ("name", "path", "offset", "rank")
+    __slots__ = ("name", "path", "offset", "rank", "run", "consumer")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
     name: str
     path: str
     offset: int
     rank: int
-    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ...) -> None: ...
+    run: int
+    consumer: str
+    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ...) -> None: ...
 
 class ReadTaskOutputResponse(_message.Message):
     __slots__ = ("data", "offset")

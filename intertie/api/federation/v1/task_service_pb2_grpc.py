@@ -132,6 +132,11 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.IssueCapabilityRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2.GatewayAccess.FromString,
                 _registered_method=True)
+        self.CheckPayloads = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/CheckPayloads',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsResponse.FromString,
+                _registered_method=True)
 
 
 class TaskServiceServicer(object):
@@ -153,8 +158,8 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CheckResidency(self, request, context):
-        """Fails with RESIDENCY_VIOLATION if a replica is not allowed to store the task's payload. If the
-        task has residency constraints or a data class, call this before UploadBlob and CreateTask.
+        """Returns where a task's payload may be sent, or fails with RESIDENCY_VIOLATION. If the task has
+        residency constraints or a data class, call this before UploadBlob and CreateTask.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -277,6 +282,13 @@ class TaskServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckPayloads(self, request, context):
+        """Reports which payloads tasks use. A region deletes the others. Callers: regions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TaskServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -374,6 +386,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.IssueCapability,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.IssueCapabilityRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2.GatewayAccess.SerializeToString,
+            ),
+            'CheckPayloads': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckPayloads,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -890,6 +907,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/IssueCapability',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.IssueCapabilityRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2.GatewayAccess.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckPayloads(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/CheckPayloads',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsResponse.FromString,
             options,
             channel_credentials,
             insecure,

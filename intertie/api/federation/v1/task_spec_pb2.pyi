@@ -61,7 +61,7 @@ ISOLATION_SOFT: Isolation
 ISOLATION_NONE: Isolation
 
 class TaskSpec(_message.Message):
-    __slots__ = ("name", "project", "labels", "array", "indexes", "matrix", "max_parallel", "depends_on", "kind", "run", "resources", "gang", "requires", "placement", "latency", "data", "model_weights", "checkpoint", "outputs", "residency", "tolerance", "objective", "budget", "estimate", "priority", "resume_from")
+    __slots__ = ("name", "project", "labels", "array", "indexes", "matrix", "max_parallel", "depends_on", "kind", "run", "resources", "gang", "requires", "placement", "latency", "data", "model_weights", "checkpoint", "outputs", "residency", "tolerance", "objective", "budget", "estimate", "priority", "resume_from", "payload")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -95,6 +95,7 @@ class TaskSpec(_message.Message):
     ESTIMATE_FIELD_NUMBER: _ClassVar[int]
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     RESUME_FROM_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     name: str
     project: str
     labels: _containers.ScalarMap[str, str]
@@ -121,7 +122,8 @@ class TaskSpec(_message.Message):
     estimate: Estimate
     priority: Priority
     resume_from: str
-    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., indexes: _Optional[str] = ..., matrix: _Optional[_Iterable[_Union[Parameter, _Mapping]]] = ..., max_parallel: _Optional[int] = ..., depends_on: _Optional[_Iterable[str]] = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ...) -> None: ...
+    payload: PayloadRef
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., indexes: _Optional[str] = ..., matrix: _Optional[_Iterable[_Union[Parameter, _Mapping]]] = ..., max_parallel: _Optional[int] = ..., depends_on: _Optional[_Iterable[str]] = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ..., payload: _Optional[_Union[PayloadRef, _Mapping]] = ...) -> None: ...
 
 class Parameter(_message.Message):
     __slots__ = ("name", "values")
@@ -403,3 +405,13 @@ class Estimate(_message.Message):
     duration: _duration_pb2.Duration
     on: str
     def __init__(self, duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., on: _Optional[str] = ...) -> None: ...
+
+class PayloadRef(_message.Message):
+    __slots__ = ("sha256", "regions", "salt")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    SALT_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    salt: str
+    def __init__(self, sha256: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., salt: _Optional[str] = ...) -> None: ...

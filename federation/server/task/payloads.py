@@ -1,0 +1,34 @@
+"""Choose the regions that store a task's payload."""
+
+import zlib
+
+from federation.domain.core import FederationCore
+from federation.domain.regions.registry import RegionRecord, membership_error
+from intertie.model.spec import TaskSpec
+from intertie.ports import Now
+
+
+def rank_regions(
+    core: FederationCore, project: str, spec: TaskSpec, now: Now
+) -> list[RegionRecord]:
+    """Return the regions that `placement` allows, starting with the likeliest to run the task.
+
+    Ties are broken the same way each time, so a project does not upload its files again.
+    """
+    router, placement = core.router, spec.placement
+    verdicts = router.verdicts(router.classes.of(spec, (), project), now)
+    failed = {v.region: {check.name for check in v.checks if not check.passed} for v in verdicts}
+
+    def rank(record: RegionRecord) -> tuple[bool, int, bool, int]:
+        checks = failed.get(record.id, {"reachable"})
+        tie = zlib.crc32(f"{project}/{record.id}".encode())
+        return "reachable" in checks, len(checks), record.id not in placement.prefer, tie
+
+    allowed = [
+        record
+        for record in core.registry.records.values()
+        if membership_error(record) is None
+        and record.id in (placement.only or (record.id,))
+        and record.id not in placement.never
+    ]
+    return sorted(allowed, key=rank)

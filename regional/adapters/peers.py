@@ -1,0 +1,120 @@
+"""Fetch payloads, checkpoints and task outputs from other regions.
+
+Every request names the task that needs the data. The federation issues a capability only to a
+region that runs that task, and the other region checks residency before it sends anything.
+"""
+
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from contextlib import aclosing
+from typing import Any
+
+import grpc.aio
+
+from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.api.regional.v1.payload_service_pb2 import GetPayloadRequest
+from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
+from intertie.blobs.store import BlobStore
+from intertie.model.gateway import Scope
+from intertie.model.task import CheckpointOrigin, StoredFile
+from intertie.ports import Clock
+from intertie.residency import constraints_of
+from intertie.transport.channels import Channels
+from intertie.transport.gateways import Gateways, Metadata, Read, Target
+from intertie.transport.rpc_errors import error_from_rpc
+from regional.domain.runs.run import RegionRun
+
+
+class Peers:
+    """The region's client of other regions. Methods raise IntertieError.
+
+    Args:
+        channels: Channels with the region's identity.
+        trust_domain: The federation's trust domain.
+        federation: Returns the federation's TaskService.
+        blobs: Receives the fetched blobs, which are verified against their digests.
+        clock: The time source.
+    """
+
+    def __init__(
+        self,
+        channels: Channels,
+        trust_domain: str,
+        federation: Callable[[], TaskServiceStub],
+        blobs: BlobStore,
+        clock: Clock,
+    ) -> None:
+        self._federation = federation
+        self._blobs = blobs
+        self.gateways = Gateways(
+            channels, trust_domain, lambda r: self._call("IssueCapability", r), federation, clock
+        )
+
+    async def claimed_payloads(self, digests: Sequence[str]) -> Collection[str]:
+        """Ask the federation which of these payloads tasks use."""
+        response = await self._call("CheckPayloads", pb.CheckPayloadsRequest(sha256=digests))
+        return tuple(response.claimed)
+
+    async def payload(self, region: str, task: str) -> bytes:
+        """Return the payload of a task that is assigned here. The caller verifies it."""
+        target = Target(region, Scope.TASK, task)
+        stub, metadata = await self.gateways.open(target, PayloadServiceStub)
+        try:
+            response = await stub.GetPayload(GetPayloadRequest(name=task), metadata=metadata)
+        except grpc.aio.AioRpcError as failure:
+            raise self.gateways.convert_error(target, failure) from failure
+        return bytes(response.canonical_spec)
+
+    async def payload_files(self, region: str, task: str) -> tuple[BlobServiceStub, Metadata]:
+        """Return a stub and call metadata for reading the files of a task's payload."""
+        return await self.gateways.open(Target(region, Scope.TASK, task), BlobServiceStub)
+
+    async def copy_checkpoint(self, run: RegionRun, origin: CheckpointOrigin, sha256: str) -> None:
+        """Copy a manifest or file of the checkpoint that a run resumes from."""
+        target = Target(origin.region, Scope.TASK, origin.task, run.task)
+        # The position of the last byte gives the size.
+        request = pb.ReadTaskCheckpointRequest(
+            name=origin.task, run=origin.run, sha256=sha256, offset=-1, consumer=run.task
+        )
+        size = 0
+        async for chunk in self._read(run, target, "ReadTaskCheckpoint", request):
+            size = chunk.offset + len(chunk.data)
+        await self._copy(run, target, "ReadTaskCheckpoint", request, sha256, size)
+
+    async def outputs(self, run: RegionRun, origin: CheckpointOrigin) -> tuple[StoredFile, ...]:
+        """List the outputs of the run `origin` of an upstream task, for all its ranks."""
+        target = Target(origin.region, Scope.TASK, origin.task, run.task)
+        return (await self.gateways.report(target, origin.run)).outputs
+
+    async def copy_output(self, run: RegionRun, origin: CheckpointOrigin, file: StoredFile) -> None:
+        """Copy one of the files that `outputs` lists."""
+        target = Target(origin.region, Scope.TASK, origin.task, run.task)
+        request = pb.ReadTaskOutputRequest(
+            name=origin.task, run=origin.run, path=file.path, rank=file.rank, consumer=run.task
+        )
+        await self._copy(run, target, "ReadTaskOutput", request, file.sha256, file.size)
+
+    async def _copy(
+        self, run: RegionRun, target: Target, method: str, request: Read, sha256: str, size: int
+    ) -> None:
+        upload = await self._blobs.begin(sha256, size, owner=f"region/{target.region}")
+        if upload.offset < size:
+            request.offset = upload.offset
+            async with aclosing(self._read(run, target, method, request)) as chunks:
+                async for chunk in chunks:
+                    await upload.append(chunk.offset, chunk.data)
+        await upload.finish()
+
+    def _read(
+        self, run: RegionRun, target: Target, method: str, request: Read
+    ) -> AsyncGenerator[Any, None]:
+        # A task is at least as restricted as the tasks whose data it reads.
+        is_restricted = constraints_of(run.spec).is_restricted
+        return self.gateways.read(target, method, request, is_confidential=is_restricted)
+
+    async def _call(self, method: str, request: object) -> Any:  # noqa: ANN401 - its response
+        try:
+            return await getattr(self._federation(), method)(request)
+        except grpc.aio.AioRpcError as failure:
+            raise error_from_rpc(failure) from failure

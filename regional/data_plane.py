@@ -1,0 +1,51 @@
+"""Create the components that move task data: payloads, results and blobs from other regions."""
+
+from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
+from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServicer_to_server
+from intertie.api.regional.v1.payload_service_pb2_grpc import add_PayloadServiceServicer_to_server
+from intertie.blobs.store import BlobStore
+from intertie.ports import Clock
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.transport.channels import Channels
+from intertie.transport.server import Server
+from regional.adapters.assignments import PayloadLoader
+from regional.adapters.checkpoints import CheckpointIndex
+from regional.adapters.egress import Egress
+from regional.adapters.payloads import PayloadStore
+from regional.adapters.peers import Peers
+from regional.adapters.run_reader import ReadFromNode, RunReader
+from regional.adapters.stubs import FederationStubs
+from regional.config import Config
+from regional.server.gateway.payloads import GatewayBlobServicer, PayloadServicer
+from regional.server.gateway.results import ResultServicer
+
+
+class DataPlane:
+    """The parts that the gateway and the federation session share. Load `payloads` before use."""
+
+    def __init__(
+        self,
+        config: Config,
+        commit_loop: CommitLoop,
+        blobs: BlobStore,
+        channels: Channels,
+        stubs: FederationStubs,
+        read_from_node: ReadFromNode,
+        clock: Clock,
+    ) -> None:
+        self._blobs = blobs
+        self._egress = Egress(commit_loop, config.jurisdiction, clock)
+        self.peers = Peers(channels, config.trust_domain, stubs.tasks, blobs, clock)
+        self.payloads = PayloadStore(config, blobs, clock, self.peers.claimed_payloads)
+        self.loader = PayloadLoader(config.region, self.payloads, self.peers)
+        self.reader = RunReader(
+            commit_loop.store, blobs, read_from_node, self._egress, CheckpointIndex(blobs, clock)
+        )
+
+    def add_to(self, gateway: Server) -> None:
+        """Add the services for payloads and results to a gateway before it starts."""
+        payloads = PayloadServicer(self.payloads, self._egress.check_payload)
+        add_PayloadServiceServicer_to_server(payloads, gateway)
+        blobs = GatewayBlobServicer(self._blobs, payloads, self.payloads)
+        add_BlobServiceServicer_to_server(blobs, gateway)
+        add_TaskServiceServicer_to_server(ResultServicer(self.reader.stream), gateway)

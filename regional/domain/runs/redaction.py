@@ -1,0 +1,62 @@
+"""Remove from a run's update what the federation must not learn if regions store the payload.
+
+Messages may quote the command or a file name, and unsalted digests confirm a guess. Clients read
+the complete update from the gateway.
+"""
+
+import hmac
+import re
+
+from intertie.model.federation_session import RunUpdate
+from intertie.model.gateway import WITHHELD
+from intertie.model.spec import TaskSpec
+from intertie.model.states import RunState
+from intertie.model.task import StoredFile
+from intertie.values import changed
+from regional.domain.runs.classify import FIXED_MESSAGES
+from regional.domain.runs.run import RegionRun
+
+_HARMLESS = re.compile(r"(rank \d+ on [\w.-]+: )*(it exited with code \d+|signal \d+ ended it)")
+
+
+def redact(update: RunUpdate, run: RegionRun) -> RunUpdate:
+    """Return the update that the federation receives. `run` is rank 0."""
+    ref = run.spec.payload
+    if ref is None:
+        return update
+    stop = run.stop.reason if run.stop is not None and run.stop.caused_by_rank < 0 else ""
+
+    def text(message: str) -> str:
+        is_harmless = message in ("", stop) or message in FIXED_MESSAGES
+        return message if is_harmless or _HARMLESS.fullmatch(message) else WITHHELD
+
+    def keyed(signature: str) -> str:
+        # The same salt in every region keeps equal failures comparable.
+        status, _, digest = signature.rpartition(" ")
+        return signature and f"{status} {_mac(ref.salt, digest).hex()[: len(digest)]}"
+
+    was_placed = update.state is not RunState.QUEUED or update.placements > 0
+    size = sum(file.size for file in update.outputs)
+    return changed(
+        update,
+        message=text(update.message) if was_placed else update.message,
+        image_digest=mask_image_digest(run.spec, update.image_digest),
+        outputs=(StoredFile(path="", sha256="", size=size),) if update.outputs else (),
+        logs=(),
+        failures=tuple(
+            changed(failure, message=text(failure.message), signature=keyed(failure.signature))
+            for failure in update.failures
+        ),
+    )
+
+
+def mask_image_digest(spec: TaskSpec, digest: str) -> str:
+    """Mask an image digest, which would identify a public image. A second call unmasks it."""
+    if spec.payload is None or not digest:
+        return digest
+    mask = int.from_bytes(_mac(spec.payload.salt, "image"))
+    return f"sha256:{int(digest.removeprefix('sha256:'), 16) ^ mask:064x}"
+
+
+def _mac(salt: str, text: str) -> bytes:
+    return hmac.digest(salt.encode(), text.encode(), "sha256")

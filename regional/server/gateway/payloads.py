@@ -1,0 +1,113 @@
+"""Receive payloads and their files at the gateway, and send them to users and other regions."""
+
+from collections.abc import Callable, Container, Sequence
+from typing import Protocol
+
+from intertie.api.federation.v1 import blob_service_pb2 as blob_pb
+from intertie.api.regional.v1 import payload_service_pb2 as pb
+from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceServicer
+from intertie.blobs.service import BlobServicer
+from intertie.blobs.store import BlobStore, Upload
+from intertie.errors import Reason, error, invalid
+from intertie.model.gateway import Scope
+from intertie.model.spec import PayloadRef, TaskSpec
+from intertie.model.validate import validate
+from intertie.pki.identity import Identity
+from intertie.transport.call import Context
+from intertie.transport.layers.capability import capability
+from intertie.wire.canonical import check_size, decode_spec, encode_spec
+
+MIN_SALT = 32
+"""In hex digits."""
+
+
+class Payloads(Protocol):
+    """See `regional.adapters.payloads.PayloadStore`."""
+
+    async def reserve(self, project: str, sha256: str, size: int) -> None:
+        """Count an upload against the project's limit."""
+        ...
+
+    def record_upload(self, project: str, sha256: str) -> None:
+        """Record that a project has uploaded a whole blob."""
+        ...
+
+    async def uploaded(self, project: str, digests: Sequence[str]) -> Container[str]:
+        """Return the digests that a project may reference."""
+        ...
+
+    async def store(self, project: str, data: bytes) -> None:
+        """Store a payload until a task claims it or it expires."""
+        ...
+
+    async def get(self, project: str, sha256: str) -> "tuple[TaskSpec, Container[str]] | None":
+        """Return a payload and the digests of its files."""
+        ...
+
+
+CheckEgress = Callable[[TaskSpec, str, str], None]
+"""Takes a payload, the reader's jurisdiction and a blob's digest. Raises RESIDENCY_VIOLATION."""
+
+
+class PayloadServicer(PayloadServiceServicer):
+    """Implements PayloadService, and the access control of the gateway's BlobService."""
+
+    def __init__(self, payloads: Payloads, check_egress: CheckEgress) -> None:
+        self._payloads = payloads
+        self._check_egress = check_egress
+
+    async def StorePayload(
+        self, request: pb.StorePayloadRequest, context: Context
+    ) -> pb.StorePayloadResponse:
+        check_size(request.canonical_spec)
+        spec = decode_spec(request.canonical_spec)
+        validate(spec)
+        salt = spec.payload.salt if spec.payload is not None else ""
+        if len(salt) < MIN_SALT or spec.payload != PayloadRef(salt=salt):
+            raise invalid("payload", f"must have only a salt, of at least {MIN_SALT} hex digits")
+        await self._payloads.store(capability().project, request.canonical_spec)
+        return pb.StorePayloadResponse()
+
+    async def GetPayload(
+        self, request: pb.GetPayloadRequest, context: Context
+    ) -> pb.GetPayloadResponse:
+        spec, _ = await self._payload()
+        self._check_egress(spec, capability().reader, "")
+        return pb.GetPayloadResponse(canonical_spec=encode_spec(spec))
+
+    async def visible(self, identity: Identity, digests: Sequence[str]) -> Container[str]:
+        """Return the project's uploads, or the files of the capability's task."""
+        granted = capability()
+        if granted.scope is Scope.UPLOAD:
+            return await self._payloads.uploaded(granted.project, digests)
+        spec, files = await self._payload()
+        for sha256 in digests:
+            self._check_egress(spec, granted.reader, sha256)
+        return files
+
+    async def record_upload(self, identity: Identity, sha256: str, size: int) -> None:
+        """Let the caller's project reference the blob."""
+        self._payloads.record_upload(capability().project, sha256)
+
+    async def _payload(self) -> tuple[TaskSpec, Container[str]]:
+        granted = capability()
+        found = await self._payloads.get(granted.project, granted.payload)
+        if found is None:
+            raise error(
+                Reason.NOT_FOUND,
+                f"Region {granted.region} does not have the payload of {granted.resource}.",
+                remedy="It has expired or was deleted. Submit the task file again.",
+            )
+        return found
+
+
+class GatewayBlobServicer(BlobServicer):
+    """A BlobService that limits the uploads of each project before it receives them."""
+
+    def __init__(self, store: BlobStore, access: PayloadServicer, payloads: Payloads) -> None:
+        super().__init__(store, access)
+        self._payloads = payloads
+
+    async def _begin(self, first: blob_pb.UploadBlobRequest) -> Upload:
+        await self._payloads.reserve(capability().project, first.sha256, first.size_bytes)
+        return await super()._begin(first)

@@ -1,0 +1,284 @@
+"""With the federation in China, the data of an EU-only task never leaves the EU.
+
+Every service records what it receives, after TLS (`regions/sitecustomize.py`). The tests search
+those records and all files of the services in China for canaries.
+"""
+
+import asyncio
+import base64
+import hashlib
+import json
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from intertie.clock import SystemIds
+from intertie.devcluster.plan import Plan
+from intertie.errors import IntertieError, Reason
+from intertie.model.gateway import WITHHELD
+from intertie.model.retry import RetryLimits
+from intertie.model.spec import DataItem, Parameter, PayloadRef, Placement, Residency
+from intertie.model.states import TaskState
+from intertie.residency.payload import without_payload
+from intertie.sdk.client import Client
+from intertie.sdk.specfile import load_spec
+from intertie.values import changed
+from tests.support.cluster import RealCluster, User, make_cluster, separate_regions
+
+EU = Residency(within=("DE", "FR"))
+PLACES = {"china": "CN", "berlin": "DE/DE-BE", "paris": "FR", "hamburg": "DE/DE-HH"}
+"""`china` has no gateway. `hamburg` starts only for the test that needs a third EU region."""
+OUTSIDE = ("federation", "etcd", "china", "china-1")
+KINDS = (
+    *("command", "env", "workdir", "workdir-name", "data", "data-name", "log", "stderr"),
+    *("checkpoint", "checkpoint-name", "output", "output-name", "error"),
+)
+SCRIPT = """
+: {command}
+cat {workdir-name} "$INTERTIE_DATA_CORPUS"; echo " $SETTING"
+echo {log}; echo {stderr} >&2
+printf {checkpoint} > "$INTERTIE_CHECKPOINT_DIR/{checkpoint-name}"
+printf {output} > "$INTERTIE_OUTPUT_DIR/{output-name}"
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[RealCluster]:
+    regions = [
+        {"id": id_, "jurisdiction": path, "agents": 1, "coordinates": [50, 9]}
+        | {"gateway": id_ != "china", "later": id_ == "hamburg"}
+        for id_, path in PLACES.items()
+    ]
+    cluster = make_cluster()
+    cluster.changes.clear()
+    (cluster.layout.root / "tap").mkdir()
+    separate_regions(cluster, cluster.layout.root / "tap")
+    try:
+        cluster.up(plan=Plan.model_validate({"federation": "china", "region": regions}))
+        yield cluster
+    finally:
+        cluster.end()
+
+
+@pytest.fixture
+async def user(cluster: RealCluster) -> AsyncIterator[User]:
+    """A user in Berlin."""
+    async with Client.from_context("berlin", config=cluster.layout.context_file) as client:
+        yield User(client)
+
+
+def canaries(tag: str) -> dict[str, str]:
+    return {
+        kind: f"canary{hashlib.sha256(f'{tag}/{kind}'.encode()).hexdigest()[:16]}" for kind in KINDS
+    }
+
+
+def write_task(directory: Path, marks: Mapping[str, str], **fields: Any) -> Path:
+    """Write a task that fails, with `error` in the message, after it has used all canaries."""
+    (directory / "code").mkdir()
+    (directory / "code" / marks["workdir-name"]).write_text(marks["workdir"])
+    (directory / marks["data-name"]).write_text(marks["data"])
+    task = {
+        "run": {
+            "command": ["/bin/sh", "-c", SCRIPT.format_map(marks)],
+            "workdir": "code",
+            "env": {"SETTING": marks["env"]},
+        },
+        "resources": {"cpu": 0.2, "memory": "64MiB", "disk": "64MiB"},
+        "data": [
+            {"name": "corpus", "uri": f"file:{marks['data-name']}", "path": marks["data-name"]}
+        ],
+        "outputs": [{"path": marks["output-name"]}, {"path": marks["error"]}],
+        **fields,
+    }
+    (directory / "task.yaml").write_text(json.dumps(task))
+    return directory / "task.yaml"
+
+
+def found(paths: Iterable[Path], marks: Mapping[str, str]) -> set[str]:
+    """Return the canaries that are in files below `paths`: as text, in base64, or as a digest."""
+    files = [f for path in paths for f in (path, *path.rglob("*")) if f.is_file()]
+    content = b"".join(bytes(file) + read_if_present(file) for file in files)
+
+    def forms(text: bytes) -> list[bytes]:
+        shifted = [base64.b64encode(text[skip:])[:-4] for skip in range(3)]
+        return [text, hashlib.sha256(text).hexdigest().encode(), *shifted]
+
+    return {kind for kind, mark in marks.items() if any(f in content for f in forms(mark.encode()))}
+
+
+def read_if_present(file: Path) -> bytes:
+    try:
+        return file.read_bytes()
+    except FileNotFoundError:
+        return b""
+
+
+def received(cluster: RealCluster, names: Iterable[str]) -> list[Path]:
+    return [cluster.layout.root / "tap" / name for name in names]
+
+
+def leaked(cluster: RealCluster, marks: Mapping[str, str]) -> set[str]:
+    stored = [cluster.layout.process(name) for name in OUTSIDE]
+    assert all(path.is_dir() for path in stored)
+    return found([*received(cluster, OUTSIDE), *stored], marks)
+
+
+async def cli(cluster: RealCluster, context: str, *arguments: str | Path, code: int = 0) -> str:
+    done = await asyncio.to_thread(cluster.cli, "--context", context, *arguments)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+async def use_task(
+    cluster: RealCluster, context: str, file: Path, marks: Mapping[str, str], resume_at: str
+) -> str:
+    """Plan, submit and follow a task, read all its results, and resume it elsewhere."""
+    async with Client.from_context(context, config=cluster.layout.context_file) as client:
+        spec = load_spec(file)
+        assert not (await client.plan_task(spec, base=file.parent)).refusal
+        await client.validate_task(spec, base=file.parent)
+        printed = await cli(cluster, context, "submit", file, "--follow", code=10)
+        assert found_in(printed, marks) >= {"workdir", "data", "env", "log", "stderr", "error"}
+        task = await anext(client.list_tasks())
+        name, out = str(task.name), file.parent / "out"
+        await client.download_outputs(name, out)
+        await client.download_checkpoint(await client.get_checkpoint(name), out)
+        for kind in ("output", "checkpoint"):
+            assert (out / marks[f"{kind}-name"]).read_text() == marks[kind]
+        user = User(client)
+        resumed = await user.submit(
+            'cat "$INTERTIE_CHECKPOINT_DIR"/*',
+            residency=spec.residency,
+            placement=Placement(only=(resume_at,)),
+            resume_from=task.id,
+        )
+        assert (await user.wait(resumed)).state is TaskState.SUCCEEDED
+        assert await user.logs(resumed) == marks["checkpoint"].encode()
+        return name
+
+
+def found_in(text: str, marks: Mapping[str, str]) -> set[str]:
+    return {kind for kind, mark in marks.items() if mark in text}
+
+
+@pytest.mark.timeout(300)
+async def test_no_canary_of_an_eu_task_reaches_china(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    marks = canaries("restricted")
+    file = write_task(
+        tmp_path, marks, residency={"within": ["DE", "FR"]}, placement={"only": ["berlin"]}
+    )
+    name = await use_task(cluster, "berlin", file, marks, resume_at="paris")
+
+    shown = await cli(cluster, "berlin", "task", "show", name, "-o", "json")
+    assert found_in(shown, marks) >= {"command", "env", "workdir-name", "output-name", "error"}
+    assert WITHHELD not in shown
+    retried = await user.client.retry_task(name, limits=RetryLimits(memory_bytes=96 << 20))
+    assert len((await user.wait(retried)).runs) == 2
+    async with Client.from_context("dev", config=cluster.layout.context_file) as in_china:
+        task = await in_china.get_task(name)
+        assert not found_in(repr(await in_china.with_details(task)), marks)
+        for read in (User(in_china).logs(task), in_china.download_outputs(name, tmp_path / "cn")):
+            with pytest.raises(IntertieError) as raised:
+                await read
+            assert raised.value.reason is Reason.RESIDENCY_VIOLATION
+
+    assert leaked(cluster, marks) == set()
+    assert found(received(cluster, ["berlin"]), marks) == set(KINDS)
+    assert found(received(cluster, ["paris"]), marks) == {"checkpoint", "checkpoint-name"}
+
+
+@pytest.mark.timeout(300)
+async def test_control_every_canary_is_found_if_the_task_uses_the_relay(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    """The same steps without residency, in the region without a gateway."""
+    marks = canaries("control")
+    file = write_task(tmp_path, marks, placement={"only": ["china"]})
+    await use_task(cluster, "dev", file, marks, resume_at="paris")
+    assert found(received(cluster, ["federation"]), marks) == set(KINDS)
+    assert found([cluster.layout.process("federation")], marks) >= {"command", "workdir", "error"}
+
+
+async def test_results_of_an_unrestricted_task_bypass_the_federation(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    script = 'seq 770 777 | tee "$INTERTIE_OUTPUT_DIR/numbers"'
+    task = await user.wait(await user.submit(script, placement=Placement(only=("paris",))))
+    (path,) = await user.client.download_outputs(str(task.name), tmp_path)
+    assert await user.logs(task) == path.read_bytes() != b""
+    assert path.read_bytes() not in received(cluster, ["federation"])[0].read_bytes()
+
+
+async def test_arrays_batches_and_repeated_requests_keep_the_payload_in_the_eu(
+    cluster: RealCluster, user: User, ids: SystemIds
+) -> None:
+    marks, client = canaries("array"), user.client
+    spec = user.spec(f"echo {marks['command']} $RATE", residency=EU)
+    array = await user.create(
+        changed(spec, matrix=(Parameter(name="RATE", values=("1", marks["env"])),))
+    )
+    created = await client.create_tasks([spec, spec])
+    request_id = ids.uuid7()
+    first, again = [await user.create(spec, request_id=request_id) for _ in range(2)]
+    assert first.id == again.id
+    assert first.spec is not None
+    assert first.spec.payload is not None
+    assert set(first.spec.payload.regions) == {"berlin", "paris"}
+    with pytest.raises(IntertieError, match="another command"):
+        await user.create(user.spec("other", residency=EU), request_id=request_id)
+
+    ended = await client.wait_all([str(array.name), *(each.task for each in created)], timeout_s=60)
+    assert {task.state for task in ended.values()} == {TaskState.SUCCEEDED}
+    member = await client.find_task(f"{array.id}[1]")
+    assert found_in((await user.logs(member)).decode(), marks) == {"command", "env"}
+    assert leaked(cluster, marks) == set()
+
+
+async def test_a_region_without_a_gateway_needs_the_relay(user: User) -> None:
+    only_china = Placement(only=("china",))
+    with pytest.raises(IntertieError, match="No eligible region has a gateway"):
+        await user.submit("true", residency=EU, placement=only_china)
+    relayed = await user.wait(await user.submit("true", residency=Residency(within=("CN",))))
+    assert relayed.spec is not None
+    assert (relayed.state, relayed.spec.payload) == (TaskState.SUCCEEDED, None)
+
+
+async def test_a_task_whose_payload_was_never_uploaded_fails(user: User) -> None:
+    ref = PayloadRef(sha256="a" * 64, regions=("berlin", "paris"))
+    spec = changed(without_payload(user.spec("true", residency=EU)), payload=ref)
+    task = await user.wait(await user.create(spec))
+    assert task.state is TaskState.FAILED
+    assert "no longer stored at berlin or paris" in task.message
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_a_third_region_fetches_the_payload_after_one_copy_is_lost(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    marks = canaries("third")
+    (tmp_path / "input").write_text(marks["data"])
+    data = (DataItem(name="x", uri="file:input"),)
+    spec = user.spec('cat "$INTERTIE_DATA_X"', residency=EU, data=data, large=True)
+    blockers = [
+        await user.submit("sleep 600", large=True, placement=Placement(only=(region,)))
+        for region in ("berlin", "paris")
+    ]
+    for blocker in blockers:
+        await user.wait_running(blocker)
+    gate = await user.submit("true", placement=Placement(only=("hamburg",)))
+    task = await user.create(changed(spec, depends_on=(gate.id,)), base=tmp_path)
+    await asyncio.to_thread(cluster.stop_region, "berlin", kill=True)
+    await asyncio.to_thread(cluster.join_region, "hamburg")
+    await asyncio.to_thread(cluster.approve_region, "hamburg", "a test")
+    await asyncio.to_thread(cluster.join_region, "hamburg")
+    await asyncio.to_thread(cluster.start_region, "hamburg")
+    task = await user.wait(task, 180)
+    assert (task.state, task.region) == (TaskState.SUCCEEDED, "hamburg")
+    assert await user.logs(task) == marks["data"].encode()
+    assert leaked(cluster, marks) == set()
