@@ -16,6 +16,7 @@ from intertie.twin.checkers.tasks.audit import AuditChecker
 from intertie.twin.checkers.tasks.duplicate_runs import DuplicateRunChecker
 from intertie.twin.checkers.tasks.durability import DurabilityChecker
 from intertie.twin.checkers.tasks.lost_tasks import LostTaskChecker
+from intertie.twin.checkers.tasks.pipelines import PipelineChecker
 from intertie.twin.checkers.tasks.tokens import TokenChecker
 
 
@@ -40,6 +41,7 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         PriorityChecker(),
         DurabilityChecker(federation),
         AuditChecker(),
+        PipelineChecker(federation),
         ReclaimChecker(),
         MessageStormChecker(),
         LivenessChecker(federation),

@@ -146,7 +146,11 @@ class LivenessChecker(Checker):
                 self.fail("L5", at_ms, f"the circuit breaker of {host} is still open")
 
     def _check_task(self, at_ms: int, task: Task, healed: ClusterHealed) -> None:
-        if task.state is TaskState.PENDING:
+        if self._waits_for_others(task):
+            return
+        if task.members is not None:
+            self.fail("L1", at_ms, f"the array {task.id} is {task.state} without a live member")
+        elif task.state is TaskState.PENDING:
             candidates = [r for r in sorted(healed.regions) if self._could_run(task, r, healed)]
             if candidates:
                 self.fail(
@@ -162,6 +166,17 @@ class LivenessChecker(Checker):
         if is_reachable or (is_move and task.state is not TaskState.CANCELLING):
             text = f"{task.id} is {task.state} at {task.region} ({run.state} on {run.node or '-'})"
             self.fail("L2", at_ms, text)
+
+    def _waits_for_others(self, task: Task) -> bool:
+        """Return whether a task waits for live tasks, which are checked themselves."""
+        if task.waits_for:
+            return all(id_ in self._tasks for id_ in task.waits_for)
+        group = task.group or task.id
+        members = [other for other in self._tasks.values() if other.group == group]
+        if task.members is not None:
+            return bool(members)
+        limit = self._spec(task).max_parallel if task.state is TaskState.PENDING else 0
+        return 0 < limit < sum(other.state is not TaskState.HELD for other in members)
 
     def _spec(self, task: Task) -> TaskSpec:
         return task.spec if task.spec is not None else self._specs[task.spec_ref]

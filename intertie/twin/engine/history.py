@@ -59,6 +59,11 @@ class StoreRestored(Value, frozen=True):
         """The tasks that were reset to their state in the backup."""
         return [value for _, _, value in self.rows if isinstance(value, Task)]
 
+    def lacks(self, name: str) -> bool:
+        """Return whether the backup predates a task. An array creates such members again."""
+        id_ = name.rpartition("/")[2]
+        return {value is None for _, key, value in self.rows if key == id_} == {True}
+
 
 class ShardAccessed(Value, frozen=True):
     """A replica accessed a shard of the shared database.

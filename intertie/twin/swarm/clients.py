@@ -9,7 +9,7 @@ from itertools import count
 
 from federation.domain.events import CancelTask, ChangeRegion, CreateDrain, CreateTask, RetryTask
 from federation.domain.events import FenceRun as FenceTask
-from federation.domain.rows import LIVE, REQUESTS
+from federation.domain.rows import DONE, LIVE, REQUESTS
 from intertie.errors import InfrastructureError
 from intertie.model.lending import Quantity
 from intertie.model.names import TaskName, shard_of, task_id
@@ -21,6 +21,7 @@ from intertie.twin.engine.host import EventFactory, IdempotencyKey, OnResponse
 from intertie.twin.services.federation import FEDERATION
 from intertie.twin.swarm.cluster import Cluster
 from intertie.twin.swarm.plan import ClientRequest, request_number
+from intertie.values import changed
 from regional.domain.events import (
     CreateNative,
     CreateReclaim,
@@ -89,16 +90,21 @@ class Clients:
         request_id = f"00000000-0000-4000-8000-{number:012x}"
         shard = shard_of(PROJECT, request_id)
         tries = [0]
+        depends_on = [self.tasks[request.n % len(self.tasks)]] if request.n and self.tasks else []
 
         def make_event(correlation_id: int) -> CreateTask:
             assert request.spec is not None, "a submission has a spec"
             tries[0] += 1
             uuid = f"01890000-{number:04x}-7000-8{tries[0] % 4096:03x}-{number:012x}"
+            disk = self._cluster.hosts[FEDERATION].disk
+            rows = (disk.get(LIVE, id_) or disk.get(DONE, id_) for id_ in depends_on)
+            upstream = tuple(row for row in rows if isinstance(row, Task))
             return CreateTask(
                 correlation_id=correlation_id,
                 project=PROJECT,
                 id=task_id(shard, uuid),
-                spec=request.spec,
+                spec=changed(request.spec, depends_on=tuple(task.id for task in upstream)),
+                upstream=upstream,
                 principal="p",
                 actor="p",
                 request_id=request_id,

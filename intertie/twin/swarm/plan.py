@@ -59,7 +59,8 @@ class ClientRequest:
     """A request from a user or an operator.
 
     `n` selects the task to act on, or the size of a reclaim. For the kind "end", it is the number
-    of the request whose long-running task is cancelled.
+    of the request whose long-running task is cancelled. For "submit", any `n` above 0 selects a
+    task to depend on.
     """
 
     kind: str

@@ -18,6 +18,7 @@ from intertie.twin.swarm.correlated_faults import (
     stale_leader,
 )
 from intertie.twin.swarm.plan import ClientRequest, Fault, Plan
+from intertie.values import changed
 
 Variation = Callable[[random.Random, Plan], Plan]
 
@@ -112,6 +113,20 @@ def _add_faults(rng: random.Random, plan: Plan, kind: str, targets: list[str], m
     return replace(plan, faults=(*plan.faults, *faults))
 
 
+def _pipelines(rng: random.Random, plan: Plan) -> Plan:
+    """Make some tasks depend on earlier ones, and limit how many members of an array run."""
+
+    def vary(request: ClientRequest) -> ClientRequest:
+        if request.kind != "submit" or request.spec is None:
+            return request
+        spec = request.spec
+        if spec.array:
+            spec = changed(spec, array=rng.choice((3, 6)), max_parallel=rng.choice((0, 1, 2)))
+        return replace(request, spec=spec, n=rng.choice((0, rng.randint(1, 1_000))))
+
+    return replace(plan, requests=tuple(map(vary, plan.requests)))
+
+
 _VARIATIONS: dict[str, tuple[float, *tuple[Variation, ...]]] = {
     "crowd": (0.15, _request_burst),
     "services": (0.25, _long_running_tasks),
@@ -132,6 +147,7 @@ _VARIATIONS: dict[str, tuple[float, *tuple[Variation, ...]]] = {
         _long_running_tasks,
         restores.add_federation_restore,
     ),
+    "pipelines": (0.15, _pipelines),
     "region restored": (0.09, restores.add_region_restore),
 }
 """For each variation: its probability, and the functions that apply it.

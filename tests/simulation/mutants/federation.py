@@ -62,10 +62,16 @@ MUTANTS = (
         (
             Cut(
                 f"{_TASKS}.requests:TaskRequests.create",
-                "self._reserve_request_id(event, tasks[0])",
+                "self._reserve_request_id(event, task)",
                 "pass",
             ),
         ),
+    ),
+    Mutant(
+        "ignore_dependencies",
+        "A task is not queued while it waits for an upstream task",
+        ("I15",),
+        (Cut(f"{_TASKS}.enqueuer:Enqueuer.release", " and not task.waits_for", ""),),
     ),
     Mutant(
         "skip_task_audit_event",
@@ -86,7 +92,7 @@ MUTANTS = (
         (
             Cut(
                 f"{_TASKS}.store:TaskStore._write",
-                "effects.write_with_task(task.id, DONE, task.id, stored, task.project, order)",
+                "effects.write_with_task(task.id, DONE, task.id, stored, scope, order)",
                 "pass",
             ),
         ),

@@ -31,6 +31,7 @@ DETECTIONS: Mapping[str, Detection] = {
     "skip_request_id_lookup": Detection("OWN", "unknown_commit_outcome"),
     "ignore_in_flight_request_ids": Detection("OWN"),
     "skip_request_id_claim": Detection("I1", "unknown_commit_outcome"),
+    "ignore_dependencies": Detection("I15"),
     "skip_task_audit_event": Detection("I14"),
     "drop_finished_task": Detection("I1"),
     "reassign_before_lease_expiry": Detection("I2a", "partitioned_region_stops_move_run_first"),

@@ -33,6 +33,7 @@ class ExclusionChecker(Checker):
         return {Committed: self._on_commit, StoreRestored: self._on_restore}
 
     def _on_restore(self, entry: StoreRestored) -> None:
+        self._tasks = {id_: task for id_, task in self._tasks.items() if not entry.lacks(id_)}
         self._tasks.update((task.id, task) for task in entry.tasks)
         self._update_unschedulable(entry.as_commit)
         for kind, key, run in entry.rows:

@@ -25,6 +25,8 @@ class AuditChecker(Checker):
         return {Committed: self._on_commit, StoreRestored: self._on_restore}
 
     def _on_restore(self, entry: StoreRestored) -> None:
+        for name in list(filter(entry.lacks, self._audited_states)):
+            del self._audited_states[name]
         self._audited_states.update((str(task.name), task.state) for task in entry.tasks)
         for kind, key, run in entry.rows:
             if kind == "run" and isinstance(run, RegionRun):

@@ -40,6 +40,8 @@ class LostTaskChecker(Checker):
             self._done.pop(task.id, None)
             self._live.add(task.id)
         missing = {key for _, key, _ in entry.rows} - {task.id for task in entry.tasks}
+        for id_ in missing:  # An array creates its lost members again.
+            self._done.pop(id_, None)
         self._requests = {
             r: created for r, created in self._requests.items() if created not in missing
         }

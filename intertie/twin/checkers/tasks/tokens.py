@@ -40,6 +40,9 @@ class TokenChecker(Checker):
 
     def _on_restore(self, entry: StoreRestored) -> None:
         """Reset to the backup, but keep the region of each epoch: an epoch must not be reused."""
+        for name in list(filter(entry.lacks, self._epochs)):
+            del self._epochs[name]
+            self._checkpoints.pop((entry.host, name), None)
         for task in entry.tasks:
             self._epochs[str(task.name)] = task.epoch
             self._checkpoints.pop((entry.host, str(task.name)), None)

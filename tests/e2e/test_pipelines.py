@@ -1,0 +1,69 @@
+"""Arrays and pipelines through the `intertie` command."""
+
+import json
+from pathlib import Path
+
+from intertie.errors import Exit
+from tests.support.cluster import RealCluster
+
+SMALL = "resources: {cpu: 0.1, memory: 64MiB, disk: 16MiB}"
+
+
+def write(directory: Path, *documents: str) -> Path:
+    path = directory / "tasks.yaml"
+    path.write_text("".join(f"{document}\n{SMALL}\n---\n" for document in documents))
+    return path
+
+
+def test_a_matrix_is_one_thing_to_follow_list_retry_and_download(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    # The member with LR=0.10 and SEED=2 fails in its first two runs, once with a retried code.
+    script = (
+        "echo $0 $SEED | tee $INTERTIE_OUTPUT_DIR/result; "
+        "case $0/$SEED/$INTERTIE_RUN in 0.10/2/1) exit 75;; 0.10/2/2) echo oops >&2; exit 3;; esac"
+    )
+    file = write(
+        tmp_path,
+        "name: grid\nmatrix: {LR: [0.10, 1e-3], SEED: [1, 2]}\nmax_parallel: 3\n"
+        "tolerance: {retry_on_exit_codes: [75]}\n"
+        f"run: {{command: [sh, -c, '{script}', '${{LR}}']}}",
+    )
+    first = cluster.cli("submit", file, "--follow", "--propagate-exit-code")
+    assert first.returncode == 3, first.stderr
+    assert "grid[2] | 1e-3 1\n" in first.stdout
+    assert "4 members: 3 succeeded, 1 failed" in first.stderr
+    assert "grid[1] | oops" in first.stderr
+    failed = cluster.cli("task", "list", "grid", "--state", "FAILED").stdout.splitlines()[1:]
+    assert [line.split()[:3] for line in failed] == [["grid[1]", "LR=0.10", "SEED=2"]]
+
+    retried = cluster.cli("task", "retry", "grid", "--wait")
+    assert retried.returncode == 0, retried.stderr
+    assert "4 members: 4 succeeded" in retried.stdout
+    assert cluster.cli("task", "logs", "grid[3]").stdout == "1e-3 2\n"
+    assert cluster.cli("task", "logs", "grid").stdout.count("grid[") == 4
+    cluster.cli("task", "outputs", "grid", "--download", tmp_path / "out")
+    results = [(tmp_path / f"out/{i}/result").read_text() for i in range(4)]
+    assert results == ["0.10 1\n", "0.10 2\n", "1e-3 1\n", "1e-3 2\n"]
+
+
+def test_a_selector_cancels_a_huge_array_and_the_task_that_waits_for_it(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    common = "labels: {case: huge}\nrun: {command: ['true']}\nplacement: {only: [nowhere]}"
+    file = write(
+        tmp_path,
+        f"name: after\ndepends_on: [huge]\n{common}",
+        f"name: huge\narray: 1000000\n{common}",
+    )
+    request = ("submit", file, "-q", "--request-id", "01890000-0000-7000-8000-000000000001")
+    submitted = cluster.cli(*request)
+    assert len(submitted.stdout.split()) == 2, submitted.stderr
+    assert cluster.cli(*request).stdout == submitted.stdout
+    assert "waits for huge (1000000 members" in cluster.cli("task", "explain", "after").stdout
+
+    cancelled = cluster.cli("task", "cancel", "-l", "case=huge", "-o", "json")
+    assert [task["state"] for task in json.loads(cancelled.stdout)["tasks"]] == [
+        "TASK_STATE_CANCELLED"
+    ] * 2
+    assert cluster.cli("task", "wait", "huge[999999]").returncode == Exit.TASK_CANCELLED
