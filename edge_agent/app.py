@@ -29,8 +29,11 @@ from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.fingerprint.machine_id import machine_id
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
+from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.probe import open_sandbox
 from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.software.images import ImageStep
+from edge_agent.software.python import PythonStep
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.checkpoints import Checkpoints
 from edge_agent.staging.collector import Collector
@@ -38,6 +41,7 @@ from edge_agent.staging.directories import Directories, RunDirectories
 from edge_agent.staging.directory_cache import DirectoryCache
 from edge_agent.staging.secrets import RunSecrets
 from edge_agent.staging.stager import Stager
+from edge_agent.staging.steps import StagingStep
 from edge_agent.staging.tree_pool import TreePool
 from intertie.clock import SystemClock, SystemIds
 from intertie.enrollment.renewal import Renewal
@@ -248,11 +252,19 @@ class Application:
                 self.supervisor, directories, trees, task_settings, commit_loop.post
             ),
             trees=trees,
-            stager=Stager(directories, trees, cache, blobs, secrets),
+            stager=Stager(directories, trees, cache, blobs, secrets, self._steps(task_settings)),
             checkpoints=checkpoints,
             collector=Collector(directories, blobs, checkpoints),
             post=commit_loop.post,
         )
+
+    def _steps(self, tasks: TaskSettings) -> list[StagingStep]:
+        settings, sandbox, cache = self.settings, self.sandbox, self.directory_cache
+        assert sandbox is not None, "not started"
+        return [
+            ImageStep(settings.images, sandbox, cache, tasks.devices),
+            PythonStep(settings.python, sandbox, cache, ":".join((*tasks.task_path, SYSTEM_PATH))),
+        ]
 
     def _make_session(
         self, connection: Connection, capability: NodeCapability, post: EventSink

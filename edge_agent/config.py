@@ -11,7 +11,7 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from edge_agent.domain.settings import SandboxSettings
+from edge_agent.domain.settings import ImageSettings, PythonSettings, SandboxSettings
 from edge_agent.domain.settings import Settings as AgentSettings
 from intertie.capability.simulated import simulated_devices
 from intertie.capability.topology import DOMAIN_NAME
@@ -216,6 +216,70 @@ class SandboxSection(Section):
         )
 
 
+class ImageSection(Section):
+    """How the node pulls container images (docs/environments.md)."""
+
+    auth_file: str = Field(
+        default="",
+        pattern="^(/.*)?$",
+        description="Absolute path of registry credentials, as `skopeo login --authfile` writes it.",
+    )
+    auth_projects: list[str] = Field(
+        default=[], description="Projects whose pulls use `auth_file`. Empty means all."
+    )
+    insecure_registries: list[str] = Field(
+        default=[],
+        description="Registries (`host:port`) that may use plain HTTP or any certificate.",
+    )
+    cdi_directories: list[str] = Field(
+        default=["/etc/cdi", "/var/run/cdi"],
+        description="Directories with the CDI files of the accelerators. Later ones take priority.",
+    )
+    max_size: Bytes = Field(
+        default=64 << 30, gt=0, description="Maximum unpacked size of an image."
+    )
+
+    def as_settings(self) -> ImageSettings:
+        """Convert to plain values."""
+        return ImageSettings(
+            auth_file=self.auth_file,
+            auth_projects=tuple(self.auth_projects),
+            insecure_registries=tuple(self.insecure_registries),
+            cdi_directories=tuple(self.cdi_directories),
+            max_bytes=self.max_size,
+        )
+
+
+def _directory(text: str) -> str:
+    if text and not (Path(text).is_absolute() and Path(text).is_dir()):
+        raise ValueError(f"{text[:80]!r} is not the absolute path of a directory")
+    return text
+
+
+class PythonSection(Section):
+    """How the node builds the environments of `run.python` (docs/environments.md)."""
+
+    index_url: str = Field(
+        default="",
+        pattern=r"^(|none|(https?|file)://\S+)$",
+        description="Package index that replaces PyPI, or `none` to use only `wheel_dir`.",
+    )
+    wheel_dir: Annotated[str, AfterValidator(_directory)] = Field(
+        default="", description="World-readable directory of wheels, searched with the index."
+    )
+    max_size: Bytes = Field(default=32 << 30, gt=0, description="Maximum size of an environment.")
+    timeout: Millis = Field(default=millis("1h"), gt=0, description="Maximum time of one build.")
+
+    def as_settings(self) -> PythonSettings:
+        """Convert to plain values."""
+        return PythonSettings(
+            index_url=self.index_url,
+            wheel_dir=self.wheel_dir,
+            max_bytes=self.max_size,
+            timeout_ms=self.timeout,
+        )
+
+
 class Config(Settings):
     """All settings of an agent."""
 
@@ -297,6 +361,8 @@ class Config(Settings):
     timing: TimingSection = TimingSection()
     task: TaskSection = TaskSection()
     sandbox: SandboxSection = SandboxSection()
+    images: ImageSection = ImageSection()
+    python: PythonSection = PythonSection()
 
     @model_validator(mode="after")
     def _check_paths_and_uids(self) -> Self:
@@ -346,4 +412,6 @@ class Config(Settings):
             storage_bandwidth=self.topology.storage_bandwidth,
             fake_gpus=self.fake_gpus,
             sandbox=self.sandbox.as_settings(),
+            images=self.images.as_settings(),
+            python=self.python.as_settings(),
         )

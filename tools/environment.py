@@ -31,9 +31,13 @@ DEMO_PROGRAMS = {"etcd": ("etcd-server",)}
 """The Debian packages that provide each required program."""
 TEST_PROGRAMS = {
     "etcd": ("etcd-server",),
+    "busybox": ("busybox-static",),
+    "docker-registry": ("docker-registry",),
     "gcc": ("gcc", "libc6-dev"),
     "make": ("make",),
     "openssl": ("openssl",),
+    "skopeo": ("skopeo",),
+    "umoci": ("umoci",),
     "postgres": ("postgresql",),
 }
 DEBIAN_POSTGRES = Path("/usr/lib/postgresql")

@@ -153,6 +153,7 @@ def new_run(command: StartRun, slot: int, supervisor: str) -> NodeRun:
     """Create the record of an accepted run. It skips STAGING if it has no files or checkpoint."""
     nothing_to_stage = not command.execution.files and command.checkpoint is None
     nothing_to_stage &= not secret_names(command.execution)
+    nothing_to_stage &= not command.execution.image and command.execution.python is None
     return NodeRun(
         key=RunKey(command.task, command.token),
         n=command.run,

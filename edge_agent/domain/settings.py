@@ -23,6 +23,25 @@ class SandboxSettings(Value, frozen=True, kw_only=True):
     env: Mapping[str, str] = field(default_factory=dict)
 
 
+class ImageSettings(Value, frozen=True, kw_only=True):
+    """The `[images]` section."""
+
+    auth_file: str
+    auth_projects: tuple[str, ...]
+    insecure_registries: tuple[str, ...]
+    cdi_directories: tuple[str, ...]
+    max_bytes: int
+
+
+class PythonSettings(Value, frozen=True, kw_only=True):
+    """The `[python]` section."""
+
+    index_url: str
+    wheel_dir: str
+    max_bytes: int
+    timeout_ms: int
+
+
 class Settings(Value, frozen=True, kw_only=True):
     """Durations are in ms and sizes in bytes. `edge_agent.config` describes each field.
 
@@ -64,3 +83,5 @@ class Settings(Value, frozen=True, kw_only=True):
     storage_bandwidth: float = 0.0
     fake_gpus: str = ""
     sandbox: SandboxSettings
+    images: ImageSettings
+    python: PythonSettings

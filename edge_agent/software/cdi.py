@@ -15,6 +15,8 @@ import yaml
 from intertie.model.pool import Device
 from intertie.telemetry.logs import logger
 
+_CONTROL_DEVICES = {"nvidia": "/dev/nvidiactl", "amd": "/dev/kfd", "ascend": "/dev/davinci_manager"}
+
 _log = logger(__name__)
 
 
@@ -78,13 +80,33 @@ def load_specs(directories: Iterable[str]) -> list[CdiSpec]:
 
 def edits_for(device: Device, specs: Sequence[CdiSpec]) -> tuple[ContainerEdits, ...]:
     """Return the vendor's common edits and those of the device, or nothing if no file has it."""
-    for name in (device.uuid, str(device.index)):
+    # The index of a partition would name a whole device.
+    for name in (device.uuid,) if device.parent else (device.uuid, str(device.index)):
         for spec in specs:
             if spec.kind.startswith(f"{device.vendor}."):
                 for candidate in spec.devices:
                     if candidate.name == name:
                         return spec.container_edits, candidate.container_edits
     return ()
+
+
+def device_edits(
+    devices: Iterable[Device], directories: Iterable[str]
+) -> tuple[ContainerEdits, ...]:
+    """Return the edits for a run's devices, each once. Blocks.
+
+    Raises:
+        OSError: No file describes a device, so the run would be billed for one that it cannot use.
+    """
+    specs = load_specs(directories)
+    edits: list[ContainerEdits] = []
+    for device in devices:
+        found = edits_for(device, specs)
+        # A simulated device has no driver and needs no edits.
+        if not found and Path(_CONTROL_DEVICES.get(device.vendor, "")).is_char_device():
+            raise OSError(0, f"no CDI file describes {device.vendor} device {device.index}")
+        edits += found
+    return tuple(dict.fromkeys(edits))
 
 
 def apply_edits(config: dict[str, Any], edits: Iterable[ContainerEdits]) -> None:

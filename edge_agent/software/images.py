@@ -1,10 +1,268 @@
-"""Pull and unpack the image of a run."""
+"""Pull the image of a run with skopeo, and unpack it with umoci (docs/environments.md).
 
+Both run in the sandbox, so they obey the egress policy and a hostile image cannot reach the host.
+A cache entry holds the root file system and the configuration of one digest.
+"""
+
+import asyncio
+import base64
+import hashlib
+import json
 import platform
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from edge_agent.domain.settings import ImageSettings
+from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.software.cdi import device_edits
+from edge_agent.software.limits import with_size_limit
+from edge_agent.staging.directory_cache import DirectoryCache
+from edge_agent.staging.steps import Image, Mount, Prepared, StagingContext
+from edge_agent.staging.tree_pool import remove_tree
+from intertie.errors import CallerError, IntertieError, Reason, error, invalid
+from intertie.model.images import ImageReference, parse_image
+from intertie.model.names import TaskName
+from intertie.model.pool import Device
+from intertie.values import changed
+
+QUERY_TIMEOUT_S = 60
+STALL_S = 300
+RETRY_DELAYS_S = (1, 3)
 
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+_ENTRY = "/intertie/image"
+_HOST_CONFIGURATION = ("registries.conf", "registries.conf.d", "certs.d")
+_FATAL = re.compile(r'level=fatal msg="(?:Error parsing image name \\"\S*\\": )?(.*)"')
+_WRONG_ARCHITECTURE = "Use a multi-architecture image, or set resources.architecture."
+_USER_ERRORS = (
+    (
+        r"unauthorized|denied:|access .*denied|invalid username|40[13] \(",
+        Reason.PERMISSION_DENIED,
+        "Check the name. For a private image, check the secret of run.image_pull_secret.",
+    ),
+    (
+        r"manifest unknown|name unknown|not found|404 \(|no such host",
+        Reason.NOT_FOUND,
+        "Check the registry, the name and the tag.",
+    ),
+    (r"no image found in", Reason.INVALID_FIELD, _WRONG_ARCHITECTURE),
+    (
+        r"HTTP response to HTTPS|x509: ",
+        Reason.PERMISSION_DENIED,
+        "The operator must trust the registry's CA, or list it in images.insecure_registries.",
+    ),
+    (r"unsupported|is blocked", Reason.INVALID_FIELD, ""),
+)
+"""Messages of skopeo that another attempt would not change. It has no exit codes for them."""
+
+
+class _Process(msgspec.Struct, rename="pascal"):
+    entrypoint: tuple[str, ...] | None = None
+    cmd: tuple[str, ...] | None = None
+    env: tuple[str, ...] | None = None
+    user: str = ""
+    working_dir: str = ""
+
+
+class _Configuration(msgspec.Struct):
+    """The part of an image's configuration that a node uses (OCI Image Format, config.md)."""
+
+    architecture: str = ""
+    os: str = ""
+    config: _Process | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Source:
+    """An image, and the content of a containers-auth.json(5) file for it."""
+
+    image: ImageReference
+    auth: bytes
 
 
 def node_architecture() -> str:
     """Return this machine's CPU architecture as images name it."""
     return _ARCHITECTURES.get(platform.machine(), platform.machine())
+
+
+class ImageStep:
+    """The staging step for `run.image`. `devices` has the node's accelerators by index."""
+
+    def __init__(
+        self,
+        settings: ImageSettings,
+        sandbox: Sandbox,
+        cache: DirectoryCache,
+        devices: Mapping[int, Device],
+    ) -> None:
+        self._devices = devices
+        self._settings = settings
+        self._sandbox = sandbox
+        self._cache = cache
+
+    async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
+        """Resolve the image's tag, report the digest, and pull the image unless it is cached."""
+        execution = run.command.execution
+        if not execution.image:
+            return prepared
+        image = parse_image(execution.image)
+        if image is None:
+            raise invalid("run.image", "is not an image reference")
+        devices = [self._devices[i] for i in run.command.devices if i in self._devices]
+        if devices:
+            edits = await asyncio.to_thread(device_edits, devices, self._settings.cdi_directories)
+            prepared = changed(prepared, device_edits=edits)
+        scope, auths = self._credentials(run, image)
+        source = _Source(image, json.dumps({"auths": auths}).encode())
+        if not image.digest:
+            run.progress("run.image: resolving the tag")
+            # For a multi-architecture image this is the index, which is the same on every node.
+            manifest = await self._inspect(source, "--raw")
+            image = changed(image, digest=f"sha256:{hashlib.sha256(manifest).hexdigest()}")
+        run.pin_image(image.digest)
+        entry = await self._cache.get(
+            run,
+            "run.image",
+            ("image", scope, str(image)),
+            partial(self._pull, run, _Source(image, source.auth)),
+            shared=scope != "project",
+            resume=True,
+        )
+        process = msgspec.json.decode((entry / "process.json").read_bytes(), type=_Process)
+        unpacked = Image(
+            digest=image.digest,
+            rootfs=str(entry / "files" / "rootfs"),
+            entrypoint=process.entrypoint or (),
+            command=process.cmd or (),
+            env={name: value for name, _, value in (e.partition("=") for e in process.env or ())},
+            user=process.user,
+            working_dir=process.working_dir,
+        )
+        return changed(prepared, image=unpacked)
+
+    def _credentials(self, run: StagingContext, image: ImageReference) -> tuple[str, object]:
+        """Return who may share the cached image, and the `auths` of an authentication file."""
+        settings = self._settings
+        if name := run.command.execution.image_pull_secret:
+            return "project", _auths_of_secret(run.secrets.get(name, "").strip(), image.registry)
+        project = TaskName.parse(run.command.task).project
+        if not settings.auth_file or project not in (settings.auth_projects or (project,)):
+            return "public", {}
+        try:
+            return "operator", json.loads(Path(settings.auth_file).read_bytes())["auths"]
+        except (OSError, ValueError, LookupError, TypeError):
+            raise OSError(0, "images.auth_file is not a readable JSON file with `auths`") from None
+
+    async def _pull(self, run: StagingContext, source: _Source, entry: Path) -> None:
+        process = _process_of(await self._inspect(source, "--config"))
+        files = entry / "files"
+        files.mkdir(exist_ok=True)
+        mounts = (Mount(source=str(files), target=_ENTRY, writable=True),)
+        limit = partial(
+            with_size_limit, max_bytes=self._settings.max_bytes, cache_bytes=self._cache.max_bytes
+        )
+        layout = f"{_ENTRY}/layout:image"
+        # umoci cannot read zstd layers, so skopeo converts them.
+        copy = (
+            *("copy", "--quiet", "--remove-signatures", "--dest-compress-format=gzip"),
+            *(f"--src-tls-verify={self._verifies(source)}", "--src-authfile=/dev/stdin"),
+        )
+        unpack = ("umoci", "--log=error", "raw", "unpack", "--rootless", "--image", layout)
+        try:
+            await asyncio.to_thread(remove_tree, str(files / "rootfs"))
+            for delay_s in (*RETRY_DELAYS_S, None):
+                arguments = (*copy, f"docker://{source.image}", f"oci:{layout}")
+                download = self._skopeo(source, arguments, mounts)
+                try:
+                    await limit(download, files, run, "run.image: downloading", stall_s=STALL_S)
+                    break
+                except IntertieError as exc:
+                    if exc.reason is not Reason.UNREACHABLE or delay_s is None:
+                        raise
+                await asyncio.sleep(delay_s)
+            helper = self._sandbox.run_helper(
+                (*unpack, f"{_ENTRY}/rootfs"), mounts=mounts, network=False
+            )
+            result = await limit(helper, files / "rootfs", run, "run.image: unpacking")
+            if result.code:
+                detail = result.stderr.decode(errors="replace").strip().lstrip("\u2a2f ")[-500:]
+                raise invalid("run.image", f"has a layer that cannot be unpacked: {detail}")
+        except CallerError:
+            await asyncio.to_thread(remove_tree, str(files))  # There is nothing to resume.
+            raise
+        await asyncio.to_thread(remove_tree, str(files / "layout"))
+        (entry / "process.json").write_bytes(msgspec.json.encode(process))
+
+    def _verifies(self, source: _Source) -> bool:
+        return source.image.registry not in self._settings.insecure_registries
+
+    async def _inspect(self, source: _Source, what: str) -> bytes:
+        options = (f"--tls-verify={self._verifies(source)}", "--authfile=/dev/stdin", "--no-tags")
+        try:
+            async with asyncio.timeout(QUERY_TIMEOUT_S):
+                arguments = ("inspect", what, *options, f"docker://{source.image}")
+                return await self._skopeo(source, arguments)
+        except TimeoutError:
+            raise registry_error(source.image, f"no answer in {QUERY_TIMEOUT_S}s") from None
+
+    async def _skopeo(
+        self, source: _Source, arguments: tuple[str, ...], mounts: tuple[Mount, ...] = ()
+    ) -> bytes:
+        paths = (Path("/etc/containers", name) for name in _HOST_CONFIGURATION)
+        host = [Mount(source=str(path), target=str(path)) for path in paths if path.exists()]
+        result = await self._sandbox.run_helper(
+            ("skopeo", "--insecure-policy", "--tmpdir=/tmp", *arguments),
+            mounts=(*host, *mounts),
+            stdin=source.auth,
+        )
+        if result.code:
+            raise registry_error(source.image, result.stderr.decode(errors="replace"))
+        return result.stdout
+
+
+def registry_error(image: ImageReference, output: str) -> IntertieError:
+    """Turn skopeo's error output into the user's error, or else into UNREACHABLE."""
+    fatal = _FATAL.search(output)
+    detail = (fatal[1].replace('\\"', '"') if fatal else output.strip())[-600:]
+    message = f"run.image: cannot pull {image}: {detail}."
+    for pattern, reason, remedy in _USER_ERRORS:
+        if re.search(pattern, detail.replace(image.path, "")):
+            return error(reason, message, remedy=remedy)
+    remedy = "If the registry has a private address, the operator must allow it in allow_egress."
+    return error(Reason.UNREACHABLE, message, remedy=remedy)
+
+
+def _auths_of_secret(secret: str, registry: str) -> Mapping[str, object]:
+    """Only `auths` is used, because the other keys of a Docker config.json name programs to run."""
+    if ":" in secret and not secret.startswith("{"):
+        return {registry: {"auth": base64.b64encode(secret.encode()).decode()}}
+    try:
+        entries = json.loads(secret)["auths"].items()
+        return {name: _with_auth(entry) for name, entry in entries}
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        raise invalid(
+            "run.image_pull_secret", "must hold USER:PASSWORD, or a Docker config.json with `auths`"
+        ) from None
+
+
+def _with_auth(entry: Mapping[str, str]) -> Mapping[str, str]:
+    """Kubernetes secrets may have `username` and `password`, which skopeo does not read."""
+    pair = f"{entry.get('username', '')}:{entry.get('password', '')}"
+    return {"auth": base64.b64encode(pair.encode()).decode(), **entry}
+
+
+def _process_of(configuration: bytes) -> _Process:
+    try:
+        image = msgspec.json.decode(configuration, type=_Configuration)
+    except msgspec.DecodeError as exc:
+        raise invalid("run.image", f"has an invalid configuration: {exc}") from None
+    found, needed = f"{image.os}/{image.architecture}", f"linux/{node_architecture()}"
+    if found != needed:
+        description = f"is for {found[:40]}, but the node is {needed}."
+        raise invalid("run.image", description, remedy=_WRONG_ARCHITECTURE)
+    return image.config or _Process()

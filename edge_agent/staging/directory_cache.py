@@ -83,7 +83,9 @@ class DirectoryCache:
             if is_damaged or not key or key in self._entries:
                 remove_tree(str(path))
             else:
-                self._entries[key] = _Entry(path, record.size if record else _usage(path), record)
+                self._entries[key] = _Entry(
+                    path, record.size if record else disk_usage(path), record
+                )
 
     def summary(self) -> Mapping[str, int]:
         """Return the cached bytes for each cache key of a task spec (`TaskSpec.cache_keys`)."""
@@ -145,13 +147,13 @@ class DirectoryCache:
                 path.mkdir(exist_ok=True)
                 path.chmod(mode)
             await build(content)
-            entry.size = await asyncio.to_thread(_usage, content)
+            entry.size = await asyncio.to_thread(disk_usage, content)
             await self._make_space(field, entry, 0)
         except BaseException as exc:
             is_full = isinstance(exc, IntertieError) and exc.reason is Reason.CACHE_FULL
             if is_full or not resume:
                 await asyncio.to_thread(remove_tree, str(entry.path))
-            entry.size = await asyncio.to_thread(_usage, entry.path)
+            entry.size = await asyncio.to_thread(disk_usage, content)
             if not entry.size:
                 await self._evict([entry.path.name.partition(".")[0]])
             raise
@@ -211,16 +213,21 @@ def _sync(path: Path) -> None:
             (path / "synced").touch()
 
 
-def _usage(root: Path) -> int:
-    """Return the bytes of all files below a directory, counting hard links once. Blocks."""
-    sizes: dict[int, int] = {}
+def disk_usage(root: Path) -> int:
+    """Return the bytes of all files below a directory, counting hard links once. Blocks.
+
+    Every entry counts as at least one block, so that a size limit also bounds the number of inodes.
+    """
+    total, linked = 0, set()
     pending = [str(root)]
     while pending:
         with suppress(OSError), os.scandir(pending.pop()) as entries:
             for entry in entries:
+                status = entry.stat(follow_symlinks=False)
+                if status.st_ino not in linked:
+                    total += max(status.st_size, status.st_blocks * 512, 4096)
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(entry.path)
-                else:
-                    status = entry.stat(follow_symlinks=False)
-                    sizes[status.st_ino] = max(status.st_size, status.st_blocks * 512)
-    return sum(sizes.values())
+                elif status.st_nlink > 1:
+                    linked.add(status.st_ino)
+    return total

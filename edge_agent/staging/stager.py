@@ -66,7 +66,7 @@ class Stager:
         except IntertieError as exc:
             return StagingFailed(key=request.key, message=str(exc))
         except OSError as exc:
-            return StagingFailed(key=request.key, message=f"the node's disk: {exc.strerror}")
+            return StagingFailed(key=request.key, message=f"error on the node: {exc.strerror}")
 
     async def _stage(
         self, request: Stage, progress: Callable[[str], None], post: EventSink

@@ -13,6 +13,7 @@ from typing import Protocol
 
 import msgspec
 
+from edge_agent.software.cdi import ContainerEdits
 from edge_agent.staging.directories import RunDirectories
 from intertie.model.agent_session import StartRun
 from intertie.values import Value, field
@@ -42,6 +43,7 @@ class Prepared(Value, frozen=True, kw_only=True):
     """What the staging steps add to a run. `path` has the directories that go first in PATH."""
 
     image: Image | None = None
+    device_edits: tuple[ContainerEdits, ...] = ()
     mounts: tuple[Mount, ...] = ()
     env: Mapping[str, str] = field(default_factory=dict)
     path: tuple[str, ...] = ()

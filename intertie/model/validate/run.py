@@ -30,7 +30,7 @@ def check_run(spec: TaskSpec, violations: Violations, *, packed: bool) -> None:
     _check_env(run, violations)
     if run.secrets or run.secret_scope:
         _check_secrets(run, violations)
-    check_software(run, violations, packed=packed)
+    check_software(run, violations)
     check_duration("run.timeout", run.timeout, violations)
     if packed and run.workdir:
         violations.add("run.workdir", "must be packed into run.files by the client")

@@ -13,7 +13,7 @@ MAX_SETUP_BYTES = 64 << 10
 PYTHON_VERSION = re.compile(r"3\.[0-9]{1,2}(\.[0-9]{1,2})?")
 
 
-def check_software(run: RunSpec, violations: Violations, *, packed: bool) -> None:
+def check_software(run: RunSpec, violations: Violations) -> None:
     """Check `run.image`, `run.entrypoint`, `run.python`, `run.setup` and variant images."""
     images = {f"run.variants[{i}].image": each.image for i, each in enumerate(run.variants)}
     images["run.image"] = run.image
@@ -42,9 +42,6 @@ def check_software(run: RunSpec, violations: Violations, *, packed: bool) -> Non
         violations.too_large("run.entrypoint", f"has more than {limits.MAX_LIST} arguments")
     if run.python is not None:
         _check_python(run.python, violations)
-        file = run.python.file
-        if packed and file and not any(ref.path == file and ref.is_file for ref in run.files):
-            violations.add("run.python.file", f"{file[:80]} is not a regular file of run.files")
 
 
 def _check_python(python: PythonSpec, violations: Violations) -> None:

@@ -1,0 +1,72 @@
+"""Stop a download or a build that grows too large or makes no progress."""
+
+import asyncio
+import shutil
+from collections.abc import Awaitable
+from pathlib import Path
+from typing import TypeVar
+
+from edge_agent.staging.directory_cache import disk_usage
+from edge_agent.staging.steps import StagingContext
+from intertie.errors import Reason, error
+from intertie.model.units import format_size
+from intertie.runtime.background import cancel_and_wait
+
+T = TypeVar("T")
+
+_MIN_INTERVAL_S = 0.25
+_MIN_FREE_BYTES = 256 << 20
+
+
+async def with_size_limit(
+    work: Awaitable[T],
+    directory: Path,
+    run: StagingContext,
+    activity: str,
+    *,
+    max_bytes: int,
+    cache_bytes: int,
+    stall_s: float = float("inf"),
+) -> T:
+    """Await `work`, which fills `directory`, and report the directory's size as progress.
+
+    Args:
+        work: It is cancelled when a limit is exceeded.
+        directory: The directory to measure.
+        run: The run that gets the progress.
+        activity: The spec field and what happens, such as `run.image: unpacking`.
+        max_bytes: The operator's limit for one image or environment.
+        cache_bytes: The size of the node's cache.
+        stall_s: The longest time without a change of size.
+
+    Raises:
+        IntertieError: TOO_LARGE, CACHE_FULL, UNREACHABLE after a stall, or the error of `work`.
+    """
+    task, clock = asyncio.ensure_future(work), asyncio.get_running_loop().time
+    interval_s, last_size, changed_at = _MIN_INTERVAL_S, 0, clock()
+    try:
+        while True:
+            is_done, _ = await asyncio.wait([task], timeout=interval_s)
+            started = clock()
+            size = await asyncio.to_thread(disk_usage, directory)
+            # Measuring a large tree is slow, so it gets at most a fifth of the time.
+            interval_s = max(_MIN_INTERVAL_S, 4 * (clock() - started))
+            if size > max_bytes:
+                message = f"{activity} exceeded this node's limit of {format_size(max_bytes)}."
+                raise error(Reason.TOO_LARGE, message)
+            if size > cache_bytes or shutil.disk_usage(run.directories.root).free < _MIN_FREE_BYTES:
+                raise error(
+                    Reason.CACHE_FULL,
+                    f"{activity} filled the node's cache or disk at {format_size(size)}.",
+                    remedy="Ask the operator to raise the agent's directory_cache.",
+                )
+            if is_done:
+                return task.result()
+            if size != last_size:
+                last_size, changed_at = size, started
+            elif started - changed_at > stall_s:
+                raise error(Reason.UNREACHABLE, f"{activity} made no progress for {stall_s:g}s.")
+            run.progress(f"{activity} ({format_size(size)})")
+    finally:
+        if not task.done():
+            await cancel_and_wait(task)

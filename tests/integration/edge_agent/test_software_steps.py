@@ -1,0 +1,352 @@
+"""Pulls from a real registry and builds with uv, in the real sandbox, with bad input."""
+
+import asyncio
+import base64
+import contextlib
+import json
+import os
+import random
+import subprocess
+import tarfile
+import tempfile
+import threading
+from collections.abc import AsyncIterator, Iterator, Mapping
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+import uv
+
+from edge_agent.config import ImageSection, PythonSection, SandboxSection
+from edge_agent.domain.events import RunKey
+from edge_agent.sandbox.host import SYSTEM_PATH
+from edge_agent.sandbox.probe import open_sandbox
+from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.software import images
+from edge_agent.software.images import ImageStep, node_architecture
+from edge_agent.software.python import PythonStep
+from edge_agent.staging.directories import Directories
+from edge_agent.staging.directory_cache import DirectoryCache, disk_usage
+from edge_agent.staging.steps import Prepared, StagingContext
+from edge_agent.staging.tree_pool import TreePool, remove_tree
+from intertie.errors import CallerError, IntertieError, Reason
+from intertie.model.spec import PythonSpec, RunSpec
+from intertie.model.token import Epoch, Token
+from intertie.values import changed
+from tests.support.edge_agent import TASK, CoreHarness
+from tests.support.registry import (
+    CREDENTIALS,
+    Registry,
+    busybox_layer,
+    entry,
+    layer,
+    python_layer,
+    running_registry,
+    write_wheel,
+)
+
+MIB = 1 << 20
+HELPER_UID = 190_000
+FOREIGN = "s390x"
+
+
+class Node:
+    """The staging steps of one agent, with a wheel directory and no package index."""
+
+    def __init__(self, directories: Directories, sandbox: Sandbox) -> None:
+        self.directories, self.sandbox = directories, sandbox
+        self.wheels = directories.state / "wheels"
+        self.wheels.mkdir()
+        self.cache = DirectoryCache(directories, 1024 * MIB, "boot")
+        self.images: dict[str, Any] = {}
+        self.python: dict[str, Any] = {"index_url": "none", "wheel_dir": str(self.wheels)}
+        self._runs = 0
+
+    async def stage(
+        self,
+        project: str = "vision",
+        work: Mapping[str, str] | None = None,
+        secret: str = "",
+        **fields: Any,
+    ) -> Prepared:
+        self._runs += 1
+        task = f"projects/{project}/tasks/{TASK.rpartition('/')[2]}"
+        execution = RunSpec(image_pull_secret="LOGIN" if secret else "", **fields)
+        run = StagingContext(
+            command=changed(CoreHarness().command(), task=task, execution=execution),
+            directories=TreePool(self.directories).create(
+                RunKey(task, Token(Epoch(1, 1), self._runs)), 0
+            ),
+            uid=None,
+            progress=lambda _: None,
+            secrets={"LOGIN": secret},
+        )
+        write_files(Path(run.directories.work), work or {})
+        insecure = [execution.image.partition("/")[0]]
+        settings = ImageSection(insecure_registries=insecure, **self.images).as_settings()
+        prepared = await ImageStep(settings, self.sandbox, self.cache, {}).prepare(run, Prepared())
+        python = PythonSection(**self.python).as_settings()
+        return await PythonStep(python, self.sandbox, self.cache, SYSTEM_PATH).prepare(
+            run, prepared
+        )
+
+    async def shell(self, prepared: Prepared, script: str) -> str:
+        """Run a script with what was staged, and return its output."""
+        result = await self.sandbox.run_helper(
+            ("/bin/sh", "-ec", script),
+            mounts=prepared.mounts,
+            env={"PATH": ":".join((*prepared.path, SYSTEM_PATH))},
+            rootfs=prepared.image.rootfs if prepared.image else None,
+            network=False,
+        )
+        assert result.code == 0, result.stderr
+        return result.stdout.decode()
+
+    @property
+    def cached_mib(self) -> int:
+        return disk_usage(self.directories.trees) // MIB
+
+
+def write_files(root: Path, files: Mapping[str, str]) -> None:
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+
+
+@pytest.fixture(scope="module")
+def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
+    with running_registry(tmp_path_factory.mktemp("registry")) as registry:
+        yield registry
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Node]:
+    directories = Directories(Path(tempfile.mkdtemp(prefix="it-")), None)
+    directories.prepare()
+    settings = SandboxSection(allow_egress=["127.0.0.1:1024-65535"]).as_settings()
+    uid = HELPER_UID if os.geteuid() == 0 else None
+    try:
+        sandbox, support = await open_sandbox(settings, directories.sandbox, uid, ())
+        if support.images or support.network:
+            pytest.skip(support.sandbox or support.images or support.network)
+        yield Node(directories, sandbox)
+    finally:
+        remove_tree(str(directories.state))
+
+
+def marker(text: str) -> Any:
+    return layer(entry("marker", text.encode()))
+
+
+def read_marker(prepared: Prepared) -> str:
+    assert prepared.image is not None
+    return Path(prepared.image.rootfs, "marker").read_text()
+
+
+async def test_an_index_is_pinned_as_a_whole_and_cached(node: Node, registry: Registry) -> None:
+    digests = {
+        name: registry.push(f"multi:{name}", marker(name), architecture=name)
+        for name in (FOREIGN, node_architecture())
+    }
+    index = registry.push_index("multi:1", digests)
+    first = await node.stage(image=f"{registry.address}/multi:1")
+    assert first.image is not None
+    assert (first.image.digest, read_marker(first)) == (index, node_architecture())
+    downloads = registry.downloads("multi")
+    assert await node.stage("other", image=f"{registry.address}/multi@{index}") == first
+    assert registry.downloads("multi") == downloads > 0
+
+
+async def test_bad_images_are_the_users_error(node: Node, registry: Registry) -> None:
+    foreign = registry.push("bad:foreign", marker(""), architecture=FOREIGN)
+    registry.push_index("bad:index", {FOREIGN: foreign})
+    registry.push("bad:link", layer(entry("x", type=tarfile.LNKTYPE, linkname="../../etc/passwd")))
+    registry.push("bad:bomb", layer(entry("zeros", bytes(32 * MIB))))
+    node.images["max_size"] = 8 * MIB
+    for tag, message in {
+        "missing": "manifest unknown",
+        "foreign": f"is for linux/{FOREIGN}, but the node is",
+        "index": "no image found",
+        "link": "has a layer that cannot be unpacked",
+        "bomb": "exceeded this node's limit of 8",
+    }.items():
+        with pytest.raises(CallerError, match=f"run.image: .*{message}"):
+            await node.stage(image=f"{registry.address}/bad:{tag}")
+    assert not list(node.directories.trees.iterdir())
+
+
+async def test_a_layer_cannot_write_outside_its_root(node: Node, registry: Registry) -> None:
+    link = entry("link", type=tarfile.SYMTYPE, linkname=str(node.directories.state))
+    registry.push("escape", layer(entry("../../up"), link, entry("link/through")))
+    image = (await node.stage(image=f"{registry.address}/escape")).image
+    assert image is not None
+    found = [path for name in ("up", "through") for path in node.directories.state.rglob(name)]
+    assert [path.is_relative_to(image.rootfs) for path in found] == [True, True]
+
+
+async def test_a_full_cache_is_not_the_users_error(node: Node, registry: Registry) -> None:
+    registry.push("large", layer(entry("zeros", bytes(4 * MIB))))
+    node.cache.max_bytes = 2 * MIB
+    with pytest.raises(IntertieError) as failure:
+        await node.stage(image=f"{registry.address}/large")
+    assert (failure.value.reason, node.cached_mib) == (Reason.CACHE_FULL, 0)
+
+
+async def test_a_private_image_needs_credentials_even_if_cached(node: Node, tmp_path: Path) -> None:
+    with running_registry(tmp_path, private=True) as registry:
+        image = f"{registry.address}/private@{registry.push('private', marker('secret'))}"
+        auth = base64.b64encode(CREDENTIALS.encode()).decode()
+        config = json.dumps({"auths": {registry.address: {"auth": auth}}})
+        (tmp_path / "auth.json").write_text(config)
+        node.images = {"auth_file": str(tmp_path / "auth.json"), "auth_projects": ["own"]}
+        for project, secret in (("vision", CREDENTIALS), ("speech", config), ("own", "")):
+            assert read_marker(await node.stage(project, secret=secret, image=image)) == "secret"
+        for secret in ("", "alice:wrong"):
+            with pytest.raises(CallerError, match="unauthorized"):
+                await node.stage("thief", secret=secret, image=image)
+
+
+class CuttingProxy:
+    """Forwards to a registry, and breaks any connection that has received `limit` bytes."""
+
+    def __init__(self, registry: Registry, limit: int) -> None:
+        self._port = int(registry.address.rpartition(":")[2])
+        self.limit = limit
+        self.forwarded = 0
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        answers, requests = await asyncio.open_connection("127.0.0.1", self._port)
+        await asyncio.gather(self._copy(reader, requests), self._copy(answers, writer))
+
+    async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        total = 0
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while total < self.limit and (data := await reader.read(1 << 16)):
+                writer.write(data)
+                await writer.drain()
+                total += len(data)
+                self.forwarded += len(data)
+
+
+async def test_a_broken_download_resumes_with_its_complete_layers(
+    node: Node, registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(images, "RETRY_DELAYS_S", (0,))
+    small, large = (layer(entry(f"{n}", random.Random(n).randbytes(n * MIB))) for n in (1, 4))
+    registry.push("broken", small, large, marker("whole"))
+    proxy = CuttingProxy(registry, 3 * MIB)
+    async with await asyncio.start_server(proxy.serve, "127.0.0.1", 0) as server:
+        image = f"127.0.0.1:{server.sockets[0].getsockname()[1]}/broken"
+        with pytest.raises(IntertieError) as failure:
+            await node.stage(image=image)
+        assert failure.value.reason is Reason.UNREACHABLE
+        proxy.limit, proxy.forwarded = 100 * MIB, 0
+        assert read_marker(await node.stage(image=image)) == "whole"
+        assert proxy.forwarded < len(small.data) + len(large.data)
+
+
+async def test_an_environment_is_cached_by_content_and_project(node: Node) -> None:
+    write_wheel(node.wheels, "alpha", requires=["beta"])
+    write_wheel(node.wheels, "beta", "1.0")
+    write_wheel(node.wheels, "beta", "2.0")
+    python = PythonSpec(file="requirements.txt")
+    work = {"requirements.txt": "alpha\n-c pins.txt", "pins.txt": "beta<2", "train.py": "1"}
+    first = await node.stage(work=work, python=python)
+    script = "alpha; beta; ls /intertie/python/venv/lib/*/site-packages/__pycache__"
+    assert "alpha 1.0\nbeta 1.0\n" in (output := await node.shell(first, script))
+    assert "alpha.cpython" in output
+    assert await node.stage(work=work | {"train.py": "2"}, python=python) == first
+    assert await node.stage("other", work=work, python=python) != first
+    newer = await node.stage(work=work | {"pins.txt": ""}, python=python)
+    assert await node.shell(newer, "beta") == "beta 2.0\n"
+
+
+async def test_a_failed_build_shows_the_resolvers_message(node: Node) -> None:
+    write_wheel(node.wheels, "alpha", requires=["beta>1"])
+    write_wheel(node.wheels, "beta")
+    with pytest.raises(CallerError, match=r"(?s)No solution found.*depend on beta>1"):
+        await node.stage(python=PythonSpec(requirements=("alpha",)))
+    assert not list(node.directories.trees.iterdir())
+
+
+@pytest.fixture
+def index(tmp_path: Path) -> Iterator[str]:
+    """Serve `tmp_path` as a package index. A directory listing is a valid page of PEP 503."""
+    handler = partial(SimpleHTTPRequestHandler, directory=str(tmp_path))
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+async def test_a_project_uses_the_operators_index(node: Node, tmp_path: Path, index: str) -> None:
+    project = '[project]\nname = "app"\nversion = "1"\ndependencies = ["alpha"]\n'
+    write_files(tmp_path, {"pyproject.toml": project, "alpha/README": ""})
+    write_wheel(tmp_path / "alpha", "alpha", "1.0")
+    lock = (uv.find_uv_bin(), "lock", "--no-config", "--no-cache", "--default-index", index)
+    await asyncio.to_thread(
+        subprocess.run, lock, cwd=tmp_path, env={"PATH": os.defpath}, check=True
+    )
+    locked = (tmp_path / "uv.lock").read_text().replace(index, "https://pypi.org/simple")
+    write_wheel(tmp_path / "alpha", "alpha", "2.0")
+    work = {"app/pyproject.toml": project, "app/uv.lock": locked}
+    node.python["index_url"] = index
+    for file, version in (("uv.lock", "1.0"), ("pyproject.toml", "2.0")):
+        prepared = await node.stage(work=work, python=PythonSpec(file=f"app/{file}"))
+        assert await node.shell(prepared, "alpha") == f"alpha {version}\n"
+
+
+BACKEND = """
+import os, shutil
+def build_wheel(directory, *_, **__):
+    assert not os.path.exists({state!r}), "the build sees the host"
+    return os.path.basename(shutil.copy("own-1.0-py3-none-any.whl", directory))
+build_editable = build_wheel
+"""
+
+
+async def test_a_local_package_is_built_in_the_sandbox(node: Node) -> None:
+    write_wheel(node.wheels, "own")
+    backend = BACKEND.format(state=str(node.directories.journal))
+    work = {
+        "pyproject.toml": '[build-system]\nrequires=[]\nbuild-backend="backend"\nbackend-path=["."]',
+        "backend.py": backend.replace('"own-', '"/intertie/tools/wheels/own-'),
+    }
+    prepared = await node.stage(work=work, python=PythonSpec(requirements=("-e .",)))
+    assert await node.shell(prepared, "own") == "own 1.0\n"
+
+
+async def test_an_environment_reuses_the_packages_of_its_image(
+    node: Node, registry: Registry
+) -> None:
+    site = "usr/lib/python3/dist-packages"
+    launcher = layer(
+        entry(f"{site}/heavy.py", b"def main():\n    import extra\n    extra.main()\n"),
+        entry(
+            f"{site}/heavy-3.0.dist-info/METADATA",
+            b"Metadata-Version: 2.1\nName: heavy\nVersion: 3.0\n",
+        ),
+        entry(
+            f"{site}/heavy-3.0.dist-info/entry_points.txt", b"[console_scripts]\nlaunch=heavy:main"
+        ),
+        entry(
+            f"{site}/old-1.0.dist-info/METADATA",
+            b"Metadata-Version: 2.1\nName: old\nVersion: 1.0\n",
+        ),
+    )
+    registry.push("python", busybox_layer(), python_layer(), launcher)
+    write_wheel(node.wheels, "extra", requires=["heavy>=2", "old>=2"])
+    write_wheel(node.wheels, "old", "2.0")
+    python = PythonSpec(requirements=("extra",))
+    prepared = await node.stage(image=f"{registry.address}/python", python=python)
+    assert await node.shell(prepared, "launch; old") == "extra 1.0\nold 2.0\n"
+
+
+async def test_an_image_without_glibc_cannot_have_an_environment(
+    node: Node, registry: Registry
+) -> None:
+    registry.push("busybox", busybox_layer())
+    with pytest.raises(CallerError, match="needs glibc"):
+        await node.stage(image=f"{registry.address}/busybox", python=PythonSpec())
