@@ -30,7 +30,7 @@ from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.fingerprint.machine_id import machine_id
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
 from edge_agent.sandbox.host import SYSTEM_PATH
-from edge_agent.sandbox.probe import open_sandbox
+from edge_agent.sandbox.probe import advertise, open_sandbox
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.images import ImageStep
 from edge_agent.software.python import PythonStep
@@ -164,9 +164,11 @@ class Application:
         await asyncio.to_thread(self.directory_cache.load)
         first_uid = settings.first_uid
         helper_uid = None if first_uid is None else first_uid + settings.uid_count - 1
-        self.sandbox, _support = await open_sandbox(
+        self.sandbox, support = await open_sandbox(
             settings.sandbox, directories.sandbox, helper_uid, settings.task_path
         )
+        if support.sandbox:
+            directories.check_traversable()
         self._refresh = asyncio.create_task(self.sandbox.refresh_policy())
         if self._capability is None:
             self._capability = await asyncio.to_thread(probe, directories.state)
@@ -178,6 +180,7 @@ class Application:
             own_users=settings.first_uid is not None,
         )
         self._capability = apply_declarations(self._capability, settings)
+        self._capability = advertise(self._capability, self.sandbox, support)
         await self._build(self._store, self._capability)
         assert self._commit_loop is not None, "not started"
         assert self.supervisor is not None, "not started"
@@ -238,6 +241,7 @@ class Application:
         cache = BlobCache(directories.cache, settings.cache_bytes)
         await asyncio.to_thread(cache.load)
         checkpoints = Checkpoints(directories, blobs, self._clock)
+        assert self.sandbox is not None, "not started"
         task_settings = self._task_settings(capability)
         secrets = RunSecrets(partial(fetch_secrets, connection))
         stats = StatsReader(
@@ -249,7 +253,7 @@ class Application:
             secrets=secrets,
             session=self.session,
             driver=ProcessDriver(
-                self.supervisor, directories, trees, task_settings, commit_loop.post
+                self.supervisor, directories, trees, task_settings, commit_loop.post, self.sandbox
             ),
             trees=trees,
             stager=Stager(directories, trees, cache, blobs, secrets, self._steps(task_settings)),

@@ -27,10 +27,16 @@ PIP_INSTALL = (
 BUF = "@bufbuild/buf@1.75.0"
 STAMPED_FILES = ("pyproject.toml", "tools/environment.py", "tools/constraints.txt")
 
-DEMO_PROGRAMS = {"etcd": ("etcd-server",)}
+DEMO_PROGRAMS = {
+    "catatonit": ("catatonit",),
+    "crun": ("crun",),
+    "etcd": ("etcd-server",),
+    "nft": ("nftables",),
+    "slirp4netns": ("slirp4netns",),
+}
 """The Debian packages that provide each required program."""
 TEST_PROGRAMS = {
-    "etcd": ("etcd-server",),
+    **DEMO_PROGRAMS,
     "busybox": ("busybox-static",),
     "docker-registry": ("docker-registry",),
     "gcc": ("gcc", "libc6-dev"),

@@ -4,49 +4,76 @@ A task inherits nothing from the agent's environment. Each variable set here is 
 that `run.env` overrides, or is rejected at submission (`intertie.model.validate.run`).
 """
 
-import shutil
 from collections.abc import Mapping, Sequence
 
-from edge_agent.staging.directories import RunDirectories
+from edge_agent.sandbox.host import SYSTEM_PATH
+from edge_agent.sandbox.image import resolve
+from edge_agent.staging.directories import INSIDE, RunDirectories
+from edge_agent.staging.steps import Image, Prepared
+from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
 from intertie.model.agent_session import StartRun
 from intertie.model.inputs import VARIABLE
 from intertie.model.pool import Device
 from intertie.model.spec import RunSpec
 
-SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 FIRST_PORT = 10_000
 PORTS = 20_000
 """The range stays below the ephemeral ports of Linux (32768), which outgoing connections use."""
 
 
-def task_argv(execution: RunSpec) -> tuple[str, ...]:
-    """Return the program and its arguments. A shell script stops at its first failing command."""
-    if not execution.shell:
-        return execution.command
-    return (
-        shutil.which("bash", path=SYSTEM_PATH) or "/bin/sh",
-        "-e",
-        "-c",
-        *execution.command,
-    )
+def task_argv(execution: RunSpec, image: Image | None = None) -> tuple[str, ...]:
+    """Return the program and its arguments. A shell script stops at its first failing command.
+
+    As in Docker, the command is appended to the entrypoint, and a task that replaces the image's
+    entrypoint does not get the image's command.
+
+    Raises:
+        ValueError: Neither the task nor the image names a program.
+    """
+    command = execution.command
+    if execution.shell:
+        command = (shell_of(image), "-e", "-c", *command)
+    if execution.entrypoint or image is None:
+        argv = (*(() if execution.entrypoint == ("",) else execution.entrypoint), *command)
+    else:
+        argv = (*image.entrypoint, *(command or image.command))
+    if not argv:
+        raise ValueError("the image has no command; set run.command")
+    return argv
+
+
+def shell_of(image: Image | None) -> str:
+    """Return the path of bash in an image or on the node, or else that of sh."""
+    root = image.rootfs if image is not None else ""
+    candidates = (f"{directory}/bash" for directory in SYSTEM_PATH.split(":"))
+    return next((path for path in candidates if resolve(root, path).is_file()), "/bin/sh")
+
+
+def search_path(prepared: Prepared, task_path: Sequence[str], fallback: str) -> str:
+    """Return PATH. An image has its own, so the operator's `task_path` does not apply to it."""
+    image = prepared.image
+    base = (image.env.get("PATH", SYSTEM_PATH),) if image else (*task_path, SYSTEM_PATH)
+    return ":".join((*prepared.path, *base, fallback))
 
 
 def task_environment(
     command: StartRun,
     directories: RunDirectories,
+    prepared: Prepared,
     *,
-    path: Sequence[str],
-    user: str,
+    defaults: Mapping[str, str],
+    operator: Mapping[str, str],
     devices: Mapping[int, Device],
     port: int,
 ) -> dict[str, str]:
-    """Return the environment of a run's process. The supervisor adds TMPDIR.
+    """Return the environment of a run's process. Without a sandbox, the supervisor adds TMPDIR.
 
     Args:
         command: The start command, with the variables of the task and of the region.
-        directories: The run's directories.
-        path: The directories of PATH.
-        user: The name of the run's user.
+        directories: The run's directories as its processes see them.
+        prepared: The run's image and the variables of its staging steps.
+        defaults: PATH, and the variables about the user that an image may replace.
+        operator: The operator's variables, which replace the image's.
         devices: The node's accelerators by index.
         port: The rendezvous port, used if the task has no ranks on other nodes.
     """
@@ -57,15 +84,18 @@ def task_environment(
     master_port = env.get("MASTER_PORT", env.get("PET_MASTER_PORT", master_port))
     workers = max(1, len(command.devices))
     return {
-        "PATH": ":".join(path),
-        "HOME": directories.work,
-        "PWD": directories.work,
-        "USER": user,
-        "LOGNAME": user,
+        **defaults,
         "LANG": "C.UTF-8",
         "PYTHONUNBUFFERED": "1",
         # Numerical libraries would start a thread per core of the host, and then be throttled.
         "OMP_NUM_THREADS": str(max(1, command.cpu // 1000 // workers)),
+        **(prepared.image.env if prepared.image is not None else {}),
+        **operator,
+        "PATH": defaults["PATH"],
+        **{
+            name: value.replace(f"{INSIDE.root}/", f"{directories.root}/")
+            for name, value in prepared.env.items()
+        },
         "MASTER_ADDR": master,
         "MASTER_PORT": master_port,
         "PET_NNODES": str(command.nodes),
@@ -79,6 +109,7 @@ def task_environment(
         "INTERTIE_OUTPUT_DIR": directories.out,
         "INTERTIE_CHECKPOINT_DIR": directories.checkpoint,
         "INTERTIE_SCRATCH": directories.scratch,
+        NOTICE_VARIABLE: f"{directories.control}/{NOTICE_FILE}",
         **{
             name: "" if env.get(name) == "" else value  # a task may only hide its devices
             for name, value in visible_devices(command.devices, devices).items()

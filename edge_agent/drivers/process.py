@@ -1,4 +1,4 @@
-"""The process driver: run a task's command directly on the host, as a child of the supervisor."""
+"""The process driver: run a task's command under the supervisor, in a sandbox if there is one."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -16,15 +16,24 @@ from edge_agent.domain.events import (
     StopTargetMissing,
 )
 from edge_agent.drivers import translate
-from edge_agent.drivers.accounts import create_account
+from edge_agent.drivers.accounts import register_account, user_name
 from edge_agent.drivers.base import TaskDriver
-from edge_agent.drivers.environment import SYSTEM_PATH, rendezvous_port, task_argv, task_environment
-from edge_agent.drivers.isolation import PrivateMounts, private_mounts
+from edge_agent.drivers.container import (
+    container_user,
+    describe_run,
+    link_mounts,
+    working_directory,
+)
+from edge_agent.drivers.environment import rendezvous_port, search_path, task_argv, task_environment
 from edge_agent.drivers.supervisor_client import SupervisorClient, TooLargeError
 from edge_agent.drivers.supervisor_session import SupervisorSession
-from edge_agent.staging.directories import Directories, RunDirectories
+from edge_agent.sandbox.image import User
+from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.staging.directories import INSIDE, Directories, RunDirectories
+from edge_agent.staging.steps import Mount, Prepared
 from edge_agent.staging.tree_pool import TreePool
 from edge_agent.supervisor import protocol
+from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import RunView
 from edge_agent.supervisor.spec import Limits, StartSpec
@@ -32,6 +41,10 @@ from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.pool import Device
 from intertie.telemetry.logs import logger
+from intertie.values import changed
+
+_FALLBACK_BIN = "/dev/bin"
+"""Where a sandbox without an image has `Directories.bin`."""
 
 _log = logger(__name__)
 
@@ -50,11 +63,7 @@ class TaskSettings:
 
 
 class ProcessDriver(TaskDriver):
-    """Translates the core's requests into supervisor requests.
-
-    Only `start_spec` depends on how a task is executed. Another kind of execution under the same
-    supervisor needs only another `start_spec`.
-    """
+    """Translates the core's requests into supervisor requests."""
 
     def __init__(
         self,
@@ -63,17 +72,23 @@ class ProcessDriver(TaskDriver):
         trees: TreePool,
         settings: TaskSettings,
         post: EventSink,
+        sandbox: Sandbox,
     ) -> None:
         self._supervisor = supervisor
         self._directories = directories
         self._trees = trees
         self._settings = settings
         self._post = post
+        self._sandbox = sandbox
 
     def start(self, request: StartProcess) -> None:
         """Create the run's directories and start it, unless the supervisor has been replaced."""
         try:
             spec = self.start_spec(request, self._trees.create(request.key, request.slot))
+        except ValueError as error:
+            evidence = {"staging_user": f"run.image: {error}"}
+            self._post(StartRejected(key=request.key, retry=False, evidence=evidence))
+            return
         except (IntertieError, OSError) as error:
             evidence = {"staging": f"cannot create the run's directories: {error}"}
             self._post(StartRejected(key=request.key, retry=False, evidence=evidence))
@@ -105,29 +120,43 @@ class ProcessDriver(TaskDriver):
         """Build the supervisor's start request from the run's execution spec.
 
         Raises:
-            OSError: The files for the run's user account cannot be written.
+            OSError: The run's directory cannot be written.
+            ValueError: The image's configuration is invalid.
         """
         command, settings = request.command, self._settings
-        uid = self._directories.uid(request.slot)
-        hello = self._supervisor.hello
-        can_mount = hello is not None and protocol.OWN_MOUNTS in hello.features
-        mounts = self._mounts(command, directories) if can_mount else PrivateMounts()
-        account = create_account(uid, directories, can_mount=can_mount)
+        prepared, uid = Prepared.read(directories), self._directories.uid(request.slot)
+        if self._sandbox.unavailable:
+            link_mounts(directories, prepared)
+            paths, cwd, container = directories, directories.work, None
+            user = User(register_account(uid, cwd), 0, 0, cwd)
+            fallback = str(self._directories.bin)
+        else:
+            paths, cwd, fallback = INSIDE, working_directory(command, prepared.image), _FALLBACK_BIN
+            user = container_user(prepared, uid, user_name(uid))
+            container = self._container(command, directories, prepared, uid, user)
         environment = task_environment(
             command,
-            directories,
-            path=(*settings.task_path, SYSTEM_PATH, str(self._directories.bin)),
-            user=account.name,
+            paths,
+            prepared,
+            defaults={
+                "PATH": search_path(prepared, settings.task_path, fallback),
+                "HOME": user.home,
+                "PWD": cwd,
+                "USER": user.name,
+                "LOGNAME": user.name,
+                **({"TMPDIR": paths.scratch} if container else {}),
+            },
+            operator=self._sandbox.settings.env,
             devices=settings.devices,
             port=rendezvous_port(settings.uid_base, request.slot),
         )
         return StartSpec(
             run=translate.run_name(command.task, command.run),
             token=translate.supervisor_token(command.token),
-            argv=task_argv(command.execution),
+            argv=task_argv(command.execution, prepared.image),
             env=environment | {name: request.secrets[name] for name in command.execution.secrets},
             masked=tuple(request.secrets.values()),
-            cwd=directories.work,
+            cwd=cwd,
             stdout=directories.log("stdout"),
             stderr=directories.log("stderr"),
             log_bytes=settings.log_bytes,
@@ -143,18 +172,27 @@ class ProcessDriver(TaskDriver):
             deadline_boot_ns=request.deadline_ns,
             grace_ms=settings.grace_ms,
             control_dir=directories.control,
-            disk_dirs=tuple(directories.task_owned()),
-            tmp_dir=mounts.tmp_dir,
-            shm_bytes=mounts.shm_bytes,
-            hidden=mounts.hidden,
-            etc_dir=account.etc_dir,
-            tmp_link=directories.scratch,
+            disk_dirs=(directories.root, *([container.writable_layer] if container else [])),
+            container=container,
+            tmp_link=None if container else directories.scratch,
         )
 
-    def _mounts(self, command: StartRun, directories: RunDirectories) -> PrivateMounts:
-        devices, task_path = self._settings.devices, self._settings.task_path
-        allocated = [devices[index] for index in command.devices if index in devices]
-        return private_mounts(directories.scratch, command.memory, allocated, outside=task_path)
+    def _container(
+        self,
+        command: StartRun,
+        directories: RunDirectories,
+        prepared: Prepared,
+        uid: int | None,
+        user: User,
+    ) -> ContainerSpec:
+        """Describe the run's sandbox. Edits of its OCI configuration (`config`) belong here."""
+        known = self._settings.devices
+        devices = [known[index] for index in command.devices if index in known]
+        fallback = Mount(source=str(self._directories.bin), target=_FALLBACK_BIN)
+        prepared = changed(prepared, mounts=(*prepared.mounts, fallback))
+        return describe_run(
+            self._sandbox, command, directories, prepared, uid=uid, user=user, devices=devices
+        )
 
     async def _start(self, key: RunKey, spec: StartSpec, client: SupervisorClient) -> None:
         try:

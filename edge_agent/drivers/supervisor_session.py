@@ -28,7 +28,6 @@ _MIN_BACKOFF_S = 0.02
 _MAX_BACKOFF_S = 1.0
 _PING_INTERVAL_S = 10.0
 _TIMEOUT_S = 10.0
-_MOUNT_REMEDY = "Run the agent as root, with the right to mount; see docs/security.md."
 _log = logger(__name__)
 
 Request = Callable[[SupervisorClient], Awaitable[None]]
@@ -153,8 +152,6 @@ class SupervisorSession:
             _log.info(
                 "supervisor connected", pid=hello.pid, backend=hello.backend, runs=len(processes)
             )
-            if protocol.OWN_MOUNTS not in hello.features:
-                _log.warning("tasks share /tmp, /dev/shm and device files", remedy=_MOUNT_REMEDY)
             await _ping_until_closed(client)
         finally:
             client.close()

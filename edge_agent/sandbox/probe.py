@@ -5,13 +5,19 @@ import os
 import tempfile
 from pathlib import Path
 
+import msgspec
+
 from edge_agent.domain.settings import SandboxSettings
 from edge_agent.sandbox.runtime import FILTERED, HOST_NETWORK, NO_NETWORK, Sandbox, program
 from edge_agent.staging.steps import Mount
 from intertie.errors import Reason, error
-from intertie.values import Value
+from intertie.model.pool import NodeCapability
+from intertie.telemetry.logs import logger
+from intertie.values import Value, changed
 
 TIMEOUT_S = 60
+
+_log = logger(__name__)
 
 
 class Support(Value, frozen=True, kw_only=True):
@@ -43,6 +49,28 @@ async def open_sandbox(
     return sandbox, support
 
 
+def advertise(node: NodeCapability, sandbox: Sandbox, support: Support) -> NodeCapability:
+    """Add the isolation level and the sandbox's tags (docs/tags.md) to a node's capability."""
+    settings, is_missing = sandbox.settings, bool(support.sandbox)
+    network = NO_NETWORK if settings.network == NO_NETWORK and not is_missing else sandbox.network
+    has_gangs = network == HOST_NETWORK or settings.gang_host_network
+    tags = {
+        "task_network": network,
+        "gang_network": HOST_NETWORK if has_gangs else NO_NETWORK,
+        "images": "false" if support.images else "true",
+        "guests": "false" if is_missing and not settings.guests_without_sandbox else "true",
+    }
+    problems = {name: text for name, text in msgspec.structs.asdict(support).items() if text}
+    if problems:
+        _log.warning("isolation is limited", **problems, accepts_guests=tags["guests"])
+    return changed(
+        node,
+        isolation=node.isolation if is_missing else "sandbox",
+        sandbox_tags=tags,
+        probe_details={**node.probe_details, **problems},
+    )
+
+
 async def _probe(sandbox: Sandbox, directory: Path) -> Support:
     problem = _missing("crun", "catatonit")
     if sandbox.settings.mode == "off":
@@ -51,13 +79,14 @@ async def _probe(sandbox: Sandbox, directory: Path) -> Support:
         problem = "tasks would be root on the host; set uid_base above 0"
     if problem:
         return Support(sandbox=problem, network="needs the sandbox", images="needs the sandbox")
+    tools = _missing("skopeo", "umoci")
     network = _missing("slirp4netns", "nft")
     if not network and not os.access("/dev/net/tun", os.R_OK | os.W_OK):
         network = "this user cannot open /dev/net/tun; run chmod 666 /dev/net/tun"
     with tempfile.TemporaryDirectory(dir=directory) as image:
         Path(image).chmod(0o755)
         if not await _try(sandbox, image, network=not network):
-            return Support(network=network)
+            return Support(network=network, images=tools)
         if problem := await _try(sandbox, None, network=False):
             remedy = (
                 "allow user namespaces (sysctl user.max_user_namespaces and "
@@ -69,7 +98,7 @@ async def _probe(sandbox: Sandbox, directory: Path) -> Support:
         images = await _try(sandbox, image, network=False)
         return Support(
             network=network or await _try(sandbox, None, network=True),
-            images=images and f"{images}; put state_dir on a local file system such as ext4",
+            images=f"{images}; put state_dir on a local file system" if images else tools,
         )
 
 

@@ -56,7 +56,7 @@ class Sandbox:
 
     Args:
         settings: The operator's settings.
-        directory: A directory of the agent that all users can traverse. Its content is deleted.
+        directory: A directory of the agent. Its content is deleted.
         helper_uid: The user of helpers on the host, or None if the agent is not root.
         task_path: The operator's directories for the PATH of tasks.
     """
@@ -81,8 +81,11 @@ class Sandbox:
         self._system = read_only([*system, *host.program_directories(task_path)])
         self._agent_files = read_only(_agent_directories())
         remove_tree(str(directory))
-        for path in (directory, directory / "mount"):
-            path.mkdir()
+        # The user of a container must be able to reach its root, wherever the state directory is.
+        is_shared = helper_uid is not None and os.access("/run", os.W_OK)
+        self._mount_dir = Path("/run/intertie-sandbox") if is_shared else directory / "mount"
+        for path in (directory, self._mount_dir):
+            path.mkdir(exist_ok=True)
             path.chmod(0o711)
 
     async def refresh_policy(self) -> None:
@@ -114,7 +117,7 @@ class Sandbox:
             mounts: Mounts in addition to those of the system.
         """
         config = oci.base_config(
-            root=f"{self._directory}/mount/rootfs",
+            root=f"{self._mount_dir}/rootfs",
             user=(user.uid, user.gid),
             host_id=uid or 0,
             shm_bytes=shm_bytes,
@@ -140,7 +143,7 @@ class Sandbox:
             runtime=program("crun"),
             config=config,
             state_dir=state_dir,
-            mount_dir=f"{self._directory}/mount",
+            mount_dir=str(self._mount_dir),
             image=rootfs,
             files=host.name_files(self.policy, config.get("hostname")) | _etc_files(user, rootfs),
             links={} if rootfs else self._links,

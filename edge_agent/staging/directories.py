@@ -8,10 +8,10 @@
       trees/          0711   directory cache: images, environments, remote inputs
       spare/          0700   empty run directories, ready for reuse
       sandbox/        0711   a mount point for sandboxes, and the files of staging helpers
-      runs/NAME/      0710   owned by the agent, so a task cannot replace its entries
+      runs/NAME/      0750   owned by the agent, so a task cannot replace its entries
         work out checkpoint scratch control     0700, owned by the run's user
-        passwd group  0644   mounted over the files in /etc
         logs          0700   the task's output, written by the supervisor
+          sandbox     0700   the container's configuration and its changes to the image
 
 NAME is `<task id>-<token>`. A run's slot determines its user ID. If the agent cannot change users,
 it owns all directories and tasks are not isolated from each other.
@@ -74,6 +74,11 @@ class RunDirectories:
         """The agent's private record of what the staging steps made."""
         return f"{self.root}/{LOGS}/prepared.json"
 
+    @property
+    def sandbox(self) -> str:
+        """The private state of the run's container."""
+        return f"{self.root}/{LOGS}/sandbox"
+
     def log(self, stream: str) -> str:
         """Return the base path of a log stream's segment files."""
         return f"{self.root}/{LOGS}/{stream}"
@@ -81,6 +86,10 @@ class RunDirectories:
     def task_owned(self) -> Iterator[str]:
         """Return the directories that the run's user owns."""
         return (f"{self.root}/{name}" for name in TASK_DIRECTORIES)
+
+
+INSIDE = RunDirectories("/intertie")
+"""The paths of every run inside its sandbox."""
 
 
 class Directories:
@@ -102,8 +111,7 @@ class Directories:
         """Create the directories that all runs share.
 
         Raises:
-            IntertieError: CONFIG_INVALID if the users of tasks cannot reach their directories.
-                STATE_DIR_OLDER if Intertie 0.1 wrote the state directory.
+            IntertieError: STATE_DIR_OLDER if Intertie 0.1 wrote the state directory.
         """
         # Version 0.1 used other subdirectories, so the journals would not notice its state.
         if (self.state / "link" / "journal").exists():
@@ -122,8 +130,6 @@ class Directories:
             directory.chmod(mode)
         if not (self.bin / "python").exists():
             self._install_python_fallback()
-        if self._first_uid is not None:
-            self._check_traversable()
 
     def _install_python_fallback(self) -> None:
         """Debian and Ubuntu have `python3` but no `python`, which most task files name."""
@@ -132,8 +138,9 @@ class Directories:
         script.chmod(0o755)
         script.replace(self.bin / "python")
 
-    def _check_traversable(self) -> None:
-        for directory in self.state.resolve().parents:
+    def check_traversable(self) -> None:
+        """Raise CONFIG_INVALID if tasks without a sandbox could not reach their directories."""
+        for directory in self.state.resolve().parents if self._first_uid is not None else ():
             if not directory.stat().st_mode & stat.S_IXOTH:
                 raise error(
                     Reason.CONFIG_INVALID,

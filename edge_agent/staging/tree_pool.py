@@ -30,7 +30,7 @@ from edge_agent.staging.directories import (
 )
 
 MAX_SPARE = 64
-ROOT_MODE = 0o710
+ROOT_MODE = 0o750
 """Mode of a tree's root directory, which belongs to the run's group. Other tasks cannot enter it,
 regardless of the modes that the task sets on its own directories.
 """
@@ -116,6 +116,9 @@ class TreePool:
                 _is_blank(p) for p in directories.task_owned()
             ):
                 return False
+            if not _has_original_root(directories.root):
+                return False
+            remove_tree(directories.sandbox)
             logs = f"{directories.root}/{LOGS}"
             for name in os.listdir(logs):
                 os.unlink(f"{logs}/{name}")
@@ -137,6 +140,14 @@ def _build_tree(root: str) -> str:
     for name in (*TASK_DIRECTORIES, LOGS):
         os.mkdir(f"{unfinished}/{name}", PRIVATE)
     return unfinished
+
+
+def _has_original_root(root: str) -> bool:
+    """A run can change its root directory if it has the agent's user."""
+    has_entries = set(os.listdir(root)) == {*TASK_DIRECTORIES, LOGS}
+    return (
+        has_entries and stat.S_IMODE(os.lstat(root).st_mode) == ROOT_MODE and not os.listxattr(root)
+    )
 
 
 def _is_blank(path: str) -> bool:

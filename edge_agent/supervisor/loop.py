@@ -67,7 +67,6 @@ class EventLoop:
         backend: Backend | None,
         socket_path: str,
         task_open_files: int,
-        features: tuple[str, ...] = protocol.FEATURES,
     ) -> None:
         self._table = table
         self._outbox = Outbox(journal, linux.boot_ns)
@@ -78,7 +77,6 @@ class EventLoop:
         self._children = Children(
             self._selector, backend, linux.boot_ns, self._events.append, task_open_files
         )
-        self._features = features
         self._backend_name = backend.name if backend else NO_GROUPS
         self._journal_id = journal.supervisor_id
         self._started_boot_ns = linux.boot_ns()
@@ -178,7 +176,7 @@ class EventLoop:
             boot_ns=linux.boot_ns(),
             started_boot_ns=self._started_boot_ns,
             backend=self._backend_name,
-            features=self._features,
+            features=protocol.FEATURES,
             journal=self._journal_id,
         )
 

@@ -21,7 +21,7 @@ import socket
 import sys
 from typing import NamedTuple
 
-from edge_agent.supervisor import launch, mounts, protocol
+from edge_agent.supervisor import launch, protocol
 from edge_agent.supervisor.diagnostics import log
 from edge_agent.supervisor.disk.journal import Journal, SchemaError
 from edge_agent.supervisor.domain.table import RunTable
@@ -89,10 +89,7 @@ def main(arguments: list[str]) -> int:
         return status
     table = _recover_table(journal, backend, t_kill_ms)
     socket_path = os.path.join(directory, protocol.SOCKET_NAME)
-    features = (
-        (*protocol.FEATURES, protocol.OWN_MOUNTS) if mounts.are_supported() else protocol.FEATURES
-    )
-    loop = EventLoop(table, journal, backend, socket_path, _raise_open_files(), features)
+    loop = EventLoop(table, journal, backend, socket_path, _raise_open_files())
     log("serving", backend=backend.name if backend else NO_GROUPS, runs=len(table.runs))
     gc.freeze()  # A collection would touch long-lived objects and force page copies after a fork.
     loop.run()

@@ -15,9 +15,7 @@ from typing import Any, Final, NamedTuple
 
 VERSION_OLDEST: Final = 1
 VERSION_NEWEST: Final = 1
-FEATURES: Final = ("notice", "disk_quota", "log_segments")
-OWN_MOUNTS: Final = "own_mounts"
-"""Feature flag: the supervisor can give each run its own mount namespace (see `mounts`)."""
+FEATURES: Final = ("notice", "disk_quota", "log_segments", "containers")
 SHARED_TMP: Final = ("/tmp", "/var/tmp")  # noqa: S108 - mount points, not temporary files
 
 SOCKET_NAME: Final = "supervisor.sock"

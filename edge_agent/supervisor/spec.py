@@ -6,12 +6,12 @@ later, when the process is started.
 
 from typing import Final, NamedTuple
 
+from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, Body, ProtocolError
 
 MAX_ENV: Final = 4096
 MAX_ARGV: Final = 16384
 MAX_DIRS: Final = 16
-MAX_HIDDEN: Final = 1024
 MAX_MS: Final = 400 * 24 * 3600 * 1000
 MAX_REASON: Final = 200
 MAX_COUNT: Final = 1 << 62
@@ -63,29 +63,23 @@ class StartSpec(NamedTuple):
     grace_ms: int = 10_000
     """Time between SIGTERM and SIGKILL when the run is stopped."""
     control_dir: str | None = None
-    """Directory for `notice.json`. The task finds the file through INTERTIE_NOTICE_FILE."""
+    """Directory for `notice.json`. INTERTIE_NOTICE_FILE defaults to that file."""
     disk_dirs: tuple[str, ...] = ()
     """Directories that count against `limits.disk_bytes`. Defaults to `cwd`."""
     notice_signal: str | None = None
     """Signal sent to the main process when the notice is written."""
-    tmp_dir: str | None = None
-    """Directory mounted as /tmp and /var/tmp. Requires `protocol.OWN_MOUNTS`."""
-    shm_bytes: int | None = None
-    """Size of the run's private /dev/shm. Requires `protocol.OWN_MOUNTS`."""
-    hidden: tuple[str, ...] = ()
-    """Device files that are replaced by /dev/null. Requires `protocol.OWN_MOUNTS`."""
-    etc_dir: str | None = None
-    """Directory with the run's /etc/passwd and /etc/group. Requires `protocol.OWN_MOUNTS`."""
+    container: ContainerSpec | None = None
+    """The sandbox to run in. `cwd` is then a path inside it."""
     tmp_link: str | None = None
     """Directory that gets a short symbolic link, which becomes the default TMPDIR."""
     masked: tuple[str, ...] = ()
     """Values that are replaced by `***` before the output is written to the logs."""
 
     def to_body(self) -> Body:
-        """Convert to request fields. Unused mount fields are omitted for older supervisors."""
-        mounts = ("tmp_dir", "shm_bytes", "hidden", "etc_dir", "tmp_link", "masked")
+        """Convert to request fields."""
         return {
-            **{k: v for k, v in self._asdict().items() if v or k not in mounts},
+            **self._asdict(),
+            "container": self.container._asdict() if self.container else None,
             "token": list(self.token),
             "argv": list(self.argv),
             "disk_dirs": list(self.disk_dirs),
@@ -170,10 +164,10 @@ def _path(body: Body, field: str) -> str:
     return value
 
 
-def _paths(body: Body, field: str, maximum: int = MAX_DIRS) -> tuple[str, ...]:
+def _paths(body: Body, field: str) -> tuple[str, ...]:
     value = body.get(field, [])
-    if not isinstance(value, list) or len(value) > maximum:
-        raise _invalid(field, f"expected a list of at most {maximum} paths")
+    if not isinstance(value, list) or len(value) > MAX_DIRS:
+        raise _invalid(field, f"expected a list of at most {MAX_DIRS} paths")
     return tuple(_path({field: item}, field) for item in value)
 
 
@@ -223,6 +217,16 @@ def _limits(body: Body) -> Limits:
         raise _invalid(f"limits.{error.field}", error.message) from None
 
 
+def _container(body: Body) -> ContainerSpec | None:
+    """Check only the shape. The launcher and the runtime report invalid content."""
+    value = body.get("container")
+    if value is None:
+        return None
+    if not isinstance(value, dict) or set(value) != set(ContainerSpec._fields):
+        raise _invalid("container", f"expected an object with {', '.join(ContainerSpec._fields)}")
+    return ContainerSpec(**value)
+
+
 def read_start(body: Body) -> StartSpec:
     """Parse a `start` request. Raises ProtocolError (INVALID_ARGUMENT)."""
     unknown = sorted(set(body) - set(StartSpec._fields) - {"id", "op"})
@@ -250,10 +254,7 @@ def read_start(body: Body) -> StartSpec:
         disk_dirs=_paths(body, "disk_dirs"),
         notice_signal=notice_signal,
         masked=_masked(body),
-        tmp_dir=_path(body, "tmp_dir") if body.get("tmp_dir") is not None else None,
-        shm_bytes=read_optional_int(body, "shm_bytes", minimum=1),
-        hidden=_paths(body, "hidden", MAX_HIDDEN),
-        etc_dir=_path(body, "etc_dir") if body.get("etc_dir") is not None else None,
+        container=_container(body),
         tmp_link=_path(body, "tmp_link") if body.get("tmp_link") is not None else None,
     )
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from intertie.capability.devices import DataSheet, data_sheet
 from intertie.model.pool import NodeCapability
-from intertie.model.tags import TAGS, Level
+from intertie.model.tags import SANDBOX_TAGS, TAGS, Level
 
 RULES_VERSION = 1
 """Increase this when a rule changes. The same version must produce the same tags."""
@@ -59,6 +59,7 @@ def derive_tags(
     sheet = data_sheet(device.vendor, device.model) if device and not device.partition else None
     facts = _NodeFacts(node, history, sheet)
     derived = {name: value for name, rule in _RULES.items() if (value := rule(facts))}
+    derived |= {name: node.sandbox_tags[name] for name in SANDBOX_TAGS if name in node.sandbox_tags}
     operator_tags = {name: value for name, value in (declared or {}).items() if TAGS[name].declared}
     return dict(sorted({**operator_tags, **derived}.items()))
 

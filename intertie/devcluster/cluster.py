@@ -8,7 +8,7 @@ import contextlib
 import os
 import shutil
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -167,6 +167,19 @@ class Cluster:
                 remedy="Run `intertie dev down` first, or omit --fake-gpus.",
             )
         self.layout.save(replace(description, fake_gpus=devices))
+
+    def open_sandbox(self, allow_egress: Sequence[str], host_paths: Sequence[str]) -> None:
+        """Add to what tasks can reach. Stops the agents, but not their tasks, until the next `up`."""
+        before = self.description
+        after = replace(
+            before,
+            allow_egress=tuple(dict.fromkeys((*before.allow_egress, *allow_egress))),
+            host_paths=tuple(dict.fromkeys((*before.host_paths, *host_paths))),
+        )
+        if after != before:
+            self.layout.save(after)
+            for name in after.agents:
+                self.processes.stop(name)
 
     def _check_same_regions(self, plan: Plan) -> None:
         existing, requested = list(self.description.regions), [region.id for region in plan.region]

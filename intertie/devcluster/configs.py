@@ -10,7 +10,7 @@ from pathlib import Path
 
 import tomli_w
 
-from intertie.devcluster import database
+from intertie.devcluster import database, sandbox
 from intertie.devcluster.identities import operator, replica_id
 from intertie.devcluster.layout import PROJECT, TRUST_DOMAIN, Description, Layout, Ports, Region
 from intertie.devcluster.plan import Plan, PricesPlan
@@ -232,6 +232,7 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
         "topology": _topology(list(region.agents).index(name)) if description.fake_gpus else {},
         "capacity": {"cpu": AGENT_CPU, "memory": AGENT_MEMORY, "disk": AGENT_DISK},
         "timing": {"kill": "2s"},
+        "sandbox": sandbox.settings(description.allow_egress, description.host_paths),
     }
 
 
@@ -255,19 +256,27 @@ def shared_user_reason() -> str:
     """Return why tasks must run as the current user, or an empty string if they need not."""
     if os.geteuid() != 0:
         return "only root can run each task as a separate user"
+    if not sandbox.problems()["sandbox"]:
+        return ""
     if private := find_private_path(Path(interpreter()).resolve()):
         return f"other users cannot reach {interpreter()}: {private} is private"
     return ""
 
 
 def isolation_warning() -> str:
-    """Return a warning if tasks run as the current user, or an empty string."""
-    why = shared_user_reason()
-    if not why:
-        return ""
+    """Return what this machine cannot isolate and why, or an empty string."""
+    problems = sandbox.problems()
+    if not problems["sandbox"]:
+        effects = {"network": "Tasks use this machine's network", "images": "Images cannot run"}
+        return " ".join(
+            f"{text}: {problems[key]}." for key, text in effects.items() if problems[key]
+        )
+    missing = f"There is no sandbox, so images and `run.python` do not work: {problems['sandbox']}."
+    if not (why := shared_user_reason()):
+        return f"{missing} Tasks see this machine's files, processes and network."
     return (
-        f"Tasks run as your user, because {why}. They can read, modify and kill anything that you "
-        "can, including the federation's keys. Run only tasks that you trust."
+        f"{missing} Tasks run as your user, because {why}. They can read, modify and kill anything "
+        "that you can, including the federation's keys. Run only tasks that you trust."
     )
 
 

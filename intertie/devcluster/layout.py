@@ -100,6 +100,8 @@ class Description:
         postgres: PostgreSQL port. 0 selects SQLite.
         etcd_others: Ports of the other etcd members, by process name.
         fake_gpus: The simulated devices of every agent, such as `H100:8`.
+        allow_egress: The user's additions to `sandbox.allow_egress` of every agent.
+        host_paths: The user's additions to `sandbox.host_paths` of every agent.
     """
 
     etcd: tuple[int, int, int]
@@ -114,6 +116,8 @@ class Description:
     postgres: int = 0
     etcd_others: Mapping[str, tuple[int, int, int]] = field(default_factory=dict)
     fake_gpus: str = ""
+    allow_egress: tuple[str, ...] = ()
+    host_paths: tuple[str, ...] = ()
     format: int = FORMAT
 
     @property
@@ -462,6 +466,8 @@ def _description(raw: Mapping[str, Any]) -> Description:
         postgres=raw.get("postgres", 0),
         etcd_others={name: tuple(ports) for name, ports in raw.get("etcd_others", {}).items()},
         fake_gpus=raw.get("fake_gpus", ""),
+        allow_egress=tuple(raw.get("allow_egress", ())),
+        host_paths=tuple(raw.get("host_paths", ())),
     )
 
 

@@ -207,6 +207,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     within: tuple[str, ...] = ()
     not_within: tuple[str, ...] = ()
     master: str = ""
+    shm: int = 0
     started_ms: int = 0
 
 

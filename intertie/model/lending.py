@@ -90,7 +90,8 @@ class Lending(Value, frozen=True, kw_only=True):
     """A lending policy. An empty list allows all values, and `longest_run` 0 means no limit.
 
     The region lends `share` of the pool but reserves `floor` for native tasks. `caps` are
-    per-project limits, and `models` are the device models to lend.
+    per-project limits, and `models` are the device models to lend. If `network` is `none`,
+    guests that are admitted from then on run without a network.
     """
 
     lends: bool = True
@@ -106,6 +107,7 @@ class Lending(Value, frozen=True, kw_only=True):
     notice: Millis = 60_000
     allow_exec: bool = True
     revision: int = 0
+    network: str = ""
 
     def cap(self, project: str) -> Quantity | None:
         """Return the project's limit, or None if it has none."""

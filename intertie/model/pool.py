@@ -80,6 +80,7 @@ class NodeCapability(Value, frozen=True, kw_only=True):
     location: Location = Location()
     network_bandwidth: float = 0.0
     storage_bandwidth: float = 0.0
+    sandbox_tags: Mapping[str, str] = field(default_factory=dict)
 
 
 class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
@@ -91,6 +92,7 @@ class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
         sharing: Empty for whole devices. For a share of one device, the value of `Isolation`.
         fraction: The share in thousandths, or 0 if `device_memory` determines it.
         link_bandwidth: The minimum GB/s between the devices of a rank.
+        native: Whether the pool's own operator submitted the task. All others are guests.
         topology: The level of the domain that all ranks must share, if any.
     """
 
@@ -111,6 +113,7 @@ class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
     topology: str = ""
     preferred_topology: str = ""
     rdma: bool = False
+    native: bool = False
 
     @property
     def device_millis(self) -> int:
@@ -172,6 +175,7 @@ class LendingTerms(Value, frozen=True, kw_only=True):
     left_memory: int = 0
     left_devices: int = 0
     notice_ms: int = 0
+    network: str = ""
 
 
 class Summary(Value, frozen=True, kw_only=True):

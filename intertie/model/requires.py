@@ -21,6 +21,18 @@ _ORDER = frozenset({">=", "<=", ">", "<"})
 _NUMBER = re.compile(r"[0-9]+(?:\.[0-9]+)?")
 
 
+IMAGES = "images"
+SANDBOX = "task_isolation>=sandbox"
+INTERNET = "task_network!=none"
+GANG_NETWORK = "gang_network==host"
+"""The requirements that other fields of a task imply."""
+
+
+def accepts_guests(tags: Mapping[str, str]) -> bool:
+    """Return whether a node with these tags runs the federation's tasks."""
+    return tags.get("guests") != "false"
+
+
 class Requirement(Value, frozen=True):
     """One comparison. `op` is one of `>= <= > < == !=`, or `in` with one or more values."""
 
@@ -34,8 +46,8 @@ class Requirement(Value, frozen=True):
         return f"{self.name}{self.op}{self.values[0]}"
 
     def is_satisfied_by(self, tags: Mapping[str, str]) -> bool:
-        """Return whether the tags satisfy the requirement. A missing tag never does."""
-        have = tags.get(self.name)
+        """Return whether the tags satisfy the requirement. A missing tag has its default."""
+        have = tags.get(self.name, TAGS[self.name].default)
         if have is None:
             return False
         if self.op == "in":

@@ -167,6 +167,7 @@ class RunSpec(Value, frozen=True, kw_only=True):
     env: Mapping[str, str] = field(default_factory=dict)
     secrets: tuple[str, ...] = ()
     secret_scope: str = ""
+    network: str = ""
     timeout: Millis = 0
 
 

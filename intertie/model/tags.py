@@ -50,11 +50,15 @@ TagType = Flag | Number | Choice | Level | Word
 
 
 class Tag(Value, frozen=True):
-    """Definition of a tag. A `declared` tag is set by an operator and cannot be measured."""
+    """Definition of a tag. A `declared` tag is set by an operator and cannot be measured.
+
+    `default` is the value for a node that does not have the tag, such as a simulated one.
+    """
 
     type: TagType
     text: str
     declared: bool = False
+    default: str | None = None
 
 
 TAGS: Mapping[str, Tag] = {
@@ -66,7 +70,24 @@ TAGS: Mapping[str, Tag] = {
         Choice(("bare_metal", "vm", "container")), "Environment in which the agent runs."
     ),
     "task_isolation": Tag(
-        Level((("none",), ("user",))), "Isolation between tasks on the same node."
+        Level((("none",), ("user",), ("sandbox",))),
+        "Isolation of tasks from the node and from each other.",
+    ),
+    "task_network": Tag(
+        Choice(("none", "filtered", "host")),
+        "Network of a task. `filtered` is the internet. `host` is weaker isolation.",
+        default="host",
+    ),
+    "gang_network": Tag(
+        Choice(("none", "host")),
+        "Network of a gang. `host` is weaker isolation. With `none`, the node runs no gangs.",
+        default="host",
+    ),
+    "images": Tag(Flag(), "The node can run container images.", default="true"),
+    "guests": Tag(
+        Flag(),
+        "The node runs the federation's tasks: it has a sandbox, or its operator opted in.",
+        default="true",
     ),
     "device_architecture": Tag(Word(), "Device architecture as named by the driver."),
     "device_memory_bandwidth": Tag(
@@ -90,6 +111,9 @@ TAGS: Mapping[str, Tag] = {
         Flag(), "The owner, staff and suppliers are subject only to local law.", declared=True
     ),
 }
+
+SANDBOX_TAGS = ("task_network", "gang_network", "images", "guests")
+"""The tags that an agent reports itself, in `NodeCapability.sandbox_tags`."""
 
 
 def suggestion(value: str, known: Mapping[str, object] | tuple[str, ...]) -> str:

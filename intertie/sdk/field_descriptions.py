@@ -90,6 +90,10 @@ FIELDS: Mapping[str, str] = {
         "`intertie secret set`, or pass them with `intertie submit --secret`."
     ),
     "RunSpec.secret_scope": "Identifies the values of `submit --secret`. Set only by the SDK.",
+    "RunSpec.network": (
+        "internet or none. By default the task gets the internet if the node and its region allow "
+        "that. With internet it runs only where they do."
+    ),
     "RunSpec.timeout": "Maximum run time. 0 means no limit.",
     "FileRef.path": "Path relative to the work directory.",
     "FileRef.sha256": "Digest of an uploaded blob. If omitted, the local file is uploaded.",
@@ -109,7 +113,7 @@ FIELDS: Mapping[str, str] = {
     "Resources.cpu": "Cores.",
     "Resources.memory": "Memory limit. A task that exceeds it fails with OOM_HOST.",
     "Resources.disk": "Disk space for the work directory, outputs and checkpoints.",
-    "Resources.shm": "Shared memory.",
+    "Resources.shm": "Size of /dev/shm. It counts as memory, and defaults to all of it.",
     "Resources.architecture": "Allowed CPU architectures. Empty allows all.",
     "Resources.accelerators": "Accelerators, such as GPUs, on each node.",
     "Accelerators.count": "Number of whole devices.",

@@ -7,6 +7,7 @@ from intertie.metering import records
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
+from intertie.values import changed
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun
 from regional.domain.runs.adjustments import adjustment_error, apply_adjustment
@@ -40,7 +41,7 @@ class RunRequests:
             native=True,
             request=RunRequest(
                 spec=request.spec,
-                resources=resource_requests(request.spec)[0],
+                resources=changed(resource_requests(request.spec)[0], native=True),
                 principal=request.principal,
                 payer=self.region,
                 request_id=request.request_id,

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from intertie.devcluster import configs
+from intertie.devcluster import configs, sandbox
 from intertie.devcluster.cluster import Cluster, supervisor_pids
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec, Tolerance
@@ -141,6 +141,8 @@ class RealCluster(Cluster):
             number = list(self.description.agents).index(name)
             first = FIRST_UID + number * configs.UIDS_PER_AGENT if self.per_task_users else 0
             tables[""] = {**tables[""], "uid_base": first, "task_path": ""}
+            shared = [*self.description.host_paths, f"{self.layout.root}:rw"]
+            tables["sandbox"] = sandbox.settings(self.description.allow_egress, shared)
         for table, values in self.changes.get(name, {}).items():
             tables[table] = {**tables.get(table, {}), **values}
         return self.rewire(name, tables)

@@ -174,6 +174,8 @@ class Site:
             "state_dir": str(directory),
             "identity_dir": str(self.pki.directory(f"eu:node/{name}")),
             "uid_base": next(self._uids),
+            "sandbox.guests_without_sandbox": True,
+            "sandbox.gang_host_network": True,
             "timing.kill": "2s",
             "timing.resend": "1s",
             "timing.grace": "1s",

@@ -101,12 +101,12 @@ def memory_file(text: str = "") -> int:
 
 def _start_init(spec: ContainerSpec, command: Command, lifeline: int) -> int:
     """Start the container. The init keeps the command's environment for `task exec`."""
-    rootfs.write_file(f"{spec.state_dir}/config.json", json.dumps(spec.config))
+    rootfs.write_file(f"{spec.mount_dir}/config.json", json.dumps(spec.config))
     environment = memory_file(json.dumps([command.env, command.cwd]))
     seals = fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK
     fcntl.fcntl(environment, fcntl.F_ADD_SEALS, seals)
     streams = {0: lifeline, 1: environment, 2: environment}
-    init = _crun(spec, ("run", "--detach", "--bundle", spec.state_dir), streams)
+    init = _crun(spec, ("run", "--detach", "--bundle", spec.mount_dir), streams)
     fcntl.fcntl(lifeline, fcntl.F_SETOWN, init)
     fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGTERM)
     fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)

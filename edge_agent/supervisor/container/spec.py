@@ -16,10 +16,10 @@ class ContainerSpec(NamedTuple):
     config: Body
     """The OCI runtime configuration. Its process is the init process. It is written to disk."""
     state_dir: str
-    """A private directory for the bundle, the runtime's state and the image's writable layer."""
+    """A private directory for the runtime's state and the image's writable layer."""
     mount_dir: str
-    """An empty directory. The root file system is built at `rootfs` below it, in a private mount
-    namespace, so containers can share it."""
+    """An empty directory. The bundle, with its root at `rootfs`, is mounted on it in a private
+    mount namespace, so containers can share it."""
     image: str | None
     """The unpacked image, or None for an empty root."""
     files: dict[str, str]

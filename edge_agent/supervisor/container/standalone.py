@@ -92,7 +92,7 @@ def _enter(state_dir: str, runtime: str, argv: list[str], *, tty: bool) -> NoRet
         with contextlib.suppress(PermissionError, ValueError):
             resource.setrlimit(which, _limit_of(init, which))
     rootfs.write_file("/proc/self/oom_score_adj", "500")
-    with open(f"{state_dir}/config.json", "rb") as file:
+    with open(f"{state_dir}/runtime/{NAME}/config.json", "rb") as file:
         config = json.load(file)
     command = launcher.Command(argv, {"TERM": "xterm", **env} if tty else env, cwd)
     process = {**launcher.process_config(config, command), "terminal": tty}

@@ -92,9 +92,10 @@ class SpawnFailed(NamedTuple):
 
 
 class Executed(NamedTuple):
-    """The process executed the program."""
+    """The process executed the program. In a sandbox, `process` has its PID and start time."""
 
     key: Key
+    process: tuple[int, int] | None = None
 
 
 class ExecFailed(NamedTuple):

@@ -272,6 +272,9 @@ class RunTable:
 
     def _on_executed(self, event: Executed, _now: int) -> None:
         run = self.runs[event.key]
+        if event.process is not None:
+            run = run._replace(pid=event.process[0], pid_ticks=event.process[1])
+            self._put(run)
         if run.state == STARTING:
             self._put(run.transition(RUNNING))
             self._emit(Save(event.key, durable=False))

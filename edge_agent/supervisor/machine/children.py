@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
+from edge_agent.supervisor.container.launcher import Started
 from edge_agent.supervisor.domain.events import (
     ExecFailed,
     Executed,
@@ -55,13 +56,14 @@ class RunProcess:
     def __init__(self, key: Key, spec: StartSpec, mark: str) -> None:
         self.key = key
         self.mark = mark
-        self.spec = spec._replace(env={}, masked=(), argv=spec.argv[:1])
+        self.spec = spec._replace(env={}, masked=(), argv=spec.argv[:1], container=None)
         self.group: Group | None = None
         self.pid = 0
         self.ticks = 0
         self.reaped = False
-        self.started = False
-        """Whether the result of the exec is known."""
+        self.helpers: tuple[int, ...] = ()
+        """The live init process and network helper of the run's sandbox."""
+        self.lifeline: int | None = None
         self.error_fd: int | None = None
         self.streams: dict[int, LogWriter] = {}
         self.logs: tuple[LogWriter, ...] = ()
@@ -70,7 +72,14 @@ class RunProcess:
     @property
     def identity(self) -> RunIdentity:
         """The values that identify the run's processes."""
-        return RunIdentity(self.mark, None if self.reaped else self.pid, self.pid, self.ticks)
+        pid = None if self.reaped else self.pid
+        return RunIdentity(self.mark, pid, self.pid, self.ticks, self.helpers)
+
+    def close_lifeline(self) -> None:
+        """Make the container's init process exit."""
+        if self.lifeline is not None:
+            os.close(self.lifeline)
+            self.lifeline = None
 
 
 class Children:
@@ -120,7 +129,7 @@ class Children:
             child_run.logs = (stdout, LogWriter(spec.stderr, spec.log_bytes, spec.masked))
             stage = "fork"
             if spec.tmp_link is not None:
-                short = tmpdir.create_link(mark, spec.tmp_link, private_tmp=bool(spec.tmp_dir))
+                short = tmpdir.create_link(mark, spec.tmp_link)
                 spec = spec._replace(env={"TMPDIR": short, **spec.env})
             return child_run, process.build_exec_plan(self._plan(child_run, spec))
         except OSError as error:
@@ -135,17 +144,24 @@ class Children:
             self._discard(child_run)
             return SpawnFailed(child_run.key, child)
         child_run.pid, child_run.error_fd = child.pid, child.error_fd
+        child_run.lifeline = child.lifeline
         child_run.ticks = procfs.start_ticks(child.pid)
         pipes = (child.stdout_fd, child.stderr_fd)
         child_run.streams = dict(zip(pipes, child_run.logs, strict=True))
         spec = child_run.spec
         if spec.limits.disk_bytes is not None:
-            child_run.meter = DiskMeter(spec.disk_dirs or (spec.cwd,), self._clock())
+            child_run.meter = DiskMeter(
+                spec.disk_dirs or (spec.cwd,),
+                self._clock(),
+                skip=os.path.dirname(spec.stdout),
+                pids=partial(self._pids, child_run),
+            )
         if MEMORY not in self._controllers and self._memory_due_at is None:
             self._memory_due_at = self._clock() + _MEMORY_INTERVAL_NS
         self._runs[child_run.key] = child_run
         self._by_pid[child.pid] = child_run
-        self._watch(child.error_fd, partial(self._read_exec_result, child_run))
+        if child.lifeline is None:  # A launcher's result is read when it exits.
+            self._watch(child.error_fd, partial(self._read_exec_result, child_run))
         for fd in pipes:
             self._watch(fd, partial(self._copy_output, child_run, fd, _READS_PER_TURN))
         return Spawned(child_run.key, child.pid, child_run.ticks)
@@ -170,7 +186,8 @@ class Children:
         self._selector.register(fd, selectors.EVENT_READ, ready)
 
     def _unwatch(self, fd: int) -> None:
-        self._selector.unregister(fd)
+        if fd in self._selector.get_map():
+            self._selector.unregister(fd)
         os.close(fd)
 
     def _read_exec_result(self, child_run: RunProcess) -> None:
@@ -181,6 +198,13 @@ class Children:
             return
         self._unwatch(child_run.error_fd)
         child_run.error_fd = None
+        if isinstance(result, Started):
+            # The container's command replaces the launcher as the main process.
+            child_run.pid, child_run.helpers, child_run.reaped = *result, False
+            self._by_pid |= dict.fromkeys((result.pid, *result.helpers), child_run)
+            self._report(Executed(child_run.key, (result.pid, procfs.start_ticks(result.pid))))
+            return
+        child_run.close_lifeline()
         if isinstance(result, StartFailure):
             self._report(ExecFailed(child_run.key, result))
         else:
@@ -201,8 +225,13 @@ class Children:
             child_run = self._by_pid.pop(pid, None)
             if child_run is None:
                 continue
+            if pid != child_run.pid:
+                child_run.helpers = tuple(each for each in child_run.helpers if each != pid)
+                continue
             child_run.reaped = True
             self._read_exec_result(child_run)
+            if not child_run.reaped:
+                continue
             code = os.waitstatus_to_exitcode(status)
             exits.append(
                 Exited(
@@ -314,12 +343,17 @@ class Children:
         return Polled(key, busy=any(proc.name != _DATA_LOADER for proc in procs))
 
     def _processes(self, child_run: RunProcess) -> list[procfs.Proc]:
+        """Return the task's own processes, without those that implement its sandbox."""
         if child_run.group is None:
-            return members.members(child_run.identity, self._others(child_run))
-        pids = set(child_run.group.pids())
+            procs = members.members(child_run.identity, self._others(child_run))
+            return [proc for proc in procs if proc.pid not in child_run.helpers]
+        pids = set(child_run.group.pids()) - set(child_run.helpers)
         if not child_run.reaped:
             pids.add(child_run.pid)  # it may not have entered its cgroup yet
         return [proc for proc in map(procfs.read_proc, sorted(pids)) if proc is not None]
+
+    def _pids(self, child_run: RunProcess) -> list[int]:
+        return [proc.pid for proc in self._processes(child_run)]
 
     def sweep(self, key: Key) -> Swept:
         """Send SIGKILL once to all processes of a run, and count them."""
@@ -328,12 +362,16 @@ class Children:
         if child_run.group is None or members.has_orphans(self._identities()):
             procs = members.kill_members(child_run.identity, self._others(child_run))
             seen |= {proc.pid for proc in procs}
+        for pid in child_run.helpers:
+            os.kill(pid, signal.SIGKILL)
         if not child_run.reaped:
             procfs.send_group(child_run.pid, signal.SIGKILL)
             os.kill(child_run.pid, signal.SIGKILL)
-        left = len(seen)
+        # The init process exits only after all other processes of its PID namespace.
+        left = len(seen | set(child_run.helpers))
+        seen -= {child_run.pid, *child_run.helpers}
         final = self._final(child_run) if left == 0 and child_run.reaped else None
-        return Swept(key, left, len(seen - {child_run.pid}) if child_run.reaped else 0, final)
+        return Swept(key, left, len(seen) if child_run.reaped else 0, final)
 
     def _final(self, child_run: RunProcess) -> FinalFacts:
         for fd in list(child_run.streams):
@@ -342,7 +380,9 @@ class Children:
         spec, limits = child_run.spec, child_run.spec.limits
         if limits.disk_bytes and limits.disk_bytes < (limits.memory_bytes or 0):
             # RLIMIT_FSIZE was raised for shared memory, so it has not caught an oversized file.
-            usage = usage._replace(disk_bytes=quick_scan(spec.disk_dirs or (spec.cwd,)))
+            usage = usage._replace(
+                disk_bytes=quick_scan(spec.disk_dirs or (spec.cwd,), os.path.dirname(spec.stdout))
+            )
         stdout, stderr = child_run.logs
         for writer in child_run.logs:
             writer.write(b"", final=True)
@@ -368,6 +408,7 @@ class Children:
             self._unwatch(fd)
         if child_run.error_fd is not None:
             self._unwatch(child_run.error_fd)
+        child_run.close_lifeline()
         if child_run.spec.tmp_link is not None:
             tmpdir.remove_link(child_run.mark)
         for writer in child_run.logs:

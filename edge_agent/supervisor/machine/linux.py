@@ -10,7 +10,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 for _name in ("prctl", "sigprocmask", "unshare", "mount"):
@@ -22,9 +22,6 @@ _PR_SET_NO_NEW_PRIVS: Final = 38
 _TFD_TIMER_ABSTIME: Final = 1
 CLONE_NEWUSER: Final = 0x10000000
 _CLONE_NEWNS: Final = 0x00020000
-_MS_NOSUID: Final = 2
-_MS_NODEV: Final = 4
-_MS_BIND: Final = 4096
 _MS_REC: Final = 16384
 _MS_SLAVE: Final = 1 << 19
 _SIG_SETMASK: Final = int(signal.SIG_SETMASK)
@@ -74,36 +71,6 @@ def die_with_parent(signal_number: int) -> None:
 def set_no_new_privs() -> None:
     """Prevent this process and its children from gaining privileges, for example by setuid."""
     _prctl(_PR_SET_NO_NEW_PRIVS, 1)
-
-
-class Mount(NamedTuple):
-    """The arguments of mount(2)."""
-
-    source: bytes | None
-    target: bytes
-    kind: bytes | None
-    flags: int
-    data: bytes | None = None
-
-
-_SLAVE_PROPAGATION: Final = Mount(None, b"/", None, _MS_REC | _MS_SLAVE)
-"""Propagates the host's unmounts into the new namespace, but nothing back to the host."""
-
-
-def tmpfs(target: str, max_bytes: int) -> Mount:
-    """Describe an empty, world-writable tmpfs."""
-    data = f"size={max_bytes},mode=1777".encode("ascii")
-    return Mount(b"tmpfs", os.fsencode(target), b"tmpfs", _MS_NOSUID | _MS_NODEV, data)
-
-
-def bind(source: str, target: str) -> Mount:
-    """Describe a bind mount."""
-    return Mount(os.fsencode(source), os.fsencode(target), None, _MS_BIND)
-
-
-def apply(spec: Mount) -> None:
-    """Perform a mount."""
-    _check(_LIBC.mount(*spec), "mount", spec.target)
 
 
 def unshare(flags: int) -> None:

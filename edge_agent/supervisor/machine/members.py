@@ -25,11 +25,18 @@ class RunIdentity(NamedTuple):
     session: int
     ticks: int
     """Start time of the main process. No process of the run is older."""
+    helpers: tuple[int, ...] = ()
+    """The supervisor's other children for this run: its sandbox's init and network helper."""
+
+    @property
+    def children(self) -> tuple[int | None, ...]:
+        """The PIDs of the supervisor's children that are known to belong to the run."""
+        return (self.pid, *self.helpers)
 
 
 def has_orphans(identities: list[RunIdentity]) -> bool:
     """Return whether the supervisor has children other than main processes. Reads one file."""
-    main_pids = {identity.pid for identity in identities}
+    main_pids = {pid for identity in identities for pid in identity.children}
     return any(pid not in main_pids for pid in procfs.children_of_self())
 
 
@@ -46,12 +53,12 @@ def members(
     children: dict[int, list[Proc]] = {}
     for proc in all_procs.values():
         children.setdefault(proc.ppid, []).append(proc)
-    other_main_pids = {other.pid for other in others}
+    other_main_pids = {pid for other in others for pid in other.children}
     procs: list[Proc] = []
     frontier = [
         proc
         for proc in children.get(os.getpid(), [])
-        if proc.pid == identity.pid
+        if proc.pid in identity.children
         or (proc.pid not in other_main_pids and _belongs_to(proc, identity, others))
     ]
     while frontier:

@@ -4,6 +4,8 @@ The child first joins its cgroup, so that all of its usage is counted. It then c
 requests SIGKILL on the supervisor's death. It reports a failure, with the stage and errno, through
 a close-on-exec pipe. Forking is safe because the supervisor has no threads.
 
+For a run in a sandbox, the child is only the launcher of the container (`container/launcher.py`).
+
 Page faults in the child dominate the cost of a start. Everything possible is therefore computed
 before the fork (`ExecPlan`), and the child only makes system calls.
 """
@@ -12,11 +14,13 @@ import errno
 import os
 import resource
 import signal
-from collections.abc import Iterable, Iterator, Mapping
+import socket
+from collections.abc import Iterator
 from typing import Final, NamedTuple, NoReturn
 
-from edge_agent.supervisor import mounts
-from edge_agent.supervisor.machine import linux
+from edge_agent.supervisor.container import launcher
+from edge_agent.supervisor.container.spec import ContainerSpec
+from edge_agent.supervisor.machine import linux, programs
 from edge_agent.supervisor.machine.procfs import MARK_LIMIT, MARK_VARIABLE
 from edge_agent.supervisor.report import StartFailure
 from edge_agent.supervisor.spec import StartSpec
@@ -47,23 +51,21 @@ class Child(NamedTuple):
     error_fd: int
     stdout_fd: int
     stderr_fd: int
+    lifeline: int | None
+    """Closing it kills the run's container."""
 
 
 class ExecPlan(NamedTuple):
     """The precomputed arguments of the child's system calls."""
 
     join: tuple[str, ...]
-    mounts: mounts.Mounts | None
+    container: ContainerSpec | None
     limits: tuple[tuple[int, tuple[int, int]], ...]
     uid: int | None
     gid: int | None
     clear_groups: bool
     umask: int
-    cwd: str
-    programs: Iterable[bytes]
-    """Candidate paths of the program, in PATH order."""
-    argv: tuple[bytes, ...]
-    env: dict[bytes, bytes]
+    command: launcher.Command
 
 
 def build_exec_plan(plan: Plan) -> ExecPlan:
@@ -73,20 +75,17 @@ def build_exec_plan(plan: Plan) -> ExecPlan:
     is_other = (gid, spec.uid) != (os.getegid(), os.geteuid())
     environment = {**spec.env, MARK_VARIABLE: plan.mark}
     if spec.control_dir is not None:
-        environment[NOTICE_VARIABLE] = os.path.join(spec.control_dir, NOTICE_FILE)
+        environment.setdefault(NOTICE_VARIABLE, os.path.join(spec.control_dir, NOTICE_FILE))
     return ExecPlan(
         join=plan.join,
-        mounts=mounts.plan_mounts(spec),
+        container=spec.container,
         limits=tuple(_limits(plan)),
         uid=spec.uid,
         gid=gid if is_other else None,
         clear_groups=gid is not None and is_other and os.geteuid() == 0,
         # Files in a shared /tmp must not be readable by the users of other runs.
-        umask=0o077 if spec.uid is not None and spec.tmp_dir is None else 0o022,
-        cwd=spec.cwd,
-        programs=_programs(spec.argv[0], environment),
-        argv=tuple(os.fsencode(argument) for argument in spec.argv),
-        env={os.fsencode(name): os.fsencode(value) for name, value in environment.items()},
+        umask=0o077 if spec.uid is not None else 0o022,
+        command=launcher.Command(spec.argv, environment, spec.cwd),
     )
 
 
@@ -116,16 +115,6 @@ def _limits(plan: Plan) -> Iterator[tuple[int, tuple[int, int]]]:
     )
 
 
-def _programs(name: str, environment: Mapping[str, str]) -> Iterable[bytes]:
-    """Return the paths that execvp(3) would try. Lazy, because a task's PATH may be long."""
-    return (os.fsencode(name),) if os.path.dirname(name) else _search_path(name, environment)
-
-
-def _search_path(name: str, environment: Mapping[str, str]) -> Iterator[bytes]:
-    for directory in os.get_exec_path(environment):
-        yield os.fsencode(os.path.join(directory, name))
-
-
 def fork(exec_plan: ExecPlan) -> Child:
     """Fork the child. Raises OSError if that fails. Later errors arrive through the error pipe."""
     opened: list[int] = []
@@ -134,10 +123,12 @@ def fork(exec_plan: ExecPlan) -> Child:
         for _ in range(3):
             pipes.append(os.pipe2(os.O_CLOEXEC))
             opened += pipes[-1]
+        lifeline = [end.detach() for end in socket.socketpair()] if exec_plan.container else []
+        opened += lifeline
         supervisor = os.getpid()
         pid = os.fork()
         if pid == 0:
-            _run_child(exec_plan, supervisor, pipes[0][1], pipes[1][1], pipes[2][1])
+            _run_child(exec_plan, supervisor, [writer for _, writer in pipes], lifeline)
     except OSError:
         for fd in opened:
             os.close(fd)
@@ -145,11 +136,13 @@ def fork(exec_plan: ExecPlan) -> Child:
     for reader, writer in pipes:
         os.close(writer)
         os.set_blocking(reader, False)
-    return Child(pid, pipes[0][0], pipes[1][0], pipes[2][0])
+    if lifeline:
+        os.close(lifeline.pop())
+    return Child(pid, pipes[0][0], pipes[1][0], pipes[2][0], lifeline[0] if lifeline else None)
 
 
-def read_exec_result(error_fd: int) -> StartFailure | bool:
-    """Read the error pipe. Return a failure, True after a successful exec, or False if pending."""
+def read_exec_result(error_fd: int) -> StartFailure | launcher.Started | bool:
+    """Read the error pipe. Return True after a plain exec, or False if the result is pending."""
     try:
         data = os.read(error_fd, 4096)
     except BlockingIOError:
@@ -157,6 +150,8 @@ def read_exec_result(error_fd: int) -> StartFailure | bool:
     if not data:
         return True
     stage, number, message = data.decode("utf-8", "replace").split(":", 2)
+    if stage == "started":
+        return launcher.Started(int(number), tuple(map(int, message.split())))
     return to_start_failure(stage, OSError(int(number), message))
 
 
@@ -170,16 +165,22 @@ def to_start_failure(stage: str, error: OSError) -> StartFailure:
 
 
 def _run_child(
-    exec_plan: ExecPlan, supervisor: int, error_fd: int, stdout: int, stderr: int
+    exec_plan: ExecPlan, supervisor: int, writers: list[int], lifeline: list[int]
 ) -> NoReturn:
+    error_fd, stdout, stderr = writers
     stage = ["setup"]
     try:
-        _set_up(exec_plan, supervisor, stdout, stderr, stage)
-        stage[0] = "exec"
-        _execute(exec_plan)
+        _set_up(exec_plan, stdout, stderr, stage)
+        if exec_plan.container is None:
+            _execute(exec_plan, supervisor, stage)
+        stage[0] = "sandbox"
+        _die_with(supervisor)
+        started = _launch(exec_plan, exec_plan.container, lifeline[1])
+        os.write(error_fd, f"started:{started.pid}:{' '.join(map(str, started.helpers))}".encode())
     except OSError as error:
-        about = f": {exec_plan.cwd}" if stage[0] == "chdir" else ""
-        text = f"{stage[0]}:{error.errno}:{error.strerror}{about}"
+        about = f": {error.filename}" if error.filename else ""
+        failed = "exec" if isinstance(error, launcher.ExecError) else stage[0]
+        text = f"{failed}:{error.errno or errno.EIO}:{error.strerror}{about}"
         os.write(error_fd, text.encode("utf-8", "backslashreplace")[:4096])
     except BaseException as error:  # noqa: BLE001 - a child must never return into the supervisor's loop
         os.write(error_fd, f"{stage[0]}:{errno.EIO}:{error!r}".encode()[:4096])
@@ -187,17 +188,12 @@ def _run_child(
         os._exit(127)
 
 
-def _set_up(
-    exec_plan: ExecPlan, supervisor: int, stdout: int, stderr: int, stage: list[str]
-) -> None:
+def _set_up(exec_plan: ExecPlan, stdout: int, stderr: int, stage: list[str]) -> None:
     linux.unblock_signals()  # The supervisor installs no signal handlers.
     os.setsid()
     stage[0] = "cgroup"
-    for path in exec_plan.join:
+    for path in exec_plan.join if exec_plan.container is None else ():
         _write(path, b"0")
-    stage[0] = "mounts"
-    if exec_plan.mounts is not None:
-        mounts.enter(exec_plan.mounts)
     stage[0] = "limits"
     _write("/proc/self/oom_score_adj", _OOM_SCORE)
     for which, bounds in exec_plan.limits:
@@ -208,17 +204,6 @@ def _set_up(
             os.fchown(pipe, exec_plan.uid, -1)  # opening /dev/stdout checks the pipe's owner
     if exec_plan.clear_groups:
         os.setgroups(())
-    if exec_plan.gid is not None:
-        os.setresgid(exec_plan.gid, exec_plan.gid, exec_plan.gid)
-    if exec_plan.uid is not None:
-        os.setresuid(exec_plan.uid, exec_plan.uid, exec_plan.uid)
-    linux.die_with_parent(signal.SIGKILL)
-    if os.getppid() != supervisor:
-        os._exit(127)
-    linux.set_no_new_privs()
-    stage[0] = "chdir"
-    os.umask(exec_plan.umask)
-    os.chdir(exec_plan.cwd)
     stage[0] = "streams"
     null = os.open(os.devnull, os.O_RDONLY)
     os.dup2(null, 0)
@@ -227,40 +212,48 @@ def _set_up(
     # All other descriptors are close-on-exec, which is Python's default (PEP 446).
 
 
-def _execute(exec_plan: ExecPlan) -> NoReturn:
+def _die_with(supervisor: int) -> None:
+    linux.die_with_parent(signal.SIGKILL)
+    if os.getppid() != supervisor:
+        os._exit(127)
+
+
+def _launch(exec_plan: ExecPlan, container: ContainerSpec, lifeline: int) -> launcher.Started:
+    # The launcher's namespaces hide some cgroup hierarchies, so open their files first.
+    cgroups = [os.open(path, os.O_WRONLY) for path in exec_plan.join]
+
+    def join(pid: int) -> None:
+        for fd in cgroups:
+            os.write(fd, b"%d" % pid)
+
+    command, uid = exec_plan.command, exec_plan.uid
+    return launcher.launch(container, command, uid=uid, lifeline=lifeline, join=join)
+
+
+def _execute(exec_plan: ExecPlan, supervisor: int, stage: list[str]) -> NoReturn:
     """Execute the first candidate that works, or raise an OSError that explains the failure."""
+    argv, env, cwd = exec_plan.command
+    stage[0] = "user"
+    if exec_plan.gid is not None:
+        os.setresgid(exec_plan.gid, exec_plan.gid, exec_plan.gid)
+    if exec_plan.uid is not None:
+        os.setresuid(exec_plan.uid, exec_plan.uid, exec_plan.uid)
+    _die_with(supervisor)
+    linux.set_no_new_privs()
+    stage[0] = "chdir"
+    os.umask(exec_plan.umask)
+    os.chdir(cwd)
+    stage[0] = "exec"
     first_error: OSError | None = None
-    for program in exec_plan.programs:
+    for program in programs.candidates(argv[0], env):
         try:
-            os.execve(program, exec_plan.argv, exec_plan.env)  # noqa: S606 - deliberately without a shell
+            os.execve(program, tuple(argv), env)  # noqa: S606 - deliberately without a shell
         except OSError as error:
             # A directory on PATH that this user cannot enter also gives EACCES.
-            named = program == exec_plan.argv[0] and error.errno != errno.ENOENT
+            named = program == argv[0] and error.errno != errno.ENOENT
             if first_error is None and (named or os.path.exists(program)):
-                first_error = OSError(error.errno, _explain(os.fsdecode(program), error))
-    if first_error is not None:
-        raise first_error
-    name = os.fsdecode(exec_plan.argv[0])
-    message = f"executable {name!r} does not exist on the node"
-    if "/" not in name:
-        message += f" in PATH={os.fsdecode(exec_plan.env.get(b'PATH', os.defpath))}"
-        if os.path.isfile(name):
-            message += f"; write ./{name} to run the file in the work directory"
-    raise FileNotFoundError(errno.ENOENT, message)
-
-
-def _explain(path: str, error: OSError) -> str:
-    reason = error.strerror
-    if error.errno == errno.ENOENT:
-        with open(path, "rb") as file:
-            line = os.fsdecode(file.readline(256)).rstrip("\n")
-        needed = f"interpreter {line[2:]!r}" if line.startswith("#!") else "dynamic loader"
-        reason = f"its {needed} does not exist on the node"
-    elif error.errno == errno.ENOEXEC:
-        reason = "unknown format; a script needs a #! line, a binary the node's architecture"
-    elif error.errno == errno.EACCES:
-        reason = "permission denied; it must be executable (chmod +x) for the task's user"
-    return f"cannot run {path!r}: {reason}"
+                first_error = programs.cannot_run(program, error.errno or errno.EIO, "on the node")
+    raise first_error or programs.not_found(argv[0], env, "on the node")
 
 
 def _write(path: str, data: bytes) -> None:

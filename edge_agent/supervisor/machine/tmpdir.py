@@ -1,8 +1,8 @@
 """A short TMPDIR for a run: a symbolic link to its scratch directory.
 
 Programs create Unix sockets in TMPDIR, and a socket's path holds at most 107 bytes (unix(7)). The
-link is named by the run's random mark, so that no other user can create it first. A private
-/tmp is short too, but it is another mount: rename(2) from there to the run's directories fails.
+link is named by the run's random mark, so that no other user can create it first.
+A run in a sandbox needs no link, because its paths are short.
 """
 
 import contextlib
@@ -15,14 +15,12 @@ _PARENTS: Final = ("/run", *reversed(SHARED_TMP))
 """Ordered so that directories the host cleans least come first, since a run may last for weeks."""
 
 
-def create_link(mark: str, target: str, *, private_tmp: bool) -> str:
+def create_link(mark: str, target: str) -> str:
     """Return a short path to `target`, or `target` itself if no shared directory is writable."""
     for path in _paths(mark):
         with contextlib.suppress(OSError):
             os.symlink(target, path)
             return path
-        if private_tmp:  # The private /tmp hides the remaining candidates.
-            return SHARED_TMP[0]
     return target
 
 

@@ -12,7 +12,7 @@ from intertie.capability import software
 from intertie.capability.matching import device_share, model_matches, needs_link, vendor_matches
 from intertie.capability.topology import Domain, domain_of, format_domain, required_level
 from intertie.model.pool import WHOLE, Location, NodeClass, ResourceRequest
-from intertie.model.requires import satisfies_requirements
+from intertie.model.requires import accepts_guests, satisfies_requirements
 from intertie.model.units import format_bytes
 
 
@@ -29,6 +29,7 @@ def is_compatible(request: ResourceRequest, c: NodeClass) -> bool:
         and (not request.architectures or c.architecture in request.architectures)
         and software.satisfies_software(request.software, c.software)
         and satisfies_requirements(request.requires, c.tags)
+        and accepts_guests(c.tags)
     )
 
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.capability.matching import common_models
 from intertie.model.pool import WHOLE, LendingTerms, ResourceRequest
+from intertie.model.requires import INTERNET
 from intertie.model.units import format_millis
 
 
@@ -32,6 +33,8 @@ def lending_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) ->
         _accepts_model(request, terms.models) for request in scheduling_class.requests
     ):
         return f"lends only {', '.join(terms.models)}"
+    if terms.network == "none" and all(map(_needs_network, scheduling_class.requests)):
+        return "gives guests no network, which gangs and `run.network: internet` need"
     longest_ms = terms.longest_run_ms
     if longest_ms and not 0 < scheduling_class.timeout_ms <= longest_ms:
         return f"lends only to tasks with a run.timeout of up to {format_millis(longest_ms)}"
@@ -51,6 +54,10 @@ def _accepts_model(request: ResourceRequest, models: Sequence[str]) -> bool:
 
 def _known_ms(scheduling_class: SchedulingClass) -> int:
     return scheduling_class.work.ms if scheduling_class.work.source != "assumed" else 0
+
+
+def _needs_network(request: ResourceRequest) -> bool:
+    return request.nodes > 1 or INTERNET in request.requires
 
 
 def lendable_units(request: ResourceRequest, terms: LendingTerms) -> float:

@@ -7,10 +7,28 @@ from intertie.capability import software
 from intertie.capability.matching import device_share, model_matches, needs_link, vendor_matches
 from intertie.capability.topology import required_level
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
-from intertie.model.requires import satisfies_requirements
+from intertie.model.requires import (
+    GANG_NETWORK,
+    IMAGES,
+    INTERNET,
+    SANDBOX,
+    accepts_guests,
+    satisfies_requirements,
+)
 from intertie.model.units import format_bytes, format_milli
 
 _MIB = 1 << 20
+_DOCTOR = "its operator can run `intertie agent doctor`."
+_SANDBOX_ADVICE = {
+    IMAGES: f"The closest node cannot run images: remove `run.image`, or {_DOCTOR}",
+    SANDBOX: (
+        f"The closest node has no sandbox, which `run.python` and `network: none` need: {_DOCTOR}"
+    ),
+    INTERNET: "The closest node gives tasks no network: remove `run.network`.",
+    GANG_NETWORK: (
+        "The closest node runs no gangs: its operator can set `sandbox.gang_host_network`."
+    ),
+}
 
 
 def capability_remedy(
@@ -54,7 +72,10 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
             yield f"The closest node lacks `{condition}`: add a variant without it."
     for condition in request.requires:
         if not satisfies_requirements((condition,), c.tags):
-            yield f"The closest node does not satisfy `{condition}`: change `requires`."
+            generic = f"The closest node does not satisfy `{condition}`: change `requires`."
+            yield _SANDBOX_ADVICE.get(condition, generic)
+    if not accepts_guests(c.tags):
+        yield f"The closest node has no sandbox, so it takes no guests: {_DOCTOR}"
 
 
 def _is_listed(accepted: Sequence[str], actual: str) -> bool:

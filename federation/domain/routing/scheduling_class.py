@@ -28,6 +28,7 @@ from intertie.model.spec import (
 )
 from intertie.model.task import Task
 from intertie.model.validate import resource_requests
+from intertie.model.validate.requests import requirements
 from intertie.residency import Constraints, constraints_of
 from intertie.scheduling.order import OrderPolicy, attained_ms
 from intertie.values import Value, changed
@@ -193,7 +194,7 @@ class SchedulingClasses:
         key = (
             spec.resources,
             spec.run.variants,
-            spec.requires,
+            requirements(spec),
             excluded,
             project,
             spec.kind,
@@ -241,7 +242,7 @@ def _new_class(
     placement: Placement = spec.placement
     budget, checkpoint = spec.budget, spec.checkpoint or _NO_CHECKPOINT
     return SchedulingClass(
-        requests=_requests(spec.resources, spec.run.variants, spec.requires, spec.gang),
+        requests=_requests(spec.resources, spec.run.variants, requirements(spec), spec.gang),
         residency=residency,
         only=placement.only,
         never=placement.never,

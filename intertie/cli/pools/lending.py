@@ -72,6 +72,7 @@ LENDING: View[Lending] = View(
         Column("KINDS", lambda policy: ", ".join(policy.kinds) or "all"),
         Column("DATA", lambda policy: ", ".join(policy.data_classes) or "all"),
         Column("HOURS", lambda policy: _format_hours(policy.hours)),
+        Column("NETWORK", lambda policy: policy.network or "internet", wide=True),
         Column("MAX RUN TIME", lambda policy: format_duration(policy.longest_run) or "no limit"),
         Column("NOTICE", lambda policy: format_duration(policy.notice) or "none"),
         Column("EXEC", lambda policy: "yes" if policy.allow_exec else "no"),

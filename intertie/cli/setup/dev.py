@@ -15,6 +15,7 @@ from intertie.devcluster.delays import send_delay_command
 from intertie.devcluster.plan import read_plan
 from intertie.devcluster.readiness import wait_connected
 from intertie.errors import Reason, error
+from intertie.model.egress import parse_egress_rule
 
 app = typer.Typer(
     name="dev",
@@ -64,6 +65,20 @@ def up(
             help="Store of a new federation: sqlite (one replica) or postgres (any number)."
         ),
     ] = None,
+    allow_egress: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="HOST:PORT",
+            help="Let tasks reach a private server, such as 127.0.0.1:5000. Repeatable.",
+        ),
+    ] = None,
+    host_path: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="PATH[:rw]",
+            help="Let tasks read, or write, a path of this machine. Repeatable.",
+        ),
+    ] = None,
     fake_gpus: Annotated[
         str | None,
         typer.Option(
@@ -94,6 +109,9 @@ def up(
         if fake_gpus is not None:
             cluster.describe(agents, plan, shared)
             cluster.simulate_gpus(fake_gpus)
+        if allow_egress or host_path:
+            cluster.describe(agents, plan, shared)
+            cluster.open_sandbox(_egress_rules(allow_egress), _host_paths(host_path))
         cluster.up(agents, plan, shared)
         status.update("waiting for regions and nodes to connect")
         wait_connected(cluster)
@@ -108,6 +126,27 @@ def up(
     print_lines([f"Use it:   export INTERTIE_CONFIG={context}"])
     print_lines(["Try:      intertie plan examples/numerical/task.yaml"])
     print_lines([f"Stop it:  intertie dev down --state {state}"])
+
+
+def _egress_rules(rules: list[str] | None) -> list[str]:
+    for rule in rules or ():
+        try:
+            parse_egress_rule(rule)
+        except ValueError as exc:
+            raise error(Reason.CONFIG_INVALID, f"--allow-egress: {exc}.") from None
+    return rules or []
+
+
+def _host_paths(texts: list[str] | None) -> list[str]:
+    paths = []
+    for text in texts or ():
+        path = Path(text.removesuffix(":rw")).expanduser().resolve()
+        if not path.exists() or path == path.parent:
+            raise error(
+                Reason.CONFIG_INVALID, f"--host-path: {path} is not an existing path below /."
+            )
+        paths.append(f"{path}:rw" if text.endswith(":rw") else str(path))
+    return paths
 
 
 @app.command()

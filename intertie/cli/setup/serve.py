@@ -8,7 +8,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -16,6 +16,7 @@ import typer
 
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_fields, print_structured
+from intertie.devcluster import sandbox
 from intertie.errors import Reason, error
 
 federation = typer.Typer(no_args_is_help=True, help="Run a federation replica.")
@@ -23,6 +24,7 @@ regional = typer.Typer(no_args_is_help=True, help="Run a regional scheduler.")
 agent = typer.Typer(no_args_is_help=True, help="Run a node agent, or inspect this machine.")
 
 PROBE_S = 30
+_NO_GUESTS = "the node takes no guests unless sandbox.guests_without_sandbox is set"
 
 Config = Annotated[
     Path, typer.Option("--config", metavar="FILE", help="Configuration file (TOML).")
@@ -97,8 +99,12 @@ def doctor(
     ] = Path(),
     output: Output = Format.TABLE,
 ) -> None:
-    """Show the resources and capabilities that an agent would detect on this machine."""
-    probes = _probe(directory)
+    """Show the resources and capabilities that an agent would detect on this machine.
+
+    `isolation` is the level that tasks would get from an agent of the current user. Each part of
+    the sandbox that does not work is listed with its remedy.
+    """
+    probes = _probe(directory) | _isolation(sandbox.problems(directory))
     if output in (Format.JSON, Format.YAML):
         print_structured(probes, output)
     else:
@@ -108,6 +114,21 @@ def doctor(
                 for name, probe in probes.items()
             ]
         )
+
+
+def _isolation(problems: Mapping[str, str]) -> dict[str, Any]:
+    if not problems["sandbox"]:
+        level, text = "sandbox", "own namespaces, a minimal read-only host and seccomp"
+    elif os.geteuid() == 0:
+        level, text = "user", f"tasks see the host's files, processes and network; {_NO_GUESTS}"
+    else:
+        level, text = "none", f"tasks can read the node's private key; {_NO_GUESTS}"
+    parts = {
+        name if name == "sandbox" else f"sandbox_{name}": f"unavailable: {why}" if why else "works"
+        for name, why in problems.items()
+    }
+    values = {"isolation": level, "isolation_means": text, **parts}
+    return {name: {"value": value} for name, value in values.items()}
 
 
 def _probe(directory: Path) -> dict[str, Any]:

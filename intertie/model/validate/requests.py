@@ -2,7 +2,9 @@
 
 from collections.abc import Sequence
 
+from intertie.model.images import image_of
 from intertie.model.pool import LEVELS, ResourceRequest
+from intertie.model.requires import GANG_NETWORK, IMAGES, INTERNET, SANDBOX
 from intertie.model.spec import Gang, TaskSpec, When
 
 BASE = -1
@@ -27,7 +29,7 @@ def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
         device_vendors=_intersect(accelerators.vendor, when.vendor),
         architectures=_intersect(resources.architecture, when.architecture),
         software=when.software,
-        requires=spec.requires,
+        requires=requirements(spec, variant),
         nodes=gang.nodes,
         sharing=accelerators.isolation.value if accelerators.is_share else "",
         fraction=accelerators.fraction,
@@ -36,6 +38,19 @@ def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
         preferred_topology=gang.topology.preferred if gang.topology.preferred in LEVELS else "",
         rdma=gang.rdma and gang.nodes > 1,
     )
+
+
+def requirements(spec: TaskSpec, variant: int = BASE) -> tuple[str, ...]:
+    """Return `requires` with what the task's other fields need from a node."""
+    run = spec.run
+    implied = {
+        IMAGES: image_of(run, variant),
+        SANDBOX: run.network == "none" or run.python is not None,
+        INTERNET: run.network == "internet" and (spec.gang is None or spec.gang.nodes == 1),
+        GANG_NETWORK: spec.gang is not None and spec.gang.nodes > 1,
+    }
+    added = (text for text, applies in implied.items() if applies and text not in spec.requires)
+    return (*spec.requires, *added)
 
 
 def resource_requests(spec: TaskSpec) -> tuple[ResourceRequest, ...]:

@@ -18,11 +18,15 @@ _NO_ACCELERATORS = Resources().accelerators
 
 
 def check_resources(spec: TaskSpec, violations: Violations) -> None:
-    """Check `resources`, `gang`, `requires` and `run.variants`."""
+    """Check `resources`, `gang`, `requires`, `run.network` and `run.variants`."""
     _check_node_resources("resources", spec.resources, violations)
     _check_requires(spec.requires, violations)
     if spec.gang is not None:
         _check_gang(spec.gang, violations)
+    if spec.run.network not in ("", "none", "internet"):
+        violations.add("run.network", f"{spec.run.network[:40]!r} is not none or internet")
+    elif spec.run.network == "none" and spec.gang is not None and spec.gang.nodes > 1:
+        violations.contradiction("run.network", "is none, but the ranks of a gang need a network")
     variants = spec.run.variants
     if len(variants) > limits.MAX_VARIANTS:
         violations.too_large(
@@ -71,6 +75,12 @@ def _check_node_resources(field: str, resources: Resources, violations: Violatio
                 f"{value} bytes is not between 1 MiB and 1 PiB",
                 remedy="Add a unit to the size, for example 512MiB.",
             )
+    if not 0 <= resources.shm <= resources.memory:
+        violations.add(
+            f"{field}.shm",
+            f"must be between 0 and {field}.memory, because shared memory counts as memory",
+            remedy="Raise memory, or remove shm: by default /dev/shm is as large as memory.",
+        )
     _check_name_list(f"{field}.architecture", resources.architecture, violations)
     if resources.accelerators is not _NO_ACCELERATORS:
         _check_accelerators(f"{field}.accelerators", resources.accelerators, violations)

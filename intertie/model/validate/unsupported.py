@@ -14,14 +14,6 @@ _NOT_SUPPORTED = "is not supported by this version"
 UNSUPPORTED: Mapping[str, tuple[Callable[[TaskSpec], object], str]] = {
     "kind": (lambda s: s.kind is Kind.SERVICE, "Use another kind."),
     "run.function": (lambda s: s.run.function, "Use run.command."),
-    "resources.shm": (lambda s: s.resources.shm, "Remove it."),
-    "run.variants.resources": (
-        lambda s: (
-            s.run.variants
-            and any(v.resources.shm for v in s.run.variants if v.resources is not None)
-        ),
-        "Remove shm.",
-    ),
     "data.mode": (
         lambda s: s.data and any(item.mode for item in s.data),
         "Remove it: each run gets a read-only copy.",

@@ -15,9 +15,11 @@ from intertie.model.federation_session import (
 )
 from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
+from intertie.model.requires import SANDBOX
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Token
 from intertie.model.validate import resource_requests
+from intertie.values import changed
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.lending_rules import rejection_reason
 from regional.domain.admission.residency import ResidencyPolicy
@@ -148,6 +150,10 @@ class Assignments:
         variants = resource_requests(event.spec)
         assert -1 <= assignment.variant < len(variants), "the adapter validates the variant"
         assert assignment.deadline_ms >= 0, "the adapter validates the deadline"
+        resources = variants[max(assignment.variant, 0)]
+        offline = self.lender.policy.network == "none"
+        if offline:
+            resources = changed(resources, requires=(*resources.requires, SANDBOX))
         return RegionRun(
             task=assignment.task,
             project=TaskName.parse(assignment.task).project,
@@ -155,7 +161,8 @@ class Assignments:
             native=False,
             request=RunRequest(
                 spec=event.spec,
-                resources=variants[max(assignment.variant, 0)],
+                resources=resources,
+                offline=offline,
                 variant=assignment.variant,
                 index=assignment.index,
                 principal=assignment.principal,

@@ -101,6 +101,7 @@ class Lender:
             left_memory=left.memory,
             left_devices=left.devices,
             notice_ms=policy.notice,
+            network=policy.network,
         )
 
     def on_node_connect(self) -> None:

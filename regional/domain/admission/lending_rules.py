@@ -92,6 +92,9 @@ def rejection_reason(policy: Lending, spec: TaskSpec, project: str) -> str:
     refused = [name for name in data_classes if name and name not in policy.data_classes]
     if policy.data_classes and refused:
         return f"the region does not accept data of class {refused[0]}"
+    is_gang = spec.gang is not None and spec.gang.nodes > 1
+    if policy.network == "none" and (is_gang or spec.run.network == "internet"):
+        return "the region gives guests no network"
     if policy.longest_run and not 0 < spec.run.timeout <= policy.longest_run:
         bound = policy.longest_run // 1000
         return f"the region lends for {bound} s at most: set run.timeout to that or less"

@@ -43,6 +43,7 @@ def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
         cpu=run.resources.cpu,
         memory=run.resources.memory,
         disk=run.resources.disk,
+        shm=_shm_bytes(run),
         devices=run.placement.devices,
         device_share=run.placement.share if run.resources.sharing else 0,
         is_move=run.is_move,
@@ -73,6 +74,7 @@ def execution_spec(run: RegionRun) -> RunSpec:
         command=command,
         image=pinned_image(image_of(section, run.request.variant), run.image_digest),
         variants=(),
+        network="none" if run.request.offline else section.network,
         env=environment(run),
         files=staged_files(run.spec),
         timeout=_time_limit(run),
@@ -107,6 +109,11 @@ def stop_command(run: RegionRun, notice_ms: int) -> StopRun:
         reason=stop.reason,
         notice_ms=notice_ms,
     )
+
+
+def _shm_bytes(run: RegionRun) -> int:
+    variants, index = run.spec.run.variants, max(run.request.variant, 0)
+    return ((variants[index].resources if variants else None) or run.spec.resources).shm
 
 
 def _time_limit(run: RegionRun) -> int:

@@ -60,6 +60,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """The run whose region stores the checkpoint that this run was assigned with."""
     queue: QueueInfo = QueueInfo()
     """The inputs of the queue order, as of `queued_ms`."""
+    offline: bool = False
+    """Whether the lending policy gave guests no network when the run was admitted."""
 
 
 class RunPlacement(Value, frozen=True, kw_only=True):

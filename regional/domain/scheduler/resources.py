@@ -7,7 +7,7 @@ from functools import lru_cache
 from intertie.capability.matching import device_share, model_matches, needs_link, vendor_matches
 from intertie.capability.software import satisfies_software
 from intertie.model.pool import WHOLE, Device, Location, NodeCapability, ResourceRequest
-from intertie.model.requires import satisfies_requirements
+from intertie.model.requires import accepts_guests, satisfies_requirements
 from intertie.values import Value
 from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.device_topology import Reach, reach_of
@@ -36,6 +36,7 @@ def share_on(request: ResourceRequest, node_type: NodeType) -> int | None:
         (request.architectures and node_type.architecture not in request.architectures)
         or not satisfies_software(request.software, dict(node_type.software))
         or not satisfies_requirements(request.requires, dict(node_type.tags))
+        or not (request.native or accepts_guests(dict(node_type.tags)))
     ):
         return None
     if not request.devices:

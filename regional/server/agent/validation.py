@@ -20,7 +20,9 @@ from intertie.model.agent_session import (
 from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import covers, path_error
 from intertie.model.names import TaskName
+from intertie.model.requires import requirement_error
 from intertie.model.states import RunState
+from intertie.model.tags import SANDBOX_TAGS
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
 from intertie.pki.identity import Identity
@@ -84,6 +86,9 @@ def _check_capability(hello: AgentHello) -> None:
     indices = [device.index for device in capability.devices]
     if len(indices) > MAX_DEVICES or len(set(indices)) != len(indices):
         raise _protocol_error("hello.capability.devices: too many devices, or a duplicate index")
+    for name, value in capability.sandbox_tags.items():
+        if name in SANDBOX_TAGS and (problem := requirement_error(f"{name}=={value[:40]}")):
+            raise _protocol_error(f"hello.capability.sandbox_tags: {problem}")
     if problem := topology_error(capability):
         raise _protocol_error(f"hello.capability: {problem}")
 

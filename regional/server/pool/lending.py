@@ -198,6 +198,8 @@ def check_policy(policy: Lending) -> None:
     for kind in policy.kinds:
         if kind not in tuple(Kind):
             raise invalid("policy.kinds", f"{kind!r} is not one of {', '.join(Kind)}")
+    if policy.network not in ("", "none", "internet"):
+        raise invalid("policy.network", f"{policy.network[:40]!r} is not none or internet")
     _check_caps(policy.caps)
     for i, hours in enumerate(policy.hours):
         _check_hours(f"policy.hours[{i}]", hours)

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.supervisor.protocol import OWN_MOUNTS
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from tests.support.edge_agent_harness import Agent, Site
@@ -37,8 +36,9 @@ async def neighbour(site: Site, agent: Agent) -> StartRun:
     return command
 
 
-async def test_task_cannot_access_other_tasks_or_agent_state(site: Site) -> None:
-    agents = [site.agent("n1"), site.agent("n2")]
+@pytest.mark.parametrize("mode", ["auto", "off"])
+async def test_task_cannot_access_other_tasks_or_agent_state(site: Site, mode: str) -> None:
+    agents = [site.agent(name, sandbox__mode=mode) for name in ("n1", "n2")]
     for agent in agents:
         await agent.up()
         await site.region.attached(agent.name)
@@ -82,10 +82,6 @@ async def test_concurrent_tasks_have_distinct_users(site: Site, agent: Agent) ->
 
 
 async def test_shared_memory_is_private(site: Site, agent: Agent) -> None:
-    hello = agent.supervisor_session.hello
-    assert hello is not None
-    if OWN_MOUNTS not in hello.features:
-        pytest.skip("no right to mount here")
     command = site.command("echo mine > /dev/shm/mine; ls /dev/shm; sleep 60", shell=True)
     site.region.send("n1", command)
     assert await site.wait_output("n1", command, b"\n") == b"mine\n"
@@ -94,7 +90,10 @@ async def test_shared_memory_is_private(site: Site, agent: Agent) -> None:
     await site.region.ended(command)
 
 
-async def test_task_cannot_connect_to_supervisor(site: Site, agent: Agent) -> None:
+async def test_task_without_sandbox_cannot_connect_to_supervisor(site: Site) -> None:
+    agent = site.agent(sandbox__mode="off")
+    await agent.up()
+    await site.region.attached("n1")
     socket_path = agent.state / "supervisor" / "supervisor.sock"
     code = (
         "import socket; s = socket.socket(socket.AF_UNIX)\n"
@@ -109,6 +108,6 @@ async def test_task_cannot_connect_to_supervisor(site: Site, agent: Agent) -> No
 async def test_unreachable_state_directory_is_rejected(site: Site) -> None:
     closed = site.root / "closed"
     closed.mkdir(mode=0o700)
-    agent = site.agent(state="closed/n1")
+    agent = site.agent(state="closed/n1", sandbox__mode="off")
     with pytest.raises(IntertieError, match=f"chmod o\\+x {closed}"):
         await agent.up()

@@ -1,0 +1,125 @@
+"""Describe the sandbox of a run: its user, command, network and mounts (docs/sandbox.md)."""
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from edge_agent.sandbox import image, oci
+from edge_agent.sandbox.devices import device_files
+from edge_agent.sandbox.image import User
+from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox, bind
+from edge_agent.staging.directories import INSIDE, LOGS, TASK_DIRECTORIES, RunDirectories
+from edge_agent.staging.steps import Image, Mount, Prepared
+from edge_agent.supervisor.container.spec import ContainerSpec
+from edge_agent.supervisor.protocol import SHARED_TMP
+from intertie.model.agent_session import StartRun
+from intertie.model.pool import Device
+
+SHM_BYTES = 1 << 30
+"""Size of /dev/shm for a run without a memory limit."""
+_HIDDEN = "/dev/.intertie"
+
+
+def container_user(prepared: Prepared, uid: int | None, name: str) -> User:
+    """Return the image's user, or else the run's user on the host, called `name`.
+
+    Raises:
+        ValueError: The image names a user that it does not have.
+    """
+    if prepared.image is None:
+        return User(name, uid or os.geteuid(), uid or os.getegid(), INSIDE.work)
+    user = image.find_user(prepared.image.rootfs, prepared.image.user)
+    return User(user.name, user.uid, user.gid, user.home or INSIDE.work)
+
+
+def working_directory(command: StartRun, source: Image | None) -> str:
+    """Return the image's directory for a task that brings no files, or else the work directory."""
+    path = source.working_dir if source is not None and not command.execution.files else ""
+    exists = source is not None and path and image.resolve(source.rootfs, path).is_dir()
+    return os.path.normpath(f"/{path.lstrip('/')}") if exists else INSIDE.work
+
+
+def network_of(command: StartRun, sandbox: Sandbox) -> str:
+    """Return the network that a run gets. The scheduler has checked what the task requires."""
+    if command.execution.network == NO_NETWORK:
+        return NO_NETWORK
+    if command.nodes > 1 and sandbox.settings.gang_host_network:
+        return HOST_NETWORK
+    return NO_NETWORK if sandbox.settings.network == NO_NETWORK else sandbox.network
+
+
+def describe_run(
+    sandbox: Sandbox,
+    command: StartRun,
+    directories: RunDirectories,
+    prepared: Prepared,
+    *,
+    uid: int | None,
+    user: User,
+    devices: Sequence[Device],
+) -> ContainerSpec:
+    """Return the container of a run, and create the mount points in its directory.
+
+    The run's directories are one mount, so that rename(2) works between them.
+    """
+    network = network_of(command, sandbox)
+    files = device_files(devices, rdma=command.nodes > 1 and network == HOST_NETWORK)
+    for mount in prepared.mounts:
+        _create_mount_point(directories, mount)
+    container = sandbox.describe(
+        state_dir=directories.sandbox,
+        uid=uid,
+        user=user,
+        rootfs=prepared.image.rootfs if prepared.image else None,
+        network=network,
+        shm_bytes=command.shm or command.memory or SHM_BYTES,
+        mounts=[
+            oci.bind(directories.root, INSIDE.root, writable=True),
+            oci.empty(f"{INSIDE.root}/{LOGS}"),
+            *(oci.bind(directories.scratch, path, writable=True) for path in SHARED_TMP),
+            *(oci.bind(path, path, writable=True, device=True) for path in files),
+            *sandbox.host_mounts(writable=True),
+            *map(bind, prepared.mounts),
+        ],
+    )
+    if uid is None:
+        # The task's user owns the run's directory, and could replace `out` with a link that the
+        # agent would follow. A mount point cannot be replaced, even if the mount is hidden.
+        container.config["mounts"] += [
+            oci.bind(directories.root, _HIDDEN),
+            *(oci.empty(f"{_HIDDEN}/{name}") for name in TASK_DIRECTORIES),
+            oci.empty(_HIDDEN),
+        ]
+    return container
+
+
+def link_mounts(directories: RunDirectories, prepared: Prepared) -> None:
+    """On a node without a sandbox, replace each mount in the run's directory with a link."""
+    for mount in prepared.mounts:
+        path = _host_path(directories, mount.target)
+        if path is not None and not path.is_symlink():
+            if path.is_dir():
+                path.rmdir()
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.unlink(missing_ok=True)
+            path.symlink_to(mount.source)
+
+
+def _create_mount_point(directories: RunDirectories, mount: Mount) -> None:
+    """Create a mount point that the runtime cannot create, because the agent owns its parent."""
+    path = _host_path(directories, mount.target)
+    if path is None or path.relative_to(directories.root).parts[0] in TASK_DIRECTORIES:
+        return
+    is_directory = Path(mount.source).is_dir()
+    for directory in (*reversed(path.parents), *([path] if is_directory else [])):
+        if not directory.exists():
+            directory.mkdir()
+            directory.chmod(0o755)
+    if not is_directory:
+        path.touch()
+
+
+def _host_path(directories: RunDirectories, target: str) -> Path | None:
+    path = Path(os.path.normpath(target))
+    is_below = Path(INSIDE.root) in path.parents
+    return Path(directories.root, path.relative_to(INSIDE.root)) if is_below else None
