@@ -8,6 +8,7 @@ import asyncio
 import os
 import random
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -45,10 +46,10 @@ from edge_agent.staging.steps import StagingStep
 from edge_agent.staging.tree_pool import TreePool
 from intertie.clock import SystemClock, SystemIds
 from intertie.enrollment.renewal import Renewal
-from intertie.model.agent_session import AgentHello, AgentRun, StartRun, UsageSample
+from intertie.model.agent_session import AgentHello, AgentRun, PurgeCache, StartRun, UsageSample
 from intertie.model.pool import NodeCapability
 from intertie.pki.load import IdentityDirectory
-from intertie.ports import Clock, IdSource, Now
+from intertie.ports import Clock, IdSource, Now, StoreUnavailableError
 from intertie.runtime.background import cancel_and_wait, wait_first
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime
@@ -105,6 +106,7 @@ class Application:
         self._process: SupervisorProcess | None = None
         self._trees: TreePool | None = None
         self._refresh: asyncio.Task[None] | None = None
+        self._compaction: asyncio.Task[None] | None = None
         self.sandbox: Sandbox | None = None
         self.supervisor: SupervisorSession | None = None
         self.session: RegionSession | None = None
@@ -151,6 +153,8 @@ class Application:
         await cancel_and_wait(self._refresh)
         if self._trees is not None:
             await asyncio.to_thread(self._trees.stop)
+        if self._compaction is not None:
+            await self._compaction
         for closing in (self._channels, self._store):
             if closing is not None:
                 await closing.close()
@@ -243,11 +247,13 @@ class Application:
         checkpoints = Checkpoints(directories, blobs, self._clock)
         assert self.sandbox is not None, "not started"
         task_settings = self._task_settings(capability)
+        assert self.sandbox is not None, "not started"
+        self.session.on_purge = partial(self._purge, store, cache)
         secrets = RunSecrets(partial(fetch_secrets, connection))
         stats = StatsReader(
             settings.node, self.supervisor, directories, capability.devices, self._clock
         )
-        debug = DebugSessions(self._find_run, stats, secrets)
+        debug = DebugSessions(self._find_run, stats, secrets, self.sandbox, directories)
         self.session.serve_debug(DialBacks(connection.debug_stub, debug.serve))
         self._dispatcher = EffectDispatcher(
             secrets=secrets,
@@ -353,6 +359,15 @@ class Application:
             address=self.settings.address,
             machine=machine_id(self.supervisor.journal),
         )
+
+    def _purge(self, store: JournalStore, cache: BlobCache, message: PurgeCache) -> None:
+        async def compact() -> None:
+            with suppress(StoreUnavailableError):  # The next commit reports a failing disk.
+                await store.compact()
+
+        cache.discard(message.digests)
+        if self._compaction is None or self._compaction.done():
+            self._compaction = asyncio.create_task(compact())
 
     def _newest(self, task: str, n: int) -> NodeRun | None:
         runs = [run for run in self._runs() if run.key.task == task and run.n == n]

@@ -76,7 +76,7 @@ from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime, commit_unconfirmed_error
 from intertie.scheduling.order import OrderPolicy
 from intertie.store.codec import encode_body
-from intertie.store.open import open_store
+from intertie.store.open import open_store, scrub
 from intertie.store.sweeper import Sweeper
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
@@ -510,6 +510,7 @@ class Application(BaseApplication):
             policies=policies,
             egress=egress,
             ingress=ingress,
+            scrub=partial(asyncio.to_thread, scrub, self.config.store_url),
             secrets=Secrets(commit_loop, tasks, ingress, keys.secrets, self._clock),
             trust_domain=self.config.trust_domain,
             idle_timeout_s=self.config.timing.unknown_after / 1000,

@@ -192,11 +192,11 @@ class Application(BaseApplication):
         await replayer.start(is_standalone=self.publisher is None)
         blobs = BlobStore(config.blobs_url)
         data = await self._make_data_plane(commit_loop, blobs, channels, stubs)
-        self._serve(commit_loop, store, log, keys, blobs, identity, auditing)
+        shared = SharedBlobs(blobs, self._clock)
+        self._serve(commit_loop, store, log, keys, shared, identity, auditing)
         assert self._server is not None, "server is not created"
-        gateways = data.peers.gateways
         self._access = TaskAccess(
-            config, commit_loop, self.nodes, stubs, gateways, auditing.trail, self._clock
+            config, commit_loop, self.nodes, stubs, data, shared, auditing.trail, self._clock
         )
         self._access.add_to(self._server)
         self.port = self._server.listen(config.listen)
@@ -286,11 +286,11 @@ class Application(BaseApplication):
         store: Store,
         log: LogStore,
         keys: Keys,
-        blobs: BlobStore,
+        shared: SharedBlobs,
         identity: IdentityDirectory,
         auditing: Auditing,
     ) -> None:
-        config = self.config
+        config, blobs = self.config, shared.store
         assert self._source is not None, "blob source is not created"
         self._server = Server(
             identity,
@@ -319,7 +319,7 @@ class Application(BaseApplication):
             config.region,
             config.timing.kill,
         )
-        served = BlobServicer(blobs, SharedBlobs(blobs, self._clock), self._source.fetch)
+        served = BlobServicer(blobs, shared, self._source.fetch)
         add_services(self._server, agents, served, pool)
         auditing.add_to(self._server, Tokens(keys.tokens), "regional", config.region)
         add_status(

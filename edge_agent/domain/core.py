@@ -47,6 +47,7 @@ from intertie.model.agent_session import (
     AgentWelcome,
     CheckpointVerdict,
     FromRegionToAgent,
+    PurgeCache,
     StartRun,
     StopRun,
     UsageSample,
@@ -191,7 +192,7 @@ class AgentCore:
                 self.outbox.on_usage_ack(message)
             case CheckpointVerdict():
                 self._checkpoints.on_verdict(message)
-            case AgentWelcome() | AgentRead() | DialBack():
+            case AgentWelcome() | AgentRead() | DialBack() | PurgeCache():
                 raise AssertionError(f"the session adapter must handle {type(message).__name__}")
             case _:
                 assert_never(message)

@@ -89,6 +89,12 @@ class BlobCache:
             del self._locks[sha256]
         return self.path(sha256)
 
+    def discard(self, digests: Iterable[str]) -> None:
+        """Remove blobs, except those that a run is staging."""
+        for sha256 in digests:
+            if sha256 in self._sizes and self._pins[sha256] <= 0:
+                self._drop(sha256)
+
     def _is_intact(self, sha256: str, size: int) -> bool:
         """Return whether the cached file is intact. Hashes it if it may have changed. Blocks."""
         try:

@@ -20,7 +20,7 @@ from itertools import count
 from typing import assert_never
 
 from federation.domain import events
-from federation.domain.deletions import change_secrets, confirm_deletion
+from federation.domain.deletions import change_secrets, confirm_deletion, delete_tasks
 from federation.domain.effects import GLOBAL_SHARD, Effect, EffectBuffer
 from federation.domain.regions.circuit_breaker import RegionCircuitBreaker, new_breaker
 from federation.domain.regions.drains import Drain, Drains
@@ -403,6 +403,8 @@ class FederationCore:
                 purge_tasks(event, self.tasks, self.ledger, self.effects)
             case events.PurgeDecisions():
                 purge_decisions(event, self.effects)
+            case events.DeleteTasks():
+                delete_tasks(event, self.tasks, self.ledger, self.registry, self.effects)
             case events.ChangeSecrets():
                 change_secrets(event, self.effects)
             case events.RetainBlob():

@@ -1,15 +1,22 @@
-"""Store and delete secrets, and record what regions must delete.
+"""Delete tasks, store and delete secrets, and record what regions must delete.
 
 A `Deletion` is written in the same commit as the change that causes it, and stays until its region
 confirms it. A region that is unreachable therefore deletes the data when it reconnects.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from federation.domain.effects import GLOBAL_SHARD, EffectBuffer
-from federation.domain.events import ChangeSecrets
+from federation.domain.events import ChangeSecrets, DeleteTasks
+from federation.domain.regions.registry import RegionRegistry
+from federation.domain.rows import DONE, SPEC
+from federation.domain.tasks.ledger import Ledger
+from federation.domain.tasks.store import TaskStore
+from intertie.errors import Reason, error
 from intertie.model.federation_session import DataDeleted, DeleteData
 from intertie.model.secrets import StoredSecret
+from intertie.model.states import RegionState
+from intertie.model.task import Task
 from intertie.runtime.effects import Write
 from intertie.values import Value
 
@@ -24,6 +31,50 @@ class Deletion(Value, frozen=True, kw_only=True):
 
     region: str
     request: DeleteData
+
+
+def delete_tasks(
+    event: DeleteTasks,
+    tasks: TaskStore,
+    ledger: Ledger,
+    registry: RegionRegistry,
+    effects: EffectBuffer,
+) -> None:
+    """Delete final tasks, and have every region that ran or stored one delete its data."""
+    if live := next((t for t in event.tasks if {t.id, t.group} & tasks.live.keys()), None):
+        message = f"{live.name} was retried while it was being deleted."
+        effects.fail(event.correlation_id, error(Reason.WRONG_STATE, message))
+        return
+    known = [r.id for r in registry.records.values() if r.state is not RegionState.REMOVED]
+    by_region: dict[str, list[Task]] = {}
+    for task in event.tasks:
+        effects.erase_with_task(task.id, DONE, task.id)
+        for region in _holders(task, known):
+            by_region.setdefault(region, []).append(task)
+    for ref in event.specs:
+        effects.erase_with_task(ref.partition("/")[0], SPEC, ref)
+    ledger.purge(task.id for task in event.tasks)
+    erase_secrets(event.secrets, effects)
+    for region, held in by_region.items():
+        payloads = {task.spec.payload.sha256 for task in held if task.spec and task.spec.payload}
+        request = DeleteData(
+            id=str(held[0].name),
+            project=held[0].project,
+            tasks=tuple(str(task.name) for task in held),
+            payloads=tuple(sorted(payloads & event.payloads)),
+            ended_ms=max(task.ended_ms for task in held),
+        )
+        request_deletion(region, request, effects)
+    effects.reply(event.correlation_id, None)
+
+
+def _holders(task: Task, regions: Sequence[str]) -> Sequence[str]:
+    if max((run.n for run in task.runs), default=0) > len(task.runs):
+        return regions  # The task no longer lists its oldest runs.
+    holders = {run.region for run in task.runs}
+    if task.spec is not None and task.spec.payload is not None and not task.group:
+        holders.update(task.spec.payload.regions)
+    return [region for region in regions if region in holders]
 
 
 def change_secrets(event: ChangeSecrets, effects: EffectBuffer) -> None:

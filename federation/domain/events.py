@@ -124,6 +124,19 @@ class ChangeSecrets(Value, frozen=True, kw_only=True):
     remove: tuple[StoredSecret, ...] = ()
 
 
+class DeleteTasks(Value, frozen=True, kw_only=True):
+    """Delete final tasks of one project, here and at regions. The reply is None.
+
+    `specs`, `secrets` and `payloads` (digests) are those that no other task uses.
+    """
+
+    correlation_id: int = 0
+    tasks: tuple[Task, ...]
+    specs: tuple[str, ...] = ()
+    secrets: tuple[StoredSecret, ...] = ()
+    payloads: frozenset[str] = frozenset()
+
+
 class PurgeDecisions(Value, frozen=True, kw_only=True):
     """Delete expired routing decisions of a shard. The reply is the number of rows."""
 
@@ -294,6 +307,7 @@ Event = (
     | PurgeTasks
     | PurgeDecisions
     | ChangeSecrets
+    | DeleteTasks
     | RetainBlob
     | PurgeBlob
     | AdoptBlobs

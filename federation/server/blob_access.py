@@ -7,8 +7,10 @@ Each access renews the retention period. A blob therefore cannot expire between 
 submission and the creation of the task that needs it.
 """
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 from federation.domain.events import AdoptBlobs, PurgeBlob, RetainBlob
 from federation.domain.tasks.blobs import ADOPTED, BLOB, BlobOwner, blob_key, blob_shard
@@ -26,6 +28,7 @@ MAX_CACHED = 200_000
 RENEWALS_PER_PERIOD = 8
 """A row's last-use time is rewritten at most this many times per retention period."""
 _PAGE = 1_000
+_PURGED_AT_ONCE = 64
 
 _decode = decoder(BlobOwner)
 
@@ -151,6 +154,21 @@ class BlobAccess:
             for project in old:
                 self._used_ms.pop((sha256, project), None)
         return is_free is True and len(old) == len(rows)
+
+    async def purge(self, project: str, digests: Iterable[str]) -> None:
+        """End a project's ownership of blobs, and delete those that have no other owner."""
+
+        async def purge_one(sha256: str) -> None:
+            async with self._blobs.lock(sha256):
+                event = partial(PurgeBlob, sha256=sha256, projects=(project,))
+                if await self._commit_loop.call(lambda id_: event(correlation_id=id_)):
+                    self._used_ms.pop((sha256, project), None)
+                    if not await self._owners(sha256):
+                        await self._blobs.delete(sha256)
+
+        ordered = sorted(digests)
+        for start in range(0, len(ordered), _PURGED_AT_ONCE):
+            await asyncio.gather(*map(purge_one, ordered[start : start + _PURGED_AT_ONCE]))
 
     async def _owners(self, sha256: str) -> Sequence[BlobOwner]:
         owners: list[BlobOwner] = []

@@ -1,6 +1,6 @@
 """Create a replica's gRPC server and its services."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -30,6 +30,7 @@ from federation.server.region.sessions import RegionSessions
 from federation.server.secrets import Secrets
 from federation.server.task.capabilities import Capabilities
 from federation.server.task.checkpoints import Checkpoints
+from federation.server.task.deletion import TaskDeletion
 from federation.server.task.event_feed import EventFeed
 from federation.server.task.files import FileReader, Relay
 from federation.server.task.lists import TaskLister
@@ -108,6 +109,7 @@ class ServiceDeps:
     egress: Egress
     ingress: Ingress
     secrets: Secrets
+    scrub: Callable[[], Awaitable[None]]
     idle_timeout_s: float
     latencies: LatencyTracker
     bans: BanPublisher
@@ -183,6 +185,7 @@ def _task_servicer(deps: ServiceDeps, tasks: TaskReader, trail: AuditTrail) -> T
         ),
         ingress=deps.ingress,
         recovery=ManualRecovery(deps.commit_loop, tasks, deps.blob_access, checkpoints),
+        deletion=TaskDeletion(deps.commit_loop, tasks, deps.blob_access, deps.secrets, deps.scrub),
         checkpoints=checkpoints,
         capabilities=Capabilities(tasks, deps.egress, deps.signer, deps.clock, trail),
         lists=TaskLister(tasks, deps.commit_loop.store, deps.tokens),

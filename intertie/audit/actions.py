@@ -40,6 +40,7 @@ _DEFAULT = AuditRule()
 AUDIT_RULES: Mapping[str, AuditRule] = {
     _FEDERATION + "TaskService/CancelTask": AuditRule(exempt_role=Role.PROJECT),
     _FEDERATION + "TaskService/RetryTask": AuditRule(exempt_role=Role.PROJECT),
+    _FEDERATION + "TaskService/DeleteTasks": AuditRule("parent", details=("tasks",)),
     _FEDERATION + "TaskService/FenceRun": AuditRule(reason="attestation"),
     _FEDERATION + "SecretService/SetSecret": AuditRule(
         "parent", details=("secret", "scope", "within", "regions")

@@ -4,6 +4,7 @@ Each identity has its own unfinished uploads. A blob that the caller may not acc
 missing. Access to the methods themselves is defined in `intertie.transport.methods`.
 """
 
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Sequence
 from typing import Protocol
 
@@ -17,6 +18,9 @@ from intertie.ports import Clock
 from intertie.transport.call import Context, caller
 
 MAX_STATS = 1_000
+SETTLE_MS = 600_000
+"""How long a blob that was used may wait for a run to reference it."""
+MAX_RECENT_USES = 50_000
 TOUCH_AFTER_MS = 3_600_000
 """A request resets a blob's age only if the blob is older than this."""
 
@@ -43,19 +47,41 @@ class SharedBlobs:
     """
 
     def __init__(self, store: BlobStore, clock: Clock) -> None:
-        self._store = store
+        self.store = store
         self._clock = clock
+        self._used_ms: OrderedDict[str, int] = OrderedDict()
 
     async def visible(self, identity: Identity, digests: Sequence[str]) -> Container[str]:
         """Return all digests, and reset the age of their blobs."""
         del identity
         before_ms = self._clock.now().utc_ms - TOUCH_AFTER_MS
         for sha256 in digests:
-            await self._store.touch(sha256, before_ms)
+            self._record_use(sha256)
+            await self.store.touch(sha256, before_ms)
         return digests
 
     async def record_upload(self, identity: Identity, sha256: str, size: int) -> None:
-        """Do nothing, because access does not depend on uploads."""
+        """Note the use. Access does not depend on uploads."""
+        self._record_use(sha256)
+
+    async def delete_unless_used(self, sha256: str, since_ms: int) -> bool:
+        """Delete an unreferenced blob and return True, unless a caller has just used it.
+
+        A run that is uploading the same content references it only when the upload is complete.
+        Uses before `since_ms` (UTC) are ignored.
+        """
+        async with self.store.lock(sha256):
+            used_ms = self._used_ms.get(sha256, 0)
+            if used_ms > max(since_ms, self._clock.now().utc_ms - SETTLE_MS):
+                return False
+            await self.store.delete(sha256)
+        return True
+
+    def _record_use(self, sha256: str) -> None:
+        self._used_ms[sha256] = self._clock.now().utc_ms
+        self._used_ms.move_to_end(sha256)
+        if len(self._used_ms) > MAX_RECENT_USES:
+            self._used_ms.popitem(last=False)
 
 
 class BlobServicer(pb_grpc.BlobServiceServicer):

@@ -246,6 +246,12 @@ class CheckpointVerdict(Value, frozen=True, kw_only=True):
     reason: str = ""
 
 
+class PurgeCache(Value, frozen=True, kw_only=True):
+    """Asks the agent to drop the blobs of deleted tasks, and to compact its journal."""
+
+    digests: tuple[str, ...] = ()
+
+
 class AgentRead(Value, frozen=True, kw_only=True):
     """Requests a chunk of the log of an active run. A negative offset counts from the end."""
 
@@ -269,4 +275,5 @@ FromRegionToAgent = (
     | CheckpointVerdict
     | AgentRead
     | DialBack
+    | PurgeCache
 )

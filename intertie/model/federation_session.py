@@ -413,6 +413,8 @@ class DeleteData(Value, frozen=True, kw_only=True):
     project: str
     tasks: tuple[str, ...] = ()
     secret_versions: tuple[str, ...] = ()
+    payloads: tuple[str, ...] = ()
+    ended_ms: int = 0
 
 
 class PolicyUpdate(Value, frozen=True, kw_only=True):

@@ -95,6 +95,7 @@ if TYPE_CHECKING:
     from intertie.sdk.metering.client import MeteringClient
 
 PAGE = 200
+DELETE_BATCH = 500
 
 
 class Client(ServiceClient):
@@ -436,6 +437,25 @@ class Client(ServiceClient):
             name=name, reason=reason, request_id=self._ids.uuid7(), etag=etag
         )
         return task_from_pb(await self.connection.unary(TaskServiceStub, "CancelTask", request))
+
+    async def delete_tasks(self, names: Sequence[str]) -> list[str]:
+        """Delete finished tasks or arrays with their payload and results. Metering records stay.
+
+        Returns:
+            The regions that have not confirmed yet. They delete their copies when they can.
+
+        Raises:
+            IntertieError: WRONG_STATE if a task has not ended, or a live task depends on it.
+        """
+        pending: list[str] = []
+        for start in range(0, len(names), DELETE_BATCH):
+            batch = names[start : start + DELETE_BATCH]
+            request = pb.DeleteTasksRequest(parent=self._parent, tasks=batch)
+            response = pb.DeleteTasksResponse(more=True)
+            while response.more:
+                response = await self.connection.unary(TaskServiceStub, "DeleteTasks", request, 300)
+            pending = list(response.pending_regions)
+        return pending
 
     async def retry_task(
         self,

@@ -79,6 +79,7 @@ class JournalStore(MemoryStore):
 
     def __init__(self, directory: Path) -> None:
         super().__init__()
+        self._writing = asyncio.Lock()
         with _translate_os_errors():
             self._lock = StateDirLock(directory)
             self._path = directory / _NAME
@@ -108,9 +109,15 @@ class JournalStore(MemoryStore):
         contents = self._open()
         await self._repair()
         self._validate(contents, commits)
-        await self._on_thread(partial(self._append, [_entry(commit) for commit in commits]))
-        await super().commit(commits)
-        if self._length > max(COMPACT_FROM_BYTES, COMPACT_FACTOR * self._live_bytes):
+        async with self._writing:
+            await self._on_thread(partial(self._append, [_entry(commit) for commit in commits]))
+            await super().commit(commits)
+            if self._length > max(COMPACT_FROM_BYTES, COMPACT_FACTOR * self._live_bytes):
+                await self._on_thread(self._compact)
+
+    async def compact(self) -> None:
+        """Rewrite the journal now, so that it no longer contains deleted rows."""
+        async with self._writing:
             await self._on_thread(self._compact)
 
     async def purge_claims(self, space: str, before_utc_ms: int, *, limit: int) -> int:

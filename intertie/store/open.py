@@ -33,6 +33,17 @@ def open_store(url: str, *, shared: bool = False) -> Store:
     return ChainedStore(_open(url, shared=shared))
 
 
+def scrub(url: str) -> None:
+    """Remove deleted rows from the files of an open SQLite store. Blocks. Others need nothing here.
+
+    Raises:
+        StoreUnavailableError: The disk is unavailable.
+    """
+    if url.startswith(_SQLITE):
+        with translate_errors(url):
+            SqliteDatabase(Path(url.removeprefix(_SQLITE))).truncate_wal()
+
+
 def _open(url: str, *, shared: bool) -> Store:
     if url == "memory:":
         return MemoryStore()

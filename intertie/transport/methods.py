@@ -33,6 +33,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "TaskService/GetTask": _PEOPLE,
     _FEDERATION + "TaskService/ListTasks": _PEOPLE,
     _FEDERATION + "TaskService/CancelTask": _PEOPLE,
+    _FEDERATION + "TaskService/DeleteTasks": _PEOPLE,
     _FEDERATION + "TaskService/RetryTask": _PEOPLE,
     _FEDERATION + "TaskService/FenceRun": _ADMIN,
     _FEDERATION + "TaskService/PlanTask": _PEOPLE,

@@ -15,6 +15,7 @@ from intertie.model.agent_session import (
     FromAgent,
     FromRegionToAgent,
     Heartbeat,
+    PurgeCache,
     StartRun,
     StopRun,
     UsageSample,
@@ -45,6 +46,7 @@ FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
         "checkpoint_verdict": CheckpointVerdict,
         "read": AgentRead,
         "dial_back": DialBack,
+        "purge_cache": PurgeCache,
     },
 )
 

@@ -1,19 +1,111 @@
-"""Carry out the federation's requests to delete secrets and tasks."""
+"""Carry out the federation's requests to delete secrets and tasks.
+
+Blobs go first and rows last, so an interrupted deletion can be repeated. The metering log stays.
+"""
 
 import asyncio
+from collections.abc import Callable, Sequence
 
+from intertie.blobs.service import SharedBlobs
+from intertie.model.agent_session import PurgeCache
 from intertie.model.federation_session import DeleteData
+from intertie.model.names import TaskName, order_of_id
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.store.codec import decoder
+from intertie.store.open import scrub
+from regional.adapters.payloads import PayloadStore
+from regional.adapters.retention import BlobReferences
 from regional.adapters.secrets import Ciphertexts
+from regional.domain.events import PurgeRuns
+from regional.domain.rows import DONE, LISTED, RUN
+from regional.domain.runs.run import RegionRun
+
+_PAGE = 500
+_MAX_DIGESTS = 10_000
+
+_decode = decoder(RegionRun)
 
 
 class Deleter:
-    """Deletes data for good. The federation repeats a request until it is confirmed."""
+    """Deletes data for good. The federation repeats a request until it is confirmed.
 
-    def __init__(self, ciphertexts: Ciphertexts) -> None:
+    Args:
+        region: ID of this region.
+        store_url: Names the files of the store.
+        commit_loop: Has the runs.
+        blobs: The region's blobs, and when nodes last asked for them.
+        payloads: The payloads that the region stores.
+        ciphertexts: The restricted secrets that it stores.
+        send: Sends a message to a node, if it is connected.
+    """
+
+    def __init__(
+        self,
+        region: str,
+        store_url: str,
+        commit_loop: CommitLoop,
+        blobs: SharedBlobs,
+        payloads: PayloadStore,
+        ciphertexts: Ciphertexts,
+        send: Callable[[str, PurgeCache], bool],
+    ) -> None:
+        self._region = region
+        self._store_url = store_url
+        self._commit_loop = commit_loop
+        self._blobs = blobs
+        self._payloads = payloads
         self._ciphertexts = ciphertexts
+        self._send = send
+        self._lock = asyncio.Lock()
+        self._active: set[str] = set()
 
     async def delete(self, request: DeleteData) -> bool:
         """Return whether everything in the request is gone."""
-        for version in request.secret_versions:
-            await asyncio.to_thread(self._ciphertexts.delete, request.project, version)
+        if request.id in self._active:
+            return False
+        self._active.add(request.id)
+        try:
+            for version in request.secret_versions:
+                await asyncio.to_thread(self._ciphertexts.delete, request.project, version)
+            async with self._lock:
+                return not request.tasks or await self._delete_tasks(request)
+        finally:
+            self._active.remove(request.id)
+
+    async def _delete_tasks(self, request: DeleteData) -> bool:
+        names, store = set(request.tasks), self._commit_loop.store
+        if any(
+            isinstance(r, RegionRun) and r.task in names
+            for r in self._commit_loop.runtime.view.values(RUN)
+        ):
+            return False  # The federation stops and closes such a run at the next inventory.
+        runs = [run for name in names for run in await self._closed_runs(name)]
+        digests, used = await BlobReferences(store, self._blobs.store).of_tasks(names)
+        # A copy of a payload is only a cache. The federation decides about the originals.
+        refs = [run.spec.payload for run in runs if run.spec.payload is not None]
+        copies = {ref.sha256 for ref in refs if self._region not in ref.regions}
+        for payload in {*request.payloads, *(copies - used)}:
+            digests |= await self._payloads.delete(request.project, payload)
+        unused = sorted(d for d in digests - used if not self._payloads.has_file(d))
+        if not all([await self._blobs.delete_unless_used(d, request.ended_ms) for d in unused]):
+            return False
+        self._purge_nodes(runs, sorted(digests - used))
+        keys = tuple(run.key for run in runs)
+        await self._commit_loop.call(lambda id_: PurgeRuns(correlation_id=id_, runs=keys))
+        await asyncio.to_thread(scrub, self._store_url)
         return True
+
+    async def _closed_runs(self, task: str) -> list[RegionRun]:
+        after = order = order_of_id(TaskName.parse(task, "tasks").id)
+        runs: list[RegionRun] = []
+        list_rows = self._commit_loop.store.list_rows
+        while rows := await list_rows(DONE, LISTED, after=after, before=f"{order}/", limit=_PAGE):
+            runs += [_decode(row.body) for row in rows]
+            after = rows[-1].ord
+        return [run for run in runs if run.task == task and not run.native]
+
+    def _purge_nodes(self, runs: Sequence[RegionRun], digests: Sequence[str]) -> None:
+        nodes = {run.node for run in runs} | {f.node for run in runs for f in run.attempts.failures}
+        for start in range(0, len(digests) + 1, _MAX_DIGESTS):
+            for node in nodes:
+                self._send(node, PurgeCache(digests=tuple(digests[start : start + _MAX_DIGESTS])))

@@ -1,12 +1,12 @@
 """Purge expired request IDs, finished runs and unreferenced blobs."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Container, Iterator
 
 from intertie.blobs.collector import BlobCollector
 from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason
-from intertie.model.inputs import staged_files
+from intertie.model.inputs import staged_files, uploaded_digests
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.names import order_at_ms
 from intertie.ports import Clock, Store
@@ -92,17 +92,36 @@ class BlobReferences:
         return await self._blobs.is_older_than(sha256, before_utc_ms)
 
     async def _all_needed(self) -> frozenset[bytes]:
-        needed: set[str] = set()
-        manifests: set[str] = set()
+        needed = await self._references(self._runs(), with_inputs=False)
+        return frozenset(bytes.fromhex(sha256) for sha256 in needed)
+
+    async def of_tasks(self, tasks: Container[str]) -> tuple[set[str], set[str]]:
+        """Return the blobs and payloads of these tasks, and those of all other tasks."""
+        own = (run async for run in self._runs() if run.task in tasks)
+        others = (run async for run in self._runs() if run.task not in tasks)
+        return (
+            await self._references(own, with_inputs=True),
+            await self._references(others, with_inputs=True),
+        )
+
+    async def _runs(self) -> AsyncIterator[RegionRun]:
         for kind in (RUN, DONE, UNFENCED):
             async for row in self._store.scan(SHARD, kind):
-                run = _decode(row.body)
-                needed.update(_direct_references(run))
-                if run.checkpoint is not None:
-                    manifests.update(*(s.manifests for s in run.checkpoint.snapshots))
+                yield _decode(row.body)
+
+    async def _references(self, runs: AsyncIterator[RegionRun], *, with_inputs: bool) -> set[str]:
+        needed: set[str] = set()
+        manifests: set[str] = set()
+        async for run in runs:
+            needed.update(_direct_references(run))
+            if with_inputs:
+                needed.update(uploaded_digests(run.spec))
+                needed.update([run.spec.payload.sha256] if run.spec.payload else ())
+            if run.checkpoint is not None:
+                manifests.update(*(s.manifests for s in run.checkpoint.snapshots))
         for manifest in manifests:
             needed.update(await self._files_of(manifest))
-        return frozenset(bytes.fromhex(sha256) for sha256 in needed | manifests)
+        return (needed | manifests) - {""}
 
     async def _files_of(self, manifest: str) -> list[str]:
         try:

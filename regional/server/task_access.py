@@ -5,11 +5,11 @@ from collections.abc import Iterable
 from intertie.api.federation.v1.debug_service_pb2_grpc import add_DebugServiceServicer_to_server
 from intertie.api.federation.v1.secret_service_pb2_grpc import add_SecretServiceServicer_to_server
 from intertie.audit.trail import AuditTrail
+from intertie.blobs.service import SharedBlobs
 from intertie.errors import Reason
 from intertie.model.lending import Lending
 from intertie.ports import Clock
 from intertie.runtime.commit_loop import CommitLoop
-from intertie.transport.gateways import Gateways
 from intertie.transport.server import Server
 from intertie.transport.tunnels import DialBacks, Tunnels
 from regional.adapters.deletions import Deleter
@@ -17,6 +17,7 @@ from regional.adapters.egress import Egress
 from regional.adapters.secrets import Ciphertexts, SecretSource
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
+from regional.data_plane import DataPlane
 from regional.domain.rows import LENDING, RUN, SINGLETON_KEY
 from regional.domain.runs.run import RegionRun
 from regional.server.agent.sessions import AgentSessions
@@ -33,19 +34,28 @@ class TaskAccess:
         commit_loop: CommitLoop,
         nodes: AgentSessions,
         stubs: FederationStubs,
-        gateways: Gateways,
+        data: DataPlane,
+        blobs: SharedBlobs,
         trail: AuditTrail,
         clock: Clock,
     ) -> None:
         self._commit_loop = commit_loop
         ciphertexts = Ciphertexts(config.state_dir / "secrets")
-        source = SecretSource(config.region, ciphertexts, stubs.secrets, gateways)
+        source = SecretSource(config.region, ciphertexts, stubs.secrets, data.peers.gateways)
         self._secrets = SecretServicer(self._ranks, source, ciphertexts)
         egress = Egress(commit_loop, config.jurisdiction, clock)
-        tunnels = Tunnels(nodes.dial_back, Reason.NODE_UNREACHABLE)
+        tunnels = Tunnels(nodes.send_now, Reason.NODE_UNREACHABLE)
         self._debug = DebugServicer(self._ranks, self._lending, egress, tunnels, trail)
         self.dial_backs = DialBacks(stubs.debug, self._debug.serve)
-        self.deleter = Deleter(ciphertexts)
+        self.deleter = Deleter(
+            config.region,
+            config.store_url,
+            commit_loop,
+            blobs,
+            data.payloads,
+            ciphertexts,
+            nodes.send_now,
+        )
 
     def add_to(self, server: Server) -> None:
         """Add the services to the pool's server or the gateway. Their tables select the methods."""

@@ -116,6 +116,18 @@ async def test_submitted_value_belongs_to_the_task_and_survives_a_retry(
     assert files_with(cluster.layout.root, value) == []
 
 
+async def test_command_line_submits_the_current_directory_with_a_secret(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    del user  # It waits for the nodes.
+    (tmp_path / "job.sh").write_text(f'echo "$GREETING $1 $TOKEN"; {PRINT_DIGEST}')
+    options = ("--cpu", "0.2", "--env", "GREETING=a: #b", "--secret", "TOKEN", "--follow")
+    command = ("sh", "job.sh", "--help")
+    done = cluster.cli("submit", *options, "--", *command, cwd=tmp_path, env={"TOKEN": "hunter2"})
+    assert done.returncode == 0, done.stderr
+    assert done.stdout == f"a: #b --help ***\n{digest('hunter2').decode()}  -\n"
+
+
 async def test_retry_after_the_secret_was_deleted_fails_with_its_name(user: User) -> None:
     await user.client.set_secret("TOKEN", "soon deleted")
     task = await user.wait(await user.create(with_token(user.spec("exit 1"))))
@@ -161,7 +173,7 @@ async def test_restricted_secret_stays_in_its_zone(regions: Cluster, ids: System
         assert digest(value) in await user.logs(task)
 
         own = ids.token_hex(16)
-        restricted = changed(spec, residency=Residency(within=("DE",), allow_relay=True))
+        restricted = changed(spec, residency=Residency(within=("DE",)))
         task = await user.create(await client.attach_secrets(restricted, {"TOKEN": own}))
         assert (await user.wait(task)).state is TaskState.SUCCEEDED
         assert digest(own) in await user.logs(task)

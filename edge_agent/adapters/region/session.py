@@ -24,6 +24,7 @@ from intertie.model.agent_session import (
     AgentWelcome,
     FromAgent,
     Heartbeat,
+    PurgeCache,
 )
 from intertie.model.debug import DialBack
 from intertie.ports import Clock
@@ -102,6 +103,7 @@ class RegionSession:
         self._outbox: Outbox[session_pb2.AgentMessage] | None = None
         self._reads: LogReads | None = None
         self._dial_backs: DialBacks | None = None
+        self.on_purge: Callable[[PurgeCache], None] = lambda _: None
         self._task: asyncio.Task[None] | None = None
         self.is_up = asyncio.Event()
         self.last_error: IntertieError | None = None
@@ -260,6 +262,8 @@ class RegionSession:
             elif isinstance(message, DialBack):
                 if self._dial_backs is not None:
                     self._dial_backs.dial(message)
+            elif isinstance(message, PurgeCache):
+                self.on_purge(message)
             elif isinstance(message, AgentWelcome):
                 raise PeerError(Reason.INVALID_FIELD, "The region sent a second welcome.")
             else:

@@ -159,7 +159,9 @@ class TaskReader:
         if task.spec is not None:
             return task
         spec = self._commit_loop.runtime.view.get(SPEC, task.spec_ref)
-        assert isinstance(spec, TaskSpec), f"no spec {task.spec_ref}"
+        if not isinstance(spec, TaskSpec):
+            message = f"{task.name} was deleted while it was read."
+            raise error(Reason.STORE_UNAVAILABLE, message, remedy="Try again.")
         return changed(task, spec=spec)
 
 

@@ -8,6 +8,7 @@ from federation.domain.tasks.admission import unknown_region_warnings
 from federation.server.policy.ingress import Ingress
 from federation.server.task.capabilities import Capabilities
 from federation.server.task.checkpoints import Checkpoints
+from federation.server.task.deletion import TaskDeletion
 from federation.server.task.files import FileReader
 from federation.server.task.lists import TaskLister
 from federation.server.task.reader import TaskReader, parse_project
@@ -53,6 +54,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         submissions: Submissions,
         ingress: Ingress,
         recovery: ManualRecovery,
+        deletion: TaskDeletion,
         checkpoints: Checkpoints,
         capabilities: Capabilities,
         lists: TaskLister,
@@ -66,6 +68,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self._submissions = submissions
         self._ingress = ingress
         self._recovery = recovery
+        self._deletion = deletion
         self._checkpoints = checkpoints
         self._capabilities = capabilities
         self._lists = lists
@@ -116,6 +119,11 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     async def CancelTask(self, request: pb.CancelTaskRequest, context: Context) -> task_pb2.Task:
         task = await self._submissions.cancel(request, caller())
         return task_to_pb(self._tasks.with_wait_reason(task))
+
+    async def DeleteTasks(
+        self, request: pb.DeleteTasksRequest, context: Context
+    ) -> pb.DeleteTasksResponse:
+        return await self._deletion.delete(request)
 
     async def RetryTask(self, request: pb.RetryTaskRequest, context: Context) -> task_pb2.Task:
         task = await self._recovery.retry(request, caller())

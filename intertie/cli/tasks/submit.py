@@ -1,7 +1,7 @@
 """`intertie submit`: pack, upload and create a task, then optionally follow or wait for it."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, aclosing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -69,6 +69,7 @@ class Submission:
     quiet: bool
     fail_if_unmatched: bool
     request_id: UUID
+    secrets: Mapping[str, str] = field(repr=False)
     names: list[str] = field(default_factory=list)
 
 
@@ -83,6 +84,7 @@ def submit(
     nodes: inline.Nodes = "",
     image: inline.Image = "",
     env: inline.Env = None,
+    secret: inline.Secrets = None,
     workdir: inline.Workdir = None,
     name: Annotated[str, typer.Option("--name", help="Override the display name.")] = "",
     resume_from: Annotated[
@@ -121,6 +123,7 @@ def submit(
     _check_options(ctx, validate_only=validate_only, wait=wait or follow)
     if quiet and output is not Format.NAME:
         reject_options(ctx, "--output", why="with --quiet")
+    secrets = inline.secret_values(secret or ())
     fields = {"resources.accelerators": gpus, "resources.cpu": cpu, "resources.memory": memory}
     fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
     options = inline.inline_changes(ctx, file, fields, env or (), workdir)
@@ -132,11 +135,21 @@ def submit(
         raise invalid("--follow", "works only with a single task", remedy=remedy)
     specs = [_with_source(ctx, project, spec, resume_from) for spec in specs]
     if validate_only:
+        specs = [_without_secrets(spec, secrets) for spec in specs]
         _validate(ctx, specs, base, project, output, must_match=fail_if_unmatched)
         return
     request_id = request_id or new_request_id()
     submission = Submission(
-        specs, base, count, wait or follow, follow, timeout, quiet, fail_if_unmatched, request_id
+        specs,
+        base,
+        count,
+        wait or follow,
+        follow,
+        timeout,
+        quiet,
+        fail_if_unmatched,
+        request_id,
+        secrets,
     )
 
     async def call() -> list[Task]:
@@ -155,6 +168,14 @@ def _check_options(ctx: typer.Context, *, validate_only: bool, wait: bool) -> No
         )
     if not wait:
         reject_options(ctx, "--timeout", "--propagate-exit-code", why="without --wait")
+
+
+def _without_secrets(spec: TaskSpec, supplied: Mapping[str, str]) -> TaskSpec:
+    """Drop the names that --secret supplies, because a validation does not store their values."""
+    run = spec.run
+    names = tuple(name for name in run.secrets if name not in supplied)
+    pull_secret = "" if run.image_pull_secret in supplied else run.image_pull_secret
+    return changed(spec, run=changed(run, secrets=names, image_pull_secret=pull_secret))
 
 
 def _with_source(ctx: typer.Context, project: str, spec: TaskSpec, option: str) -> TaskSpec:
@@ -195,7 +216,12 @@ def _validate(
 async def _submit(client: Client, submission: Submission, output: Format) -> list[Task]:
     with retry_hint(submission.request_id), ExitStack() as stack:
         on_progress = upload_progress(stack)
-        submission.specs = await client.link_pipeline(submission.specs)
+        submission.specs = [
+            await client.attach_secrets(
+                spec, submission.secrets, request_id=str(submission.request_id)
+            )
+            for spec in await client.link_pipeline(submission.specs)
+        ]
         if len(submission.specs) > 1:
             created = await _create_pipeline(client, submission, on_progress)
         elif submission.count == 1:

@@ -39,6 +39,13 @@ class _Commands(LazyGroup):
         "logs": Entry("intertie.cli.tasks.files", "logs", "Print the logs of a task."),
         "outputs": Entry("intertie.cli.tasks.files", "outputs", "List or download outputs."),
         "top": Entry("intertie.cli.tasks.debug", "top", "Show the live usage of a running task."),
+        "exec": Entry(
+            "intertie.cli.tasks.debug",
+            "exec_",
+            "Run a command inside a running task.",
+            takes_command=True,
+        ),
+        "delete": Entry("intertie.cli.tasks.delete", "delete", "Delete finished tasks for good."),
         "residency": Entry(
             "intertie.cli.policy.placement_proof", "residency", "Prove where a task ran."
         ),

@@ -8,7 +8,7 @@ from intertie.api.federation.v1 import secret_service_pb2 as pb
 from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.errors import IntertieError, invalid
 from intertie.model.gateway import Scope
-from intertie.model.secrets import Secret, value_error
+from intertie.model.secrets import Secret, secret_names, value_error
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.validate import validate
 from intertie.model.validate.run import secret_name_error
@@ -41,7 +41,8 @@ async def attach_secrets(
     requests = [_request(parent, name, value) for name, value in values.items()]
     # Derived from the request ID, so that a repeated submission has the same spec.
     scope = hashlib.sha256(f"{request_id}/{spec.residency}".encode()).hexdigest()[:32]
-    names = tuple(dict.fromkeys((*spec.run.secrets, *values)))
+    added = [name for name in values if name not in secret_names(spec.run)]
+    names = (*spec.run.secrets, *added)
     spec = changed(spec, run=changed(spec.run, secrets=names, secret_scope=scope))
     validate(spec, packed=False)
     is_restricted = constraints_of(spec).is_restricted

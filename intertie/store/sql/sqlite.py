@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 from sqlalchemy import Connection, Engine, create_engine, event
@@ -49,6 +50,11 @@ class SqliteDatabase:
         """Open the writer's connection, in autocommit mode."""
         return self._connect_read_write(bulk.SETUP)
 
+    def truncate_wal(self) -> None:
+        """Empty the write-ahead log, which keeps old pages. Gives up if readers stay in the way."""
+        with closing(self._connect("rw", "busy_timeout=1000")) as connection:
+            connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+
     def connect_reader(self) -> sqlite3.Connection:
         """Open a read-only connection."""
         return self._connect("ro", "query_only=ON")
@@ -62,6 +68,7 @@ class SqliteDatabase:
             f"wal_autocheckpoint={_WAL_PAGES}",
             f"journal_size_limit={_WAL_KEPT_BYTES}",
             "temp_store=MEMORY",
+            "secure_delete=ON",
             setup=setup,
         )
 

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from intertie.api.agent.v1 import session_pb2
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead, FromRegionToAgent
-from intertie.model.debug import DialBack
 from intertie.ports import NS_PER_MS, Clock
 from intertie.telemetry.logs import logger
 from intertie.transport.outbox import Outbox
@@ -105,8 +104,8 @@ class AgentSessions:
         if session is not None and session.number == number:
             session.outbox.put(scheduler_message_to_pb(message))
 
-    def dial_back(self, node: str, message: DialBack) -> bool:
-        """Ask a node to serve a debug session. Return False if it is not connected."""
+    def send_now(self, node: str, message: FromRegionToAgent) -> bool:
+        """Queue a message on a node's current session. Return False if it is not connected."""
         if (session := self._by_node.get(node)) is not None:
             session.outbox.put(scheduler_message_to_pb(message))
         return session is not None

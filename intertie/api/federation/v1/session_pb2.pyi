@@ -604,16 +604,20 @@ class GrantRenewal(_message.Message):
     def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., budget_ms: _Optional[int] = ...) -> None: ...
 
 class DeleteData(_message.Message):
-    __slots__ = ("id", "project", "tasks", "secret_versions")
+    __slots__ = ("id", "project", "tasks", "secret_versions", "payloads", "ended_ms")
     ID_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     TASKS_FIELD_NUMBER: _ClassVar[int]
     SECRET_VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    PAYLOADS_FIELD_NUMBER: _ClassVar[int]
+    ENDED_MS_FIELD_NUMBER: _ClassVar[int]
     id: str
     project: str
     tasks: _containers.RepeatedScalarFieldContainer[str]
     secret_versions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[str] = ..., project: _Optional[str] = ..., tasks: _Optional[_Iterable[str]] = ..., secret_versions: _Optional[_Iterable[str]] = ...) -> None: ...
+    payloads: _containers.RepeatedScalarFieldContainer[str]
+    ended_ms: int
+    def __init__(self, id: _Optional[str] = ..., project: _Optional[str] = ..., tasks: _Optional[_Iterable[str]] = ..., secret_versions: _Optional[_Iterable[str]] = ..., payloads: _Optional[_Iterable[str]] = ..., ended_ms: _Optional[int] = ...) -> None: ...
 
 class DataDeleted(_message.Message):
     __slots__ = ("id",)

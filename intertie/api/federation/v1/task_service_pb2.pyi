@@ -122,6 +122,22 @@ class ListTasksResponse(_message.Message):
     count: int
     def __init__(self, tasks: _Optional[_Iterable[_Union[_task_pb2.Task, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., count: _Optional[int] = ...) -> None: ...
 
+class DeleteTasksRequest(_message.Message):
+    __slots__ = ("parent", "tasks")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    TASKS_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    tasks: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, parent: _Optional[str] = ..., tasks: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class DeleteTasksResponse(_message.Message):
+    __slots__ = ("more", "pending_regions")
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    PENDING_REGIONS_FIELD_NUMBER: _ClassVar[int]
+    more: bool
+    pending_regions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, more: bool = ..., pending_regions: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class CancelTaskRequest(_message.Message):
     __slots__ = ("name", "reason", "request_id", "etag")
     NAME_FIELD_NUMBER: _ClassVar[int]

@@ -67,6 +67,11 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CancelTaskRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
                 _registered_method=True)
+        self.DeleteTasks = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/DeleteTasks',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.DeleteTasksRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.DeleteTasksResponse.FromString,
+                _registered_method=True)
         self.RetryTask = channel.unary_unary(
                 '/intertie.api.federation.v1.TaskService/RetryTask',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.RetryTaskRequest.SerializeToString,
@@ -182,6 +187,14 @@ class TaskServiceServicer(object):
     def CancelTask(self, request, context):
         """Cancels a task and returns immediately. The task is CANCELLING until its region confirms the
         stop.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteTasks(self, request, context):
+        """Deletes finished tasks with their payload and results. Metering records stay. Fails with
+        WRONG_STATE, and deletes nothing, if one of them has not ended or a live task depends on it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -321,6 +334,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.CancelTask,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CancelTaskRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.SerializeToString,
+            ),
+            'DeleteTasks': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteTasks,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.DeleteTasksRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.DeleteTasksResponse.SerializeToString,
             ),
             'RetryTask': grpc.unary_unary_rpc_method_handler(
                     servicer.RetryTask,
@@ -556,6 +574,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/CancelTask',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CancelTaskRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteTasks(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/DeleteTasks',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.DeleteTasksRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.DeleteTasksResponse.FromString,
             options,
             channel_credentials,
             insecure,
