@@ -56,7 +56,9 @@ class Report:
         self.figures.append(figure)
         if not self.as_json:
             against = f"   ({figure.compared_with})" if figure.compared_with else ""
-            print(f"{figure.metric:<24}{figure.value:>12,.1f} {figure.unit}{against}", flush=True)
+            digits = 3 if abs(figure.value) < 10 else 1
+            value = f"{figure.value:>12,.{digits}f}"
+            print(f"{figure.metric:<24}{value} {figure.unit}{against}", flush=True)
             return
         line = {
             "bench": self.bench,

@@ -8,10 +8,11 @@ lending hours and a reclaim therefore all work the same way. Native runs are nev
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import reduce
 
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import Lending, Quantity, Reclaim, ReclaimState
-from intertie.model.pool import LendingTerms
+from intertie.model.pool import WHOLE, LendingTerms
 from intertie.model.states import Outcome
 from intertie.model.units import format_bytes
 from intertie.ports import NS_PER_MS
@@ -20,6 +21,7 @@ from intertie.values import changed
 from regional.domain.admission.lending_rules import (
     Guest,
     Quota,
+    in_thousandths,
     is_open,
     lent_quantity,
     next_change_ms,
@@ -67,19 +69,17 @@ class Lender:
     # --- the lent quantity -----------------------------------------------------------------------
 
     def lent(self) -> Quantity:
-        """Return the total that guests may use now."""
+        """Return the total that guests may use now. Devices are in thousandths."""
         reclaimed = [reclaim.quantity for reclaim in self.reclaims.values()]
-        return lent_quantity(self.policy, self._pool_size(), reclaimed, self.effects.now.utc_ms)
+        now_ms = self.effects.now.utc_ms
+        return in_thousandths(lent_quantity(self.policy, self._pool_size(), reclaimed, now_ms))
 
     def quota(self) -> Quota | None:
         """Return the limits and the usage of guests, or None if lending is unrestricted."""
         if not self.reclaims and changed(self.policy, revision=0) == _UNRESTRICTED:
             return None
-        used, by_project = Quantity(), dict[str, Quantity]()
-        for run in self._guest_runs():
-            quantity = total_quantity(run.resources)
-            used = used.plus(quantity)
-            by_project[run.project] = by_project.get(run.project, Quantity()).plus(quantity)
+        by_project = dict(self.pool.guest_usage)
+        used = reduce(Quantity.plus, by_project.values(), Quantity())
         return Quota(self.policy, self.lent(), used, by_project)
 
     def terms(self) -> LendingTerms | None:
@@ -99,7 +99,7 @@ class Lender:
             closes_in_ms=max(0, open_ms(policy.hours, now_ms)),
             left_cpu=left.cpu,
             left_memory=left.memory,
-            left_devices=left.devices,
+            left_devices=left.devices // WHOLE,
             notice_ms=policy.notice,
             network=policy.network,
         )
@@ -117,13 +117,7 @@ class Lender:
         After a restart, the stored size applies until all nodes have had time to connect. Otherwise
         the pool would look too small, and guests would be stopped.
         """
-        size = Quantity()
-        for node in self.pool.nodes.values():
-            capability = node.hello.capability
-            devices = sum(device.healthy for device in capability.devices)
-            size = size.plus(
-                Quantity(cpu=capability.cpu, memory=capability.memory, devices=devices)
-            )
+        size = self.pool.size
         return size.max_with(self._stored_pool_size) if self._is_warming_up else size
 
     @property

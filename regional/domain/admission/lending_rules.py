@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from intertie.capability.matching import common_models
 from intertie.model.inputs import items_of
 from intertie.model.lending import MINUTES_PER_DAY, Hours, Lending, Quantity
-from intertie.model.pool import ResourceRequest
+from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.units import format_millis
 from intertie.values import Value, changed
@@ -28,11 +28,19 @@ class Guest(Value, frozen=True):
 
 
 def total_quantity(request: ResourceRequest) -> Quantity:
-    """Return the resources of a request, summed over its nodes."""
-    nodes = request.nodes
-    return Quantity(
-        cpu=request.cpu * nodes, memory=request.memory * nodes, devices=request.devices * nodes
-    )
+    """Return the resources of a request, summed over its nodes. Devices are in thousandths."""
+    return rank_quantity(request, request.nodes)
+
+
+def rank_quantity(request: ResourceRequest, ranks: int = 1) -> Quantity:
+    """Return the resources of some ranks of a request. Devices are in thousandths."""
+    cpu, memory, devices = request.cpu, request.memory, request.device_millis
+    return Quantity(cpu=cpu * ranks, memory=memory * ranks, devices=devices * ranks)
+
+
+def in_thousandths(quantity: Quantity) -> Quantity:
+    """Convert the whole devices of a policy to the unit in which guests are counted."""
+    return changed(quantity, devices=quantity.devices * WHOLE)
 
 
 def is_open(hours: Sequence[Hours], utc_ms: int) -> bool:
@@ -114,7 +122,10 @@ def restrict_to_lent_models(policy: Lending, request: ResourceRequest) -> Resour
 
 
 class Quota(Value, frozen=True):
-    """The total that guests may use, and what they use now, in total and by project."""
+    """The total that guests may use, and what they use now, in total and by project.
+
+    Devices are in thousandths, because guests can hold shares.
+    """
 
     policy: Lending
     limit: Quantity
@@ -125,7 +136,8 @@ class Quota(Value, frozen=True):
         """Return how many more runs of this size a project may start, up to `max_units`."""
         left, needed = self.limit.minus(self.used), total_quantity(request)
         cap = self.policy.cap(project)
-        own = cap.minus(self.by_project.get(project, Quantity())) if cap is not None else left
+        used = self.by_project.get(project, Quantity())
+        own = in_thousandths(cap).minus(used) if cap is not None else left
         bounds = [
             min(total_left, project_left) // per_run
             for total_left, project_left, per_run in (

@@ -10,11 +10,13 @@ from dataclasses import dataclass, field
 
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
+from intertie.model.lending import Quantity
 from intertie.model.pool import WHOLE, Device, Location, NodeClass
 from intertie.model.states import Reachability
 from intertie.model.token import Token
 from intertie.runtime.effects import Write
 from intertie.values import Value, changed
+from regional.domain.admission.lending_rules import rank_quantity
 from regional.domain.effects import Alarm, EffectBuffer, ToNode
 from regional.domain.nodes.classes import NodeClasses
 from regional.domain.nodes.racks import Racks
@@ -176,6 +178,10 @@ class NodePool:
         self.unreachable: set[str] = set()
         """Nodes that have disconnected, or that have runs and have not connected yet."""
         self.placed_runs = 0
+        self.size = Quantity()
+        """The total resources of `nodes`."""
+        self.guest_usage: dict[str, Quantity] = {}
+        """The resources of placed guest runs by project. Devices are in thousandths."""
         self.rendezvous = Counter[str]()
         """How many placed ranks use each rendezvous address."""
         self._racks = Racks()
@@ -198,6 +204,7 @@ class NodePool:
             self.nodes.pop(node_id, None)
         else:
             self.nodes[node_id] = node
+        self.size = self.size.minus(_size_of(old)).plus(_size_of(node))
         before, after = (n.hello.capability.location if n else Location() for n in (old, node))
         for affected in dict.fromkeys((*self._racks.update(node_id, before, after), node_id)):
             if affected in self.nodes:
@@ -258,8 +265,10 @@ class NodePool:
             self._available.put(node_id, new)
             if old is not None:
                 self._classes.count(old, -1)
+                self.mix.count_node(old, -1)
             if new is not None:
                 self._classes.count(new, 1)
+                self.mix.count_node(new, 1)
                 self._counted[node_id] = new
             if new is None or old is None or new.hardware is not old.hardware:
                 self._capacity.put(node_id, new and NodeResources(new.hardware))
@@ -286,9 +295,7 @@ class NodePool:
     def allocate(self, run: RegionRun) -> None:
         """Add or update a placed rank. Only `RunStore` calls this."""
         if self.allocation(run.node).put(run):
-            self.placed_runs += 1
-            self.rendezvous[run.placement.rendezvous] += 1
-            self.mark_changed(run.node)
+            self._count(run, 1)
 
     def release(self, run: RegionRun) -> None:
         """Free the resources of a rank. Only `RunStore` calls this."""
@@ -296,14 +303,22 @@ class NodePool:
         removed = allocation.remove(run.key)
         if removed is None:
             return
-        self.placed_runs -= 1
-        self.rendezvous[removed.placement.rendezvous] -= 1
-        if not self.rendezvous[removed.placement.rendezvous]:
-            del self.rendezvous[removed.placement.rendezvous]
-        self.mark_changed(run.node)
+        self._count(removed, -1)
         if removed.billing.metered_until_ms > allocation.metered_until_ms:
             allocation.metered_until_ms = removed.billing.metered_until_ms
             self._save_record(run.node, allocation)
+
+    def _count(self, run: RegionRun, sign: int) -> None:
+        self.placed_runs += sign
+        self.mark_changed(run.node)
+        if address := run.placement.rendezvous:
+            self.rendezvous[address] += sign
+            if not self.rendezvous[address]:
+                del self.rendezvous[address]
+        if not run.native:
+            used = self.guest_usage.pop(run.project, Quantity())
+            if (used := used.plus(rank_quantity(run.resources, sign))) != Quantity():
+                self.guest_usage[run.project] = used
 
     def send(self, node_id: str, message: FromRegionToAgent) -> None:
         """Send a message, or drop it if the node is disconnected. Reconnecting repairs the loss."""
@@ -314,6 +329,14 @@ class NodePool:
     def _save_record(self, node_id: str, allocation: NodeAllocation) -> None:
         record = NodeRecord(node=node_id, until_ms=allocation.metered_until_ms)
         self.effects.emit(Write(SHARD, METERED, node_id, record))
+
+
+def _size_of(node: Node | None) -> Quantity:
+    if node is None:
+        return Quantity()
+    capability = node.hello.capability
+    devices = {device.parent or device.index for device in capability.devices if device.healthy}
+    return Quantity(cpu=capability.cpu, memory=capability.memory, devices=len(devices))
 
 
 def node_not_found_error(node_id: str) -> IntertieError:

@@ -38,31 +38,44 @@ class Bucket:
 
 
 class NodeIndex:
-    """The free resources of the schedulable nodes. An update takes two binary searches a bucket."""
+    """The free resources of the schedulable nodes.
+
+    The buckets are updated at the next search, so a change that is undone before it costs nothing.
+    """
 
     def __init__(self) -> None:
         self.nodes: dict[str, NodeResources] = {}
         self.free_cpu = 0
         # By tenant ("" for unused devices), then by node type, then by what is free.
         self._buckets: dict[str, dict[NodeType, dict[Reach | int, Bucket]]] = {}
+        self._outdated: dict[str, NodeResources | None] = {}
 
     def put(self, node_id: str, node: NodeResources | None) -> None:
         """Add or replace a node, or remove it if `node` is None."""
-        if (old := self.nodes.pop(node_id, None)) is not None:
-            self._remove(old)
-        if node is None:
-            return
-        self.nodes[node_id] = node
-        self.free_cpu += node.cpu
+        old = self.nodes.pop(node_id, None)
+        self._outdated.setdefault(node_id, old)
+        self.free_cpu += (node.cpu if node else 0) - (old.cpu if old else 0)
+        if node is not None:
+            self.nodes[node_id] = node
+
+    def _update_buckets(self) -> None:
+        for node_id, old in self._outdated.items():
+            node = self.nodes.get(node_id)
+            if old is not None and old is not node:
+                self._remove(old)
+            if node is not None and old is not node:
+                self._add(node)
+        self._outdated.clear()
+
+    def _add(self, node: NodeResources) -> None:
         for tenant, kind, key in _bucket_keys(node):
             buckets = self._buckets.setdefault(tenant, {}).setdefault(kind, {})
             if key not in buckets:
                 buckets[key] = Bucket(kind, key if isinstance(key, int) else -1)
-            insort(buckets[key].by_cpu, (node.cpu, node.memory, node_id, node))
-            insort(buckets[key].by_memory, (node.memory, node.cpu, node_id, node))
+            insort(buckets[key].by_cpu, (node.cpu, node.memory, node.id, node))
+            insort(buckets[key].by_memory, (node.memory, node.cpu, node.id, node))
 
     def _remove(self, node: NodeResources) -> None:
-        self.free_cpu -= node.cpu
         for tenant, kind, key in _bucket_keys(node):
             kinds = self._buckets[tenant]
             bucket = kinds[kind][key]
@@ -77,6 +90,7 @@ class NodeIndex:
 
     def buckets(self, request: ResourceRequest, tenants: Sequence[str]) -> Iterator[Bucket]:
         """Yield the buckets whose nodes have the right type and may have the devices."""
+        self._update_buckets()
         is_linked = needs_link(request)
         for tenant in ("", *tenants):
             for kind, buckets in self._buckets.get(tenant, {}).items():

@@ -5,7 +5,7 @@ so its cost does not depend on the number of nodes. Only a gang in a region with
 visits every node that has space for a rank.
 """
 
-import zlib
+import random
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import islice
@@ -37,6 +37,7 @@ from regional.domain.settings import PlacementPolicy
 _MAX_CACHED_RANKS = 50_000
 _MAX_LOCAL_NODES = 64
 """How many of the nodes that have a run's data are scored, in addition to the usual candidates."""
+_MAX_DRAWS = 16
 _NOWHERE = Location()
 
 
@@ -249,13 +250,11 @@ class Placer:
 
     def _sample(self, search: _Search) -> Iterator[Candidate]:
         """Yield the fullest and the emptiest candidate of each bucket, and the nodes with data."""
-        if self._policy.policy == "random":
-            candidates = list(self._all(search))
-            draw = zlib.crc32(str(self._index.free_cpu).encode())
-            yield from [candidates[draw % len(candidates)]] if candidates else ()
-            return
         if search.only is not None:
             yield from self._all(search)
+            return
+        if self._policy.policy == "random":
+            yield from self._draw(search)
             return
         yield from self._on_nodes(islice(search.locality, _MAX_LOCAL_NODES), search)
         for bucket in self._index.buckets(search.request, search.tenants):
@@ -271,6 +270,20 @@ class Placer:
                         yield emptiest
                         break
                 break
+
+    def _draw(self, search: _Search) -> Iterator[Candidate]:
+        """Yield one random candidate, if there is any. The same state gives the same one."""
+        rng = random.Random(self._index.free_cpu)
+        buckets = list(self._index.buckets(search.request, search.tenants))
+        tails = [bucket.large_enough(search.request) for bucket in buckets]
+        sizes = [len(entries) - start for entries, start in tails]
+        for at in rng.choices(range(len(sizes)), sizes, k=_MAX_DRAWS) if any(sizes) else ():
+            entries, start = tails[at]
+            node = entries[rng.randrange(start, len(entries))][3]
+            if (candidate := _candidate_in(buckets[at], node, search)) is not None:
+                yield candidate
+                return
+        yield from islice(self._all(search), 1)
 
     # --- score -----------------------------------------------------------------------------------
 

@@ -73,11 +73,12 @@ class SharedDevice(Value, frozen=True):
 
 
 class FreeDevices(Value, frozen=True):
-    """The unused and the partly used devices of one kind on a node."""
+    """The unused and the partly used devices of one kind on a node. `millis` is their sum."""
 
     whole: tuple[Device, ...]
     shared: tuple[SharedDevice, ...]
     reach: Reach
+    millis: int
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -184,4 +185,5 @@ def _free_devices(devices: Sequence[Device], users: Mapping[int, list[Claim]]) -
             if all(claim.request.sharing == "soft" for claim in claims):
                 tenants.append(ANY_PROJECT)
             shared.append(SharedDevice(device, free, tuple(tenants)))
-    return FreeDevices(tuple(whole), tuple(shared), reach_of(whole))
+    millis = sum(d.partition or WHOLE for d in whole) + sum(d.free for d in shared)
+    return FreeDevices(tuple(whole), tuple(shared), reach_of(whole), millis)

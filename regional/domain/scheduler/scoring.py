@@ -8,6 +8,9 @@ from regional.domain.scheduler.fragmentation import TaskMix
 from regional.domain.scheduler.resources import NodeResources, NodeType, SharedDevice
 from regional.domain.settings import PlacementPolicy
 
+_SCARCITY_WEIGHT = 10.0
+"""Chosen with bench/placement.py. Values from 4 to 25 give nearly the same results."""
+
 
 class Candidate(Value, frozen=True):
     """A node that fits one rank: on unused devices of a kind, or on the device `shared`."""
@@ -48,23 +51,25 @@ def _free_fraction(candidate: Candidate, _request: ResourceRequest, _mix: TaskMi
 
 
 def _free_millis(node: NodeResources) -> int:
-    return sum(
-        len(free.whole) * (kind.partition or WHOLE) + sum(device.free for device in free.shared)
-        for kind, free in node.devices.items()
-    )
+    return sum(free.millis for free in node.devices.values())
+
+
+def _scarcity(candidate: Candidate, request: ResourceRequest, mix: TaskMix) -> float:
+    """Return a cost for taking devices that are in more demand than the average."""
+    devices = request.devices * candidate.share / WHOLE
+    return _SCARCITY_WEIGHT * (mix.scarcity(candidate.kind) - 0.5) * devices
 
 
 def _device_distance(candidate: Candidate, request: ResourceRequest, _mix: TaskMix) -> float:
     return candidate.node.devices[candidate.kind].reach.distance(request.devices)
 
 
-_PACKING: Mapping[str, tuple[str, Step]] = {
-    "fgd": ("fragmentation", _fragmentation),
-    "best_fit": ("free resources", _free_fraction),
-    "spread": ("used resources", lambda *arguments: 1 - _free_fraction(*arguments)),
-    "random": ("random", lambda *_: 0.0),
+_PACKING: Mapping[str, Mapping[str, Step]] = {
+    "fgd": {"fragmentation": _fragmentation, "scarcity": _scarcity},
+    "best_fit": {"free resources": _free_fraction},
+    "spread": {"used resources": lambda *arguments: 1 - _free_fraction(*arguments)},
+    "random": {},
 }
-POLICIES = tuple(_PACKING)
 
 Rank = tuple[float, int, int, int, int, str]
 """The total cost, followed by tie-breakers that prefer the fullest device and the fullest node."""
@@ -75,9 +80,9 @@ class Scorer:
 
     def __init__(self, policy: PlacementPolicy, mix: TaskMix) -> None:
         self._mix = mix
-        name, packing = _PACKING[policy.policy]
+        packing = _PACKING[policy.policy].items()
         self._steps: tuple[tuple[str, float, Step], ...] = (
-            (name, policy.packing_weight, packing),
+            *((name, policy.packing_weight, step) for name, step in packing),
             ("device distance", policy.topology_weight, _device_distance),
         )
 
