@@ -40,6 +40,8 @@ def _exec_agent(config: "Config") -> NoReturn:
         os.set_inheritable(file.fileno(), True)
         sys.stdout.flush()
         command = [sys.executable, "-m", "edge_agent", _SETTINGS_FD, str(file.fileno())]
+        # uvloop starts helpers with fork(2), and gRPC's fork handlers often abort the child.
+        os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
         os.execv(sys.executable, command)  # noqa: S606 - the same interpreter, without a shell
 
 

@@ -19,6 +19,9 @@ VENV = ROOT / ".venv"
 TOOLS = ROOT / ".tools"
 ML_VENV = TOOLS / "ml"
 CONDA_PREFIX = TOOLS / "conda"
+WHEELS = TOOLS / "wheels"
+TORCH = "torch==2.13.0"
+"""The version of examples/finetune. Nodes in tests find it in `WHEELS`."""
 PIP = "pip==26.3"
 PIP_INSTALL = (
     *(str(VENV / "bin" / "python"), "-m", "pip"),
@@ -100,6 +103,9 @@ def install_heavy_software() -> None:
         subprocess.run([python, "-m", "venv", "--without-pip", str(ML_VENV)], check=True)
     pip = [str(VENV / "bin" / "python"), "-m", "pip", "--python", str(ML_VENV)]
     subprocess.run([*pip, "install", "-qq", "--group", "ml"], check=True, cwd=ROOT)
+    if not any(WHEELS.glob("torch-*.whl")):
+        progress("downloading the PyTorch wheel into .tools/")
+        subprocess.run([*pip, "download", "-qq", "--no-deps", "-d", str(WHEELS), TORCH], check=True)
 
 
 def missing_packages(purpose: str) -> list[str]:

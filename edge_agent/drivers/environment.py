@@ -4,10 +4,11 @@ A task inherits nothing from the agent's environment. Each variable set here is 
 that `run.env` overrides, or is rejected at submission (`intertie.model.validate.run`).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import resolve
+from edge_agent.software.variables import expand_variables
 from edge_agent.staging.directories import INSIDE, RunDirectories
 from edge_agent.staging.steps import Image, Prepared
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
@@ -15,10 +16,17 @@ from intertie.model.agent_session import StartRun
 from intertie.model.inputs import VARIABLE
 from intertie.model.pool import Device
 from intertie.model.spec import RunSpec
+from intertie.model.validate.run import RESERVED_ENV
+from intertie.values import changed
 
 FIRST_PORT = 10_000
 PORTS = 20_000
 """The range stays below the ephemeral ports of Linux (32768), which outgoing connections use."""
+_SETUP = (
+    '"$0" -e -c "$1" || { set -- $?; echo "run.setup failed with exit code $1" >&2; exit $1; }; '
+    'shift; exec "$@"'
+)
+"""The setup has its own shell, so that its `exit 0` cannot skip the command."""
 
 
 def task_argv(execution: RunSpec, image: Image | None = None) -> tuple[str, ...]:
@@ -39,7 +47,11 @@ def task_argv(execution: RunSpec, image: Image | None = None) -> tuple[str, ...]
         argv = (*image.entrypoint, *(command or image.command))
     if not argv:
         raise ValueError("the image has no command; set run.command")
-    return argv
+    return (
+        (shell_of(image), "-c", _SETUP, shell_of(image), execution.setup, *argv)
+        if execution.setup
+        else argv
+    )
 
 
 def shell_of(image: Image | None) -> str:
@@ -90,6 +102,7 @@ def task_environment(
         # Numerical libraries would start a thread per core of the host, and then be throttled.
         "OMP_NUM_THREADS": str(max(1, command.cpu // 1000 // workers)),
         **(prepared.image.env if prepared.image is not None else {}),
+        **dict(text.partition("=")[::2] for each in prepared.device_edits for text in each.env),
         **operator,
         "PATH": defaults["PATH"],
         **{
@@ -115,6 +128,25 @@ def task_environment(
             for name, value in visible_devices(command.devices, devices).items()
         },
     }
+
+
+def expanded_environment(
+    command: StartRun, build: Callable[[StartRun], dict[str, str]], secrets: Mapping[str, str]
+) -> dict[str, str]:
+    """Return `build(command)` and the secrets, with `${NAME}` expanded in the task's variables.
+
+    Raises:
+        CallerError: The values grow too much.
+    """
+
+    def with_env(env: Mapping[str, str]) -> dict[str, str]:
+        return {**build(changed(command, execution=changed(command.execution, env=env))), **secrets}
+
+    env = command.execution.env
+    plain = {name: v for name, v in env.items() if "${" not in v or name.startswith(RESERVED_ENV)}
+    templates = {name: value for name, value in env.items() if name not in plain}
+    base = with_env(plain)
+    return with_env(plain | expand_variables(templates, base)) if templates else base
 
 
 def _data_variables(env: Mapping[str, str], work: str) -> dict[str, str]:

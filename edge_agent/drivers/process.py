@@ -24,11 +24,18 @@ from edge_agent.drivers.container import (
     link_mounts,
     working_directory,
 )
-from edge_agent.drivers.environment import rendezvous_port, search_path, task_argv, task_environment
+from edge_agent.drivers.environment import (
+    expanded_environment,
+    rendezvous_port,
+    search_path,
+    task_argv,
+    task_environment,
+)
 from edge_agent.drivers.supervisor_client import SupervisorClient, TooLargeError
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.sandbox.image import User
 from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.software.cdi import apply_edits
 from edge_agent.staging.directories import INSIDE, Directories, RunDirectories
 from edge_agent.staging.steps import Mount, Prepared
 from edge_agent.staging.tree_pool import TreePool
@@ -37,7 +44,7 @@ from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import RunView
 from edge_agent.supervisor.spec import Limits, StartSpec
-from intertie.errors import IntertieError
+from intertie.errors import CallerError, IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.pool import Device
 from intertie.telemetry.logs import logger
@@ -89,6 +96,10 @@ class ProcessDriver(TaskDriver):
             evidence = {"staging_user": f"run.image: {error}"}
             self._post(StartRejected(key=request.key, retry=False, evidence=evidence))
             return
+        except CallerError as error:
+            evidence = {"staging_user": error.message}
+            self._post(StartRejected(key=request.key, retry=False, evidence=evidence))
+            return
         except (IntertieError, OSError) as error:
             evidence = {"staging": f"cannot create the run's directories: {error}"}
             self._post(StartRejected(key=request.key, retry=False, evidence=evidence))
@@ -122,6 +133,7 @@ class ProcessDriver(TaskDriver):
         Raises:
             OSError: The run's directory cannot be written.
             ValueError: The image's configuration is invalid.
+            CallerError: The task's variables cannot be expanded.
         """
         command, settings = request.command, self._settings
         prepared, uid = Prepared.read(directories), self._directories.uid(request.slot)
@@ -134,10 +146,10 @@ class ProcessDriver(TaskDriver):
             paths, cwd, fallback = INSIDE, working_directory(command, prepared.image), _FALLBACK_BIN
             user = container_user(prepared, uid, user_name(uid))
             container = self._container(command, directories, prepared, uid, user)
-        environment = task_environment(
-            command,
-            paths,
-            prepared,
+        environment_of = partial(
+            task_environment,
+            directories=paths,
+            prepared=prepared,
             defaults={
                 "PATH": search_path(prepared, settings.task_path, fallback),
                 "HOME": user.home,
@@ -150,11 +162,12 @@ class ProcessDriver(TaskDriver):
             devices=settings.devices,
             port=rendezvous_port(settings.uid_base, request.slot),
         )
+        secrets = {name: request.secrets[name] for name in command.execution.secrets}
         return StartSpec(
             run=translate.run_name(command.task, command.run),
             token=translate.supervisor_token(command.token),
             argv=task_argv(command.execution, prepared.image),
-            env=environment | {name: request.secrets[name] for name in command.execution.secrets},
+            env=expanded_environment(command, environment_of, secrets),
             masked=tuple(request.secrets.values()),
             cwd=cwd,
             stdout=directories.log("stdout"),
@@ -190,9 +203,11 @@ class ProcessDriver(TaskDriver):
         devices = [known[index] for index in command.devices if index in known]
         fallback = Mount(source=str(self._directories.bin), target=_FALLBACK_BIN)
         prepared = changed(prepared, mounts=(*prepared.mounts, fallback))
-        return describe_run(
+        container = describe_run(
             self._sandbox, command, directories, prepared, uid=uid, user=user, devices=devices
         )
+        apply_edits(container.config, prepared.device_edits)
+        return container
 
     async def _start(self, key: RunKey, spec: StartSpec, client: SupervisorClient) -> None:
         try:

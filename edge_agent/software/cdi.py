@@ -12,10 +12,9 @@ from typing import Any
 import msgspec
 import yaml
 
+from intertie.capability.simulated import is_simulated
 from intertie.model.pool import Device
 from intertie.telemetry.logs import logger
-
-_CONTROL_DEVICES = {"nvidia": "/dev/nvidiactl", "amd": "/dev/kfd", "ascend": "/dev/davinci_manager"}
 
 _log = logger(__name__)
 
@@ -102,8 +101,7 @@ def device_edits(
     edits: list[ContainerEdits] = []
     for device in devices:
         found = edits_for(device, specs)
-        # A simulated device has no driver and needs no edits.
-        if not found and Path(_CONTROL_DEVICES.get(device.vendor, "")).is_char_device():
+        if not found and not is_simulated(device):
             raise OSError(0, f"no CDI file describes {device.vendor} device {device.index}")
         edits += found
     return tuple(dict.fromkeys(edits))

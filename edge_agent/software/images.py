@@ -20,7 +20,7 @@ import msgspec
 from edge_agent.domain.settings import ImageSettings
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.cdi import device_edits
-from edge_agent.software.limits import with_size_limit
+from edge_agent.software.limits import error_output, with_size_limit
 from edge_agent.staging.directory_cache import DirectoryCache
 from edge_agent.staging.steps import Image, Mount, Prepared, StagingContext
 from edge_agent.staging.tree_pool import remove_tree
@@ -190,7 +190,7 @@ class ImageStep:
             )
             result = await limit(helper, files / "rootfs", run, "run.image: unpacking")
             if result.code:
-                detail = result.stderr.decode(errors="replace").strip().lstrip("\u2a2f ")[-500:]
+                detail = error_output(result, "run.image: umoci").lstrip("\u2a2f ")[-500:]
                 raise invalid("run.image", f"has a layer that cannot be unpacked: {detail}")
         except CallerError:
             await asyncio.to_thread(remove_tree, str(files))  # There is nothing to resume.
@@ -221,7 +221,7 @@ class ImageStep:
             stdin=source.auth,
         )
         if result.code:
-            raise registry_error(source.image, result.stderr.decode(errors="replace"))
+            raise registry_error(source.image, error_output(result, "run.image: skopeo"))
         return result.stdout
 
 
@@ -231,7 +231,7 @@ def registry_error(image: ImageReference, output: str) -> IntertieError:
     detail = (fatal[1].replace('\\"', '"') if fatal else output.strip())[-600:]
     message = f"run.image: cannot pull {image}: {detail}."
     for pattern, reason, remedy in _USER_ERRORS:
-        if re.search(pattern, detail.replace(image.path, "")):
+        if re.search(pattern, detail.replace(f"/{image.path}", "")):
             return error(reason, message, remedy=remedy)
     remedy = "If the registry has a private address, the operator must allow it in allow_egress."
     return error(Reason.UNREACHABLE, message, remedy=remedy)

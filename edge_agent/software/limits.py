@@ -6,6 +6,7 @@ from collections.abc import Awaitable
 from pathlib import Path
 from typing import TypeVar
 
+from edge_agent.sandbox.runtime import HelperResult
 from edge_agent.staging.directory_cache import disk_usage
 from edge_agent.staging.steps import StagingContext
 from intertie.errors import Reason, error
@@ -16,6 +17,18 @@ T = TypeVar("T")
 
 _MIN_INTERVAL_S = 0.25
 _MIN_FREE_BYTES = 256 << 20
+
+
+def error_output(result: HelperResult, activity: str) -> str:
+    """Return a failed helper's standard error.
+
+    Raises:
+        IntertieError: UNREACHABLE if a signal killed the helper, so that it gets another attempt.
+    """
+    if not 0 <= result.code <= 128:
+        number = abs(result.code) % 128
+        raise error(Reason.UNREACHABLE, f"{activity} was killed by signal {number}.")
+    return result.stderr.decode(errors="replace").strip() or f"exit code {result.code}"
 
 
 async def with_size_limit(

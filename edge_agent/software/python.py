@@ -22,7 +22,7 @@ import uv
 from edge_agent.domain.settings import PythonSettings
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.runtime import Sandbox
-from edge_agent.software.limits import with_size_limit
+from edge_agent.software.limits import error_output, with_size_limit
 from edge_agent.software.requirements import INLINE, BuildPlan, plan_build
 from edge_agent.staging.directory_cache import DirectoryCache
 from edge_agent.staging.steps import Image, Mount, Prepared, StagingContext
@@ -39,6 +39,12 @@ _BUILD = f"{ROOT}/build"
 _TOOLS = "/intertie/tools"
 _WORK = "/intertie/work"
 _GLIBC_LOADERS = ("/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1")
+_PIP_VARIABLES = {
+    "PIP_INDEX_URL": "UV_INDEX_URL",
+    "PIP_EXTRA_INDEX_URL": "UV_EXTRA_INDEX_URL",
+    "PIP_TRUSTED_HOST": "UV_INSECURE_HOST",
+    "PIP_DEFAULT_TIMEOUT": "UV_HTTP_TIMEOUT",
+}
 _MAX_INPUT_BYTES = 32 << 20
 _MAX_MESSAGE_CHARS = 1_500
 _NETWORK_ERROR = re.compile(r"error sending request|Request failed after|server error|timed out")
@@ -94,7 +100,7 @@ class PythonStep:
         variables = {name: known[name] for name in plan.variables if name in known}
         wheels = self._settings.wheel_dir
         identity = [
-            *("python", repr(python), repr(variables), self._settings.index_url),
+            *("python", repr(python), repr(variables), repr(self._sources(plan))),
             image.digest if image else self._host_python(),
             *(f"{path}={_digest(work / path)}" for path in plan.files),
             *sorted(os.listdir(wheels) if wheels else ()),  # noqa: PTH208 - only names are needed
@@ -147,9 +153,7 @@ class PythonStep:
         create = (program, "venv", "--directory", plan.project or ".", *options, VENV)
         await self._run(build, entry, create, {})
         project = os.path.normpath(f"{_WORK}/{plan.project}")
-        sources = [f"--find-links={_TOOLS}/wheels"] if self._settings.wheel_dir else []
-        if self._settings.index_url == "none" and not plan.has_index:
-            sources.append("--no-index")
+        sources = self._sources(plan)[0]
         request = {
             "commands": [(program, *arguments, *sources) for arguments in plan.commands],
             "inherit": build.image is not None,
@@ -186,25 +190,46 @@ class PythonStep:
             message = f"run.python: the build did not start: {exc.strerror}"
             raise error(Reason.UNREACHABLE, message) from None
         if result.code:
-            raise _build_error(result.stderr.decode(errors="replace"))
+            raise _build_error(error_output(result, "run.python: uv"))
+
+    def _sources(self, plan: BuildPlan) -> tuple[list[str], dict[str, str]]:
+        """Return uv's options and variables for the operator's index and wheel directory.
+
+        uv ignores pip's variables, so those in `sandbox.env` are translated. URLs are passed as
+        variables, because they may have passwords.
+        """
+        settings, env = self._settings, self._sandbox.settings.env
+        links = (
+            [f"{_TOOLS}/wheels"] if settings.wheel_dir else env.get("PIP_FIND_LINKS", "").split()
+        )
+        options = [f"--find-links={each}" for each in links]
+        variables = {new: env[old] for old, new in _PIP_VARIABLES.items() if old in env}
+        variables |= {name: env[name] for name in _PIP_VARIABLES.values() if name in env}
+        if plan.has_index:
+            variables.pop("UV_INDEX_URL", None)
+        elif settings.index_url == "none" or (env.get("PIP_NO_INDEX") and not settings.index_url):
+            options.append("--no-index")
+        elif settings.index_url:
+            variables["UV_DEFAULT_INDEX"] = settings.index_url
+        if not plan.project:  # Requirements files are written for pip, which searches all indexes.
+            variables["UV_INDEX_STRATEGY"] = "unsafe-first-match"
+        return options, variables
 
     def _environment(self, build: _Build, *, has_ca: bool) -> dict[str, str]:
-        settings = self._settings
         base = build.image.env if build.image else {"PATH": self._host_path}
-        index = "" if build.plan.has_index else settings.index_url
-        env = {
+        return {
             **{name: value for name, value in base.items() if not name.startswith("UV_")},
+            **({"SSL_CERT_FILE": f"{_TOOLS}/ca.pem"} if has_ca else {}),
+            **self._sandbox.settings.env,
+            **self._sources(build.plan)[1],
             **build.variables,
             "HOME": f"{_BUILD}/tmp",
             "TMPDIR": f"{_BUILD}/tmp",
             "NO_COLOR": "1",
-            "SSL_CERT_FILE": f"{_TOOLS}/ca.pem" if has_ca else "",
             "UV_CACHE_DIR": f"{_BUILD}/cache",  # On the same mount, so that uv can use hard links.
-            "UV_DEFAULT_INDEX": index if "://" in index else "",
             "UV_NO_WRAP": "1",
             "UV_PYTHON_INSTALL_DIR": f"{ROOT}/interpreters",
         }
-        return {name: value for name, value in env.items() if value}
 
 
 def _list_files(work: Path, excluded: Sequence[Path]) -> set[str]:

@@ -50,12 +50,14 @@ def entry(name: str, content: bytes = b"", **attributes: object) -> tuple[tarfil
     return info, content
 
 
-def layer(*entries: tuple[tarfile.TarInfo, bytes], host_files: Sequence[Path] = ()) -> Layer:
-    """Build a layer from members, and from copies of files of this machine."""
+def layer(
+    *entries: tuple[tarfile.TarInfo, bytes], host_files: Mapping[str, Path] | None = None
+) -> Layer:
+    """Build a layer from members, and from files of this machine by their path in the layer."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", dereference=True) as archive:
-        for path in host_files:
-            archive.add(path, recursive=False)
+        for name, path in (host_files or {}).items():
+            archive.add(path, name, recursive=False)
         for info, content in entries:
             archive.addfile(info, io.BytesIO(content))
     return Layer(gzip.compress(buffer.getvalue(), 1, mtime=0), _digest(buffer.getvalue()))
@@ -99,7 +101,7 @@ def python_layer() -> Layer:
     libraries = {Path(path) for path in re.findall(r"(/\S+) \(0x", needed)}
     return layer(
         entry("usr/bin/python3", type=tarfile.SYMTYPE, linkname=program.name),
-        host_files=sorted({program, *files, *extra, *libraries}),
+        host_files={str(path): path for path in sorted({program, *files, *extra, *libraries})},
     )
 
 

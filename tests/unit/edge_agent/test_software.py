@@ -12,7 +12,7 @@ from intertie.errors import CallerError
 from intertie.model.images import parse_image
 from intertie.model.pool import Device
 from intertie.model.spec import PythonSpec
-from intertie.sdk.specfile import parse_spec
+from intertie.sdk.specfile import load_spec, parse_spec
 
 DIGEST = "sha256:" + "a" * 64
 
@@ -114,3 +114,9 @@ def test_a_build_depends_on_the_code_only_for_local_packages(line: str, needs_al
     files = {"req/dev.txt": "-r base.txt", "req/base.txt": f"-r dev.txt\n{line}", "train.py": ""}
     plan = plan_build(PythonSpec(file="req/dev.txt"), files, files.__getitem__)
     assert plan.files == ("req/base.txt", "req/dev.txt", *(["train.py"] if needs_all else []))
+
+
+@pytest.mark.parametrize("system", ["skypilot", "dstack", "kubernetes", "slurm"])
+def test_typical_jobs_of_other_systems_can_be_expressed(system: str) -> None:
+    run = load_spec(Path(__file__).parents[2] / "data" / "job_files" / f"{system}.yaml").run
+    assert run.image or run.python

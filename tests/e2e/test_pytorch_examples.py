@@ -1,0 +1,99 @@
+"""The examples `finetune` and `torchrun`, on nodes without PyTorch. They need PyPI and the Hub."""
+
+import re
+import subprocess
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import pytest
+
+from intertie.model.states import Outcome, TaskState
+from intertie.sdk.client import Client
+from intertie.sdk.specfile import load_spec
+from tests.support.cluster import User
+from tests.support.examples import EXAMPLES
+from tests.support.registry import SYSTEM_PYTHON, busybox_layer, entry, layer, python_layer
+from tests.support.software_cluster import SoftwareCluster, software_cluster
+
+TOOLS = EXAMPLES.with_name(".tools")
+WHEELS = TOOLS / "wheels"
+LONG_S = 1_500
+
+pytestmark = [
+    pytest.mark.heavy,
+    pytest.mark.timeout(2 * LONG_S),
+    pytest.mark.skipif(not WHEELS.exists(), reason="make test-all downloads the PyTorch wheel"),
+]
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[SoftwareCluster]:
+    has_torch = subprocess.run(
+        [SYSTEM_PYTHON, "-c", "import torch"], capture_output=True, check=False
+    )
+    assert has_torch.returncode, "the nodes must not have PyTorch"
+    settings = {
+        "python": {
+            "index_url": "",
+            "wheel_dir": str(WHEELS.resolve()),
+        },
+        "capacity": {"memory": "6GiB", "disk": "16GiB"},
+    }
+    with software_cluster({"west": 2, "east": 1}, settings) as site:
+        yield site
+
+
+@pytest.fixture
+async def user(site: SoftwareCluster) -> AsyncIterator[User]:
+    async with Client.from_context("dev", config=site.cluster.layout.context_file) as client:
+        user = User(client)
+        yield user
+        await user.clear()
+
+
+async def test_a_reclaimed_fine_tune_resumes_in_another_region(
+    site: SoftwareCluster, user: User
+) -> None:
+    directory = EXAMPLES / "finetune"
+    task = await user.create(load_spec(directory / "task.yaml"), base=directory)
+    saved = await user.wait_until(
+        task, lambda task: task.is_final or task.checkpoint is not None, "a checkpoint", LONG_S
+    )
+    assert not saved.is_final, (saved.message, await user.logs(task, "stderr"))
+    async with site.reclaimed(saved.region):
+        ended = await user.wait(task, LONG_S)
+    assert ended.state is TaskState.SUCCEEDED, (ended.message, await user.logs(task, "stderr"))
+    before, after = ended.runs[0], ended.runs[-1]
+    assert (before.outcome, after.region != before.region) == (Outcome.RECLAIMED, True)
+    log = (await user.logs(task)).decode()
+    assert re.search(r"(?s)starting from \S+/checkpoint-\d+.*finished at step 300", log), log
+    assert "model/model.safetensors" in [file.path for file in after.outputs]
+
+
+def torch_files() -> dict[str, Path]:
+    """Return PyTorch and its dependencies from the tools' environment, by path in the image."""
+    (site,) = (TOOLS / "ml").glob("lib/python*/site-packages")
+    names = "torch|torchgen|functorch|sympy|mpmath|networkx|jinja2|markupsafe|filelock|fsspec"
+    wanted = re.compile(rf"({names}|setuptools|typing_extensions)([-./]|$)", re.IGNORECASE)
+    unused = re.compile(r"torch/(include|test|bin/test)")
+    paths = (str(path.relative_to(site)) for path in site.rglob("*") if path.is_file())
+    return {
+        f"usr/lib/python3/dist-packages/{path}": site / path
+        for path in paths
+        if wanted.match(path) and not unused.match(path)
+    }
+
+
+async def test_torchrun_on_two_nodes_in_containers(site: SoftwareCluster, user: User) -> None:
+    launcher = b"#!/usr/bin/python3\nfrom torch.distributed.run import main\nmain()\n"
+    torch = layer(entry("usr/bin/torchrun", launcher), host_files=torch_files())
+    site.registry.push("pytorch", busybox_layer(), python_layer(), torch)
+    directory = EXAMPLES / "torchrun"
+    spec = load_spec(directory / "task.yaml", {"run.image": f"{site.registry.address}/pytorch"})
+    task = await user.create(spec, base=directory)
+    ended = await user.wait(task, LONG_S)
+    assert ended.state is TaskState.SUCCEEDED, (ended.message, await user.logs(task, "stderr"))
+    assert len(set(ended.runs[-1].nodes)) == 2
+    for rank in (0, 1):
+        expected = f"rank {rank} of 2: weights [1.0, 2.0, 3.0, 4.0]"
+        assert expected.encode() in await user.logs(task, rank=rank)

@@ -1,0 +1,197 @@
+"""Images and Python environments on real processes, with a real registry."""
+
+import json
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import pytest
+
+from intertie.model.states import FailureClass, TaskState
+from intertie.model.task import Task
+from intertie.sdk.client import Client
+from intertie.sdk.specfile import parse_spec
+from tests.support.cluster import User, last_run
+from tests.support.registry import (
+    CREDENTIALS,
+    SYSTEM_PYTHON,
+    busybox_layer,
+    entry,
+    layer,
+    python_layer,
+    write_wheel,
+)
+from tests.support.software_cluster import SoftwareCluster, software_cluster
+
+HOOK = """
+import json, sys
+root = json.load(open(json.load(sys.stdin)["bundle"] + "/config.json"))["root"]["path"]
+print("ran", file=open(root + "/hook", "w"))
+"""
+"""Finds the container's root in the same way as the hooks of nvidia-ctk."""
+
+
+def write_cdi_file(directory: Path) -> None:
+    """Describe two stand-in GPUs, a driver library, and a hook that leaves a file in the root."""
+    (directory / "libcuda.so.1").write_text("driver\n")
+    devices = [
+        {
+            "name": str(i),
+            "containerEdits": {"deviceNodes": [{"path": f"/dev/gpu{i}", "hostPath": "/dev/zero"}]},
+        }
+        for i in range(2)
+    ]
+    library = {
+        "hostPath": str(directory / "libcuda.so.1"),
+        "containerPath": "/usr/lib/libcuda.so.1",
+    }
+    edits = {
+        "env": ["DRIVER=fake"],
+        "mounts": [library | {"options": ["ro", "nosuid", "nodev", "bind"]}],
+        "hooks": [
+            {
+                "hookName": "createContainer",
+                "path": str(SYSTEM_PYTHON),
+                "args": ["python3", "-c", HOOK],
+            }
+        ],
+    }
+    spec = {"kind": "nvidia.com/gpu", "devices": devices, "containerEdits": edits}
+    (directory / "nvidia.json").write_text(json.dumps({"cdiVersion": "0.5.0", **spec}))
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[SoftwareCluster]:
+    with tempfile.TemporaryDirectory(prefix="it-") as cdi:
+        Path(cdi).chmod(0o755)
+        write_cdi_file(Path(cdi))
+        settings = {"": {"fake_gpus": "H100:2"}, "images": {"cdi_directories": [cdi]}}
+        with software_cluster({"west": 2, "east": 1}, settings) as site:
+            site.registry.push("busybox", busybox_layer())
+            yield site
+
+
+@pytest.fixture
+async def user(site: SoftwareCluster) -> AsyncIterator[User]:
+    async with Client.from_context("dev", config=site.cluster.layout.context_file) as client:
+        user = User(client)
+        yield user
+        await user.clear()
+
+
+async def submit(user: User, text: str, base: Path = Path()) -> Task:
+    return await user.create(parse_spec(text.encode()), base=base)
+
+
+async def output(user: User, task: Task, **options: int) -> str:
+    ended = await user.wait(task, 180)
+    assert ended.state is TaskState.SUCCEEDED, (ended.message, await user.logs(task, "stderr"))
+    return (await user.logs(task, **options)).decode()
+
+
+async def test_the_entrypoint_environment_and_user_of_an_image(
+    site: SoftwareCluster, user: User
+) -> None:
+    script = 'echo "$0 $(id -un) $OWN $JOINED $(pwd)"; cat ~/own /made-by-setup'
+    digest = site.registry.push(
+        "app",
+        busybox_layer(),
+        Entrypoint=["sh", "-c", script],
+        Cmd=["default"],
+        Env=["PATH=/bin", "OWN=image"],
+        User="app",
+        WorkingDir="/home",
+    )
+    task = await submit(
+        user,
+        f"""run:
+          image: {site.registry.address}/app
+          setup: echo setup > /made-by-setup
+          env: {{JOINED: "${{OWN}}:${{INTERTIE_SCRATCH}}"}}""",
+    )
+    expected = "default app image image:/intertie/scratch /home\nprivate\nsetup\n"
+    assert await output(user, task) == expected
+    assert last_run(await user.wait(task)).image_digest == digest
+
+
+async def test_a_task_keeps_its_digest_in_another_region(site: SoftwareCluster, user: User) -> None:
+    first = site.registry.push("moving", busybox_layer(), layer(entry("version", b"first\n")))
+    task = await submit(
+        user,
+        f"""
+        run:
+          image: {site.registry.address}/moving
+          shell: true
+          command: cat /version; [ $INTERTIE_RUN != 1 ] || sleep 600
+        tolerance: {{interruptible: true}}""",
+    )
+    run = await user.wait_running(task)
+    site.registry.push("moving", busybox_layer(), layer(entry("version", b"second\n")))
+    async with site.reclaimed(run.region):
+        assert await output(user, task) == "first\n"
+    runs = (await user.wait(task)).runs
+    assert {each.region for each in runs} == {"west", "east"}
+    assert {each.image_digest for each in runs} == {first}
+
+
+async def test_a_gang_gets_its_devices_through_cdi(site: SoftwareCluster, user: User) -> None:
+    task = await submit(
+        user,
+        f"""
+        run:
+          image: {site.registry.address}/busybox
+          shell: true
+          command: echo $DRIVER; cat /usr/lib/libcuda.so.1 /hook; head -qc1 /dev/gpu* | wc -c
+        resources: {{accelerators: "H100:1"}}
+        gang: {{nodes: 2}}""",
+    )
+    for rank in (0, 1):
+        assert await output(user, task, rank=rank) == "fake\ndriver\nran\n1\n"
+
+
+async def test_a_private_image_with_a_secret(site: SoftwareCluster, user: User) -> None:
+    site.private_registry.push("private", busybox_layer(), Cmd=["env"])
+    await user.client.set_secret("LOGIN", CREDENTIALS)
+    image = f"{site.private_registry.address}/private"
+    task = await submit(user, f"run: {{image: '{image}', image_pull_secret: LOGIN}}")
+    assert "LOGIN" not in await output(user, task)
+
+
+async def test_a_python_environment_is_read_only(
+    site: SoftwareCluster, user: User, tmp_path: Path
+) -> None:
+    write_wheel(site.wheels, "alpha")
+    (tmp_path / "requirements.txt").write_text("alpha\n")
+    text = """run:
+      python: requirements.txt
+      setup: alpha
+      shell: true
+      command: python -c 'import alpha; alpha.main()'; ! touch $VIRTUAL_ENV/x"""
+    assert await output(user, await submit(user, text, tmp_path)) == "alpha 1.0\n" * 2
+
+
+@pytest.mark.heavy
+async def test_a_python_environment_on_a_variants_image(site: SoftwareCluster, user: User) -> None:
+    write_wheel(site.wheels, "beta")
+    site.registry.push("python", busybox_layer(), python_layer())
+    variant = f"{{when: {{}}, image: '{site.registry.address}/python'}}"
+    text = f"run: {{variants: [{variant}], python: [beta], shell: true, command: 'busybox true; beta'}}"
+    assert await output(user, await submit(user, text)) == "beta 1.0\n"
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ("image: REGISTRY/unknown", "manifest unknown"),
+        ("python: [unknown], command: [a]", "No solution found"),
+        ("setup: exit 7, command: [echo]", "exited with code 7"),
+    ],
+)
+async def test_a_users_error_fails_at_once(
+    site: SoftwareCluster, user: User, fields: str, message: str
+) -> None:
+    task = await submit(user, f"run: {{{fields.replace('REGISTRY', site.registry.address)}}}")
+    ended = await user.wait(task)
+    assert (ended.state, ended.failure_class) == (TaskState.FAILED, FailureClass.USER)
+    assert (len(ended.runs), last_run(ended).placements) == (1, 1)
+    assert message in ended.message
