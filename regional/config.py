@@ -26,7 +26,8 @@ from intertie.model.jurisdiction import path_error
 from intertie.model.position import parse_position
 from intertie.model.requires import requirement_error
 from intertie.model.tags import TAGS
-from regional.domain.settings import PlacementPolicy, Site, Timing
+from intertie.scheduling.order import DEFAULT_ORDER, OrderPolicy
+from regional.domain.settings import PlacementPolicy, PreemptionRule, QueuePolicy, Site, Timing
 
 _KEY_BYTES = 32
 
@@ -196,17 +197,96 @@ class TimingSection(Section):
         ge=0,
         description="Grace period between the stop notice and the kill.",
     )
-    gang_hold: Millis = Field(
-        default=millis("10m"),
-        gt=0,
-        description=(
-            "How long nodes are reserved for a waiting gang. After that, other tasks may use them "
-            "for the same time."
-        ),
-    )
     hello_timeout: Millis = Field(
         default=millis("10s"), gt=0, description="Timeout for the first message of a session."
     )
+
+
+class QueueSection(Section):
+    """Queue order, reservations, backfill and preemption (docs/scheduling.md)."""
+
+    levels: tuple[Annotated[Millis, Field(gt=0)], ...] = Field(
+        default=DEFAULT_ORDER.level_limits_ms,
+        max_length=16,
+        description="Attained service, in device time, at which each lower feedback level begins.",
+    )
+    ageing_factor: float = Field(
+        default=DEFAULT_ORDER.ageing_factor,
+        ge=0,
+        le=1_000,
+        description="A run passes newer ones after waiting this multiple of its level's service.",
+    )
+    usage_half_life: Millis = Field(
+        default=DEFAULT_ORDER.usage_half_life_ms,
+        gt=0,
+        description="Time after which a project's past usage counts half for fair share.",
+    )
+    reservations: int = Field(
+        default=4, ge=1, le=64, description="How many blocked runs can hold a reservation at once."
+    )
+    reservation_review: Millis = Field(
+        default=millis("10m"),
+        ge=1_000,
+        description="Time after which a reservation may move to better nodes. It then doubles.",
+    )
+    max_bypass: Millis = Field(
+        default=millis("6h"),
+        gt=0,
+        description=(
+            "A run goes first in its class, whatever the fair share, once later runs of its own "
+            "project have been passing it for this long."
+        ),
+    )
+    backfill: bool = Field(
+        default=True, description="Let runs that cannot delay a reservation use its resources."
+    )
+    backfill_depth: int = Field(
+        default=100,
+        ge=1,
+        description="How many runs of one size are searched for a timeout that allows backfill.",
+    )
+    preemption: tuple[Annotated[PreemptionRule, Field(strict=False)], ...] = Field(
+        default=tuple(PreemptionRule),
+        description="The enabled rules: `owner`, `class`, `service` and `backfill`.",
+    )
+    quantum: Millis = Field(
+        default=millis("10m"),
+        gt=0,
+        description="Minimum run time before a less-served run of the same project may preempt.",
+    )
+    restart_cost: Millis = Field(
+        default=millis("60s"),
+        gt=0,
+        description="Time that a restart is assumed to take, when victims are compared.",
+    )
+    max_preemptions: int = Field(
+        default=32, ge=1, le=1_000, description="How many runs can wait for their victims at once."
+    )
+
+    @model_validator(mode="after")
+    def _check_levels(self) -> Self:
+        if list(self.levels) != sorted(set(self.levels)):
+            raise ValueError("levels: each value must be greater than the one before")
+        return self
+
+    def as_policy(self) -> QueuePolicy:
+        """Convert to the domain's settings."""
+        return QueuePolicy(
+            order=OrderPolicy(
+                level_limits_ms=self.levels,
+                ageing_factor=self.ageing_factor,
+                usage_half_life_ms=self.usage_half_life,
+            ),
+            reservations=self.reservations,
+            review_ms=self.reservation_review,
+            max_bypass_ms=self.max_bypass,
+            backfill=self.backfill,
+            backfill_depth=self.backfill_depth,
+            preemption=frozenset(self.preemption),
+            quantum_ms=self.quantum,
+            restart_cost_ms=self.restart_cost,
+            max_preemptions=self.max_preemptions,
+        )
 
 
 class LogSection(Section):
@@ -392,6 +472,7 @@ class Config(ServiceSettings):
     federation: FederationSection = FederationSection()
     placement: PlacementSection = PlacementSection()
     timing: TimingSection = TimingSection()
+    queue: QueueSection = QueueSection()
     log: LogSection = LogSection()
     retention: RetentionSection = RetentionSection()
     blob: BlobSection = BlobSection()
@@ -407,6 +488,7 @@ class Config(ServiceSettings):
             software=software,
             is_shared=self.store_url.startswith("postgres"),
             max_queue=self.max_queue,
+            queue=self.queue.as_policy(),
             declared=self.declared_tags,
             placement=PlacementPolicy(**self.placement.model_dump()),
         )
@@ -423,7 +505,6 @@ class Config(ServiceSettings):
             unknown_after_ms=timing.unknown_after,
             summary_every_ms=timing.summary_interval,
             notice_ms=timing.notice,
-            gang_hold_ms=timing.gang_hold,
         )
 
     @property

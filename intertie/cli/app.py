@@ -44,7 +44,10 @@ COMMANDS: Mapping[str, Entry] = {
     ),
     "run": Entry("intertie.cli.pools.pool", "runs", "List and evict runs in your region.", _POOLS),
     "pool": Entry(
-        "intertie.cli.pools.pool", "pool", "Lend and reclaim capacity; submit native tasks.", _POOLS
+        "intertie.cli.pools.pool",
+        "pool",
+        "Show the pool and its queue; lend and reclaim capacity.",
+        _POOLS,
     ),
     "status": Entry(
         "intertie.cli.pools.status",

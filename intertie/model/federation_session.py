@@ -80,6 +80,8 @@ class Offer(Value, frozen=True, kw_only=True):
     incarnation: str
     variant: int = -1
     refusal: str = ""
+    position: int = 0
+    preempts: int = 0
 
 
 class AssignAck(Value, frozen=True, kw_only=True):
@@ -97,7 +99,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
 
     `revision` increases with every change, so the federation can drop stale updates. The region
     resends an ENDED update until it receives RunClosed. `wait` is set while the node is unreachable
-    or a gang waits for nodes. `nodes` lists a gang's nodes in rank order. `run_ms` is the metered
+    or the run is queued. `nodes` lists a gang's nodes in rank order. `run_ms` is the metered
     run time of the longest rank over all placements.
     """
 
@@ -270,6 +272,9 @@ class OfferRequest(Value, frozen=True, kw_only=True):
     not_within: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
     queue: QueueInfo = QueueInfo()
+    interruptible: bool = False
+    timeout_ms: int = 0
+    write_ms: int = 0
 
 
 class OfferRelease(Value, frozen=True, kw_only=True):

@@ -23,7 +23,8 @@ FIRST_EPOCH = Epoch(1, 0)
 class Wait(Value, frozen=True, kw_only=True):
     """Explains why a task is waiting. `next` describes the next automatic step.
 
-    `next_ms` is the UTC time of that step, or 0 if it is not scheduled.
+    `next_ms` is the UTC time of that step, or 0 if it is not scheduled. A run in a region's queue
+    has a `position` from 1, and its next step is its estimated start.
     """
 
     reason: WaitReason
@@ -31,6 +32,7 @@ class Wait(Value, frozen=True, kw_only=True):
     since_ms: int = 0
     next: str = ""
     next_ms: int = 0
+    position: int = 0
 
 
 class Snapshot(Value, frozen=True, kw_only=True):
@@ -102,7 +104,7 @@ class StoredFile(Value, frozen=True, kw_only=True):
 class Run(Value, frozen=True, kw_only=True):
     """One attempt of a task in one region. Times are UTC, or 0 if not reached yet.
 
-    `wait` is set while the node is unreachable or a gang waits for nodes. `nodes` lists a gang's
+    `wait` is set while the node is unreachable or the run is queued. `nodes` lists a gang's
     nodes in rank order. `placement_reasons` says for each rank why it got its node and devices.
     """
 
@@ -318,6 +320,8 @@ class Verdict(Value, frozen=True, kw_only=True):
     per_hour: Money | None = None
     cost: Money | None = None
     success_ms: int = 0
+    position: int = 0
+    preempts: int = 0
 
     def factor(self, name: str) -> float:
         """Return the value of a weight factor, or 0 if it is missing."""

@@ -25,6 +25,8 @@ from intertie.values import Value
 OWNER = 0
 """The priority number of the pool owner's own work. Lower numbers go first."""
 PRIORITY_NUMBERS = {Priority.GUARANTEED: 1, Priority.NORMAL: 2, Priority.OPPORTUNISTIC: 3}
+PRIORITY_NAMES = ("owner", *(priority.value for priority in PRIORITY_NUMBERS))
+"""The name of each priority number."""
 CORES_PER_DEVICE = 8
 """This many CPU cores count as much service as one accelerator."""
 

@@ -14,6 +14,7 @@ from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.lending import Lending, Reclaim
 from intertie.model.project import Project
+from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
 from intertie.model.secrets import Secret
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
@@ -46,6 +47,7 @@ from intertie.sdk.resources import (
 )
 from intertie.wire.audit import ENTRY
 from intertie.wire.mapping import Mapper
+from intertie.wire.pool import PROJECT_SHARE, QUEUE_STATUS, QUEUED_RUN, RESERVED_NODES
 from intertie.wire.projects import PROJECT
 from intertie.wire.secrets import RANK_STATS, SECRET_INFO
 from intertie.wire.status import STATUS
@@ -64,6 +66,10 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     Region: REGION,
     Node: NODE,
     PoolRun: POOL_RUN,
+    QueueStatus: QUEUE_STATUS,
+    QueuedRun: QUEUED_RUN,
+    ReservedNodes: RESERVED_NODES,
+    ProjectShare: PROJECT_SHARE,
     Lending: LENDING,
     Reclaim: RECLAIM,
     TaskOutput: TASK_OUTPUT,

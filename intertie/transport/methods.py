@@ -109,6 +109,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _REGIONAL + "PoolService/CreateNativeTask": _OPERATOR,
     _REGIONAL + "PoolService/EvictRun": _OPERATOR,
     _REGIONAL + "PoolService/CreateAdjustment": _OPERATOR,
+    _REGIONAL + "PoolService/GetQueue": _OPERATOR,
     _REGIONAL + "PoolService/GetLendingPolicy": _OPERATOR,
     _REGIONAL + "PoolService/SetLendingPolicy": _OPERATOR,
     _REGIONAL + "PoolService/CreateReclaim": _OPERATOR,

@@ -1,7 +1,9 @@
 """Converters for node capabilities, region summaries and fencing tokens (federation.v1)."""
 
 from intertie.api.federation.v1 import files_pb2, pool_pb2, token_pb2
+from intertie.api.regional.v1 import queue_pb2
 from intertie.model.pool import NodeCapability, ResourceRequest, Summary
+from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
 from intertie.wire.mapping import mapper
@@ -9,6 +11,10 @@ from intertie.wire.mapping import mapper
 CAPABILITY = mapper(NodeCapability, pool_pb2.NodeCapability)
 SUMMARY = mapper(Summary, pool_pb2.Summary)
 RESOURCE_REQUEST = mapper(ResourceRequest, pool_pb2.ResourceRequest)
+QUEUE_STATUS = mapper(QueueStatus, queue_pb2.QueueStatus)
+QUEUED_RUN = mapper(QueuedRun, queue_pb2.QueuedRun)
+RESERVED_NODES = mapper(ReservedNodes, queue_pb2.ReservedNodes)
+PROJECT_SHARE = mapper(ProjectShare, queue_pb2.ProjectShare)
 TOKEN = mapper(Token, token_pb2.Token)
 EPOCH = mapper(Epoch, token_pb2.Epoch)
 CHECKPOINT = mapper(CheckpointRef, files_pb2.CheckpointRef)

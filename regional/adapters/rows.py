@@ -31,8 +31,10 @@ from regional.domain.rows import (
     RESTORED,
     RUN,
     UNFENCED,
+    USAGE,
 )
 from regional.domain.runs.run import RegionRun
+from regional.domain.scheduler.tracker import ProjectUsage
 from regional.domain.session import Leader
 
 UNCACHED_KINDS = frozenset({DONE, PENDING, GRANT})
@@ -44,6 +46,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     QUARANTINED: decoder(Quarantined),
     LENDING: decoder(Lending),
     RECLAIM: decoder(Reclaim),
+    USAGE: decoder(ProjectUsage),
     POOL: decoder(Quantity),
     POLICY: decoder(KnownPolicy),
     HIGH_WATER: decoder(HighWater),

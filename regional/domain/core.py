@@ -100,10 +100,14 @@ from regional.domain.runs.progress import RunProgress
 from regional.domain.runs.run import RegionRun, StopRequest
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.apply import PlanApplier
-from regional.domain.scheduler.best_fit import BestFitScheduler
+from regional.domain.scheduler.backfill import BackfillScheduler
+from regional.domain.scheduler.forecast import Forecast
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.scheduler.offers import Offers
 from regional.domain.scheduler.queue import RunQueue
+from regional.domain.scheduler.running import RunningJobs
+from regional.domain.scheduler.status import QueueReporter
+from regional.domain.scheduler.tracker import JobTracker, ProjectUsage
 from regional.domain.scheduler.unschedulable import UnschedulableRuns
 from regional.domain.session import FederationSession, Leader
 from regional.domain.settings import Site, Timing
@@ -127,7 +131,8 @@ class RegionCore:
         effects = self._effects = EffectBuffer(site, now)
         pool = self.pool = NodePool(effects, self._on_capacity_change, site.placement)
         runs = self.runs = RunStore(effects, pool, self._on_run_change, self._on_run_release)
-        self.queue = RunQueue()
+        self.queue = RunQueue(site.queue.order)
+        self._forecast = Forecast(site.queue)
         restore = self.restore = RestoreStatus()
         self.residency = ResidencyPolicy(site, effects)
         self.session = FederationSession(
@@ -151,14 +156,13 @@ class RegionCore:
 
     def _init_runs(self, site: Site, timing: Timing) -> None:
         """Create the components that admit, start, stop and finish runs."""
-        effects, pool, runs, queue = self._effects, self.pool, self.runs, self.queue
+        effects, pool, runs = self._effects, self.pool, self.runs
         session, restore, residency = self.session, self.restore, self.residency
         fencing = self._fencing = Fencing(effects, runs, pool)
         controller = self._controller = RunController(
             timing, effects, runs, pool, session, fencing, site.region, residency.zone_paths
         )
-        lender = self.lender = Lender(timing, effects, pool, controller.stop)
-        offers = self._offers = Offers(site, effects, pool, queue, lender, residency)
+        self.lender = Lender(timing, effects, pool, controller.stop)
         quarantine = self.quarantine = Quarantine(
             site.region, effects, pool, on_quarantine=session.send_summary_soon
         )
@@ -172,7 +176,7 @@ class RegionCore:
             controller,
             fencing,
             on_placement_end=quarantine.on_placement_end,
-            record_run_time=offers.record_run_time,
+            record_run_time=self._forecast.record_run_time,
         )
         self._progress = RunProgress(site.region, timing, effects, runs, pool, session, restore)
         self._deadlines = DeadlineTimers(effects, runs, restore, controller.stop)
@@ -227,17 +231,24 @@ class RegionCore:
             site, effects, runs, queue, session, controller, residency, lender, self._restorer
         )
         self._operator = RunRequests(site.region, effects, runs, controller.stop)
-        self._scheduling = SchedulingLoop(
-            BestFitScheduler(timing.gang_hold_ms),
+        running, forecast = RunningJobs(site.queue), self._forecast
+        loop = self._scheduling = SchedulingLoop(
+            BackfillScheduler(site.queue),
             timing,
             effects,
             runs,
             pool,
             queue,
+            running,
             session,
             restore,
             quota=lender.quota,
-            apply=PlanApplier(site, effects, runs, pool, residency, controller).apply,
+            apply=PlanApplier(site, effects, runs, pool, residency, controller, lender).apply,
+        )
+        self._tracker = JobTracker(effects, runs, queue, running, pool.mix, loop, timing.notice_ms)
+        self._offers = Offers(site, effects, pool, loop, forecast, lender, residency)
+        self.queue_reporter = QueueReporter(
+            site.region, effects, runs, restore, controller, loop, forecast
         )
         self._unschedulable = UnschedulableRuns(timing, effects, runs, pool, queue, controller.stop)
 
@@ -259,6 +270,7 @@ class RegionCore:
             self._in_doubt.deadline,
             self._unschedulable.deadline,
             self._scheduling.deadline,
+            self.queue_reporter.deadline,
         )
 
     def handle(self, event: RegionEvent, now: Now) -> Sequence[RegionEffect]:
@@ -267,6 +279,7 @@ class RegionCore:
         self._effects.begin(now)
         self._dispatch(event)
         self._scheduling.schedule()
+        self.queue_reporter.update_timer()
         return self._effects.finish()
 
     # --- dispatch --------------------------------------------------------------------------------
@@ -417,6 +430,7 @@ class RegionCore:
             is_restoring=self.restore.in_progress, min_generation=self.session.min_generation
         )
         self._scheduling.tick()
+        self.queue_reporter.tick()
 
     def _load(self, row: LoadedRow) -> None:
         match value := row.value:
@@ -440,15 +454,15 @@ class RegionCore:
                 self.restore.load(value)
             case Lending() | Reclaim() | Quantity():
                 self.lender.load(value)
+            case ProjectUsage():
+                self._tracker.load(value)
             case KnownPolicy():
                 self.residency.load(value)
 
     # --- callbacks -------------------------------------------------------------------------------
 
     def _on_run_change(self, run: RegionRun) -> None:
-        if self.queue.sync(self.runs.ranks(run)):
-            self.pool.mix.observe(run.resources)
-            self._scheduling.request_pass()
+        self._tracker.on_run_change(run)
         self._budgets.watch(run, self._effects.now)
         if run.state is RunState.QUEUED:
             self._deadlines.watch(run)

@@ -1,7 +1,9 @@
 """The settings of a region's core. `regional.config` builds them and documents each key."""
 
 from collections.abc import Mapping
+from enum import StrEnum
 
+from intertie.scheduling.order import DEFAULT_ORDER, OrderPolicy
 from intertie.values import Value, field
 
 
@@ -13,6 +15,30 @@ class PlacementPolicy(Value, frozen=True, kw_only=True):
     topology_weight: float = 1.0
     locality_weight: float = 1.0
     share_across_projects: bool = False
+
+
+class PreemptionRule(StrEnum):
+    """A reason for which one run may preempt another (`regional.domain.scheduler.preemption`)."""
+
+    OWNER = "owner"
+    CLASS = "class"
+    SERVICE = "service"
+    BACKFILL = "backfill"
+
+
+class QueuePolicy(Value, frozen=True, kw_only=True):
+    """The settings of queue order, reservations and preemption. Times are in milliseconds."""
+
+    order: OrderPolicy = DEFAULT_ORDER
+    reservations: int = 4
+    review_ms: int = 600_000
+    max_bypass_ms: int = 6 * 3_600_000
+    backfill: bool = True
+    backfill_depth: int = 100
+    preemption: frozenset[PreemptionRule] = frozenset(PreemptionRule)
+    quantum_ms: int = 600_000
+    restart_cost_ms: int = 60_000
+    max_preemptions: int = 32
 
 
 class Site(Value, frozen=True, kw_only=True):
@@ -31,6 +57,7 @@ class Site(Value, frozen=True, kw_only=True):
     max_queue: int = 10_000
     declared: Mapping[str, str] = field(default_factory=dict)
     placement: PlacementPolicy = PlacementPolicy()
+    queue: QueuePolicy = QueuePolicy()
 
 
 class Timing(Value, frozen=True, kw_only=True):
@@ -44,7 +71,6 @@ class Timing(Value, frozen=True, kw_only=True):
     summary_every_ms: int = 2_000
     heartbeat_ms: int = 2_000
     notice_ms: int = 10_000
-    gang_hold_ms: int = 600_000
 
     @property
     def heartbeat_every_ms(self) -> int:

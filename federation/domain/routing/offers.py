@@ -34,6 +34,7 @@ from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id
 from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import Task, Wait
+from intertie.model.units import format_millis
 from intertie.ports import NS_PER_MS
 from intertie.scheduling.order import OrderKey
 from intertie.values import changed
@@ -198,6 +199,9 @@ class OfferRounds:
             not_within=scheduling_class.not_within,
             excluded=scheduling_class.excluded,
             queue=queue.order[0],
+            interruptible=scheduling_class.interruptible,
+            timeout_ms=scheduling_class.timeout_ms,
+            write_ms=scheduling_class.write_ms,
         )
         for region in sample.regions:
             self._outstanding[region] += 1
@@ -264,7 +268,8 @@ class OfferRounds:
             # Do not queue in a preferred region for longer than the task would wait for it here.
             parts = [part for part in parts if part.wait_ms <= scheduling_class.spill_after_ms]
         parts = rank(parts, scheduling_class.objective, scheduling_class.work.ms)
-        soon = drop_long_waits(parts, round_.sample.feasible)
+        preempting = {region for region, offer in round_.offers.items() if offer.preempts}
+        soon = drop_long_waits(parts, round_.sample.feasible, preempting)
         if soon or queue.movable or self._waited_ms(queue) < MAX_QUEUE_WAIT_MS:
             return soon
         # Only a run in a region's queue can get a reservation, so the first task goes there.
@@ -345,6 +350,9 @@ class OfferRounds:
         if round_.preferred and not queue.preferred_empty_since_ns:
             queue.preferred_empty_since_ns = now_ns
         detail = refusals or "no region has free resources now"
+        if waits := [(o.expected_wait_ms, r) for r, o in round_.offers.items() if o.position]:
+            wait_ms, region = min(waits)
+            detail += f"; {region} expects to start it in {format_millis(round(wait_ms + 499, -3))}"
         if round_.sample.deferred:
             detail += f"; {round_.sample.deferred} more are deferred because runs often fail there"
         self._back_off(queue, WaitReason.NO_CAPACITY, detail)

@@ -102,6 +102,9 @@ class Planner:
             hold_ms=0,
             within=scheduling_class.within,
             not_within=scheduling_class.not_within,
+            interruptible=scheduling_class.interruptible,
+            timeout_ms=scheduling_class.timeout_ms,
+            write_ms=scheduling_class.write_ms,
             queue=self._projects.queue_info_of_spec(
                 event.project, event.spec, scheduling_class.work.ms
             ),
@@ -152,7 +155,7 @@ class Planner:
         prefer, work_ms = scheduling_class.prefer, scheduling_class.work.ms
         parts: list[OfferPart] = []
         for v in verdicts:
-            if v.feasible and v.units_now:
+            if v.feasible and (v.units_now or v.preempts):
                 offer = pending.offers.get(v.region) or _assumed_offer(v)
                 member = self._fleet.members[v.region]
                 parts += self._router.rate_offer(scheduling_class, member, offer, now)
@@ -174,8 +177,9 @@ def _with_offer(pending: _PendingPlan, v: Verdict) -> Verdict:
     offer = pending.offers.get(v.region)
     if offer is None:
         return changed(v, units_now=0, assumed=(*v.assumed, NO_OFFER))
+    v = changed(v, position=offer.position, preempts=offer.preempts)
     if offer.refusal and offer.variant >= 0:  # It fits, but the region is full or lends no more.
-        return changed(v, units_now=0)
+        return changed(v, units_now=0, expected_wait_ms=offer.expected_wait_ms or None)
     if offer.refusal:
         return changed(
             v,

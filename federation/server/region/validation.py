@@ -240,6 +240,8 @@ def _check_report(report: RttReport) -> None:
 def _check_offer(offer: Offer) -> None:
     if min(offer.units, offer.units_now, offer.expected_wait_ms, offer.hold_ms) < 0:
         raise _protocol_error("offer: units and times must not be negative")
+    if min(offer.position, offer.preempts) < 0:
+        raise _protocol_error("offer: position and preempts must not be negative")
 
 
 def _check_bandwidth(report: BandwidthReport) -> None:

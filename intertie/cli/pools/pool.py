@@ -6,7 +6,7 @@ import typer
 
 from intertie.cli.clients import call_api, fetch_all, open_pool, run
 from intertie.cli.options import Attestation, AuditReason, Format, Output
-from intertie.cli.pools import bans, circuit_breaker, devices, lending, native
+from intertie.cli.pools import bans, circuit_breaker, devices, lending, native, queue
 from intertie.cli.pools.views import NODES, RUNS, natural_order
 from intertie.cli.printing import print_notice
 from intertie.errors import Reason, error, invalid
@@ -14,11 +14,12 @@ from intertie.sdk.resources import PoolRun
 
 nodes = typer.Typer(no_args_is_help=True, help="List and manage the nodes of your region.")
 runs = typer.Typer(no_args_is_help=True, help="List and evict runs in your region.")
-pool = typer.Typer(no_args_is_help=True, help="Lend and reclaim capacity; submit native tasks.")
+pool = typer.Typer()
 nodes.add_typer(circuit_breaker.nodes, name="guard")
 bans.register_commands(nodes)
 native.register_commands(pool)
 lending.register_commands(pool)
+queue.register_commands(pool)
 pool.command("devices")(devices.list_devices)
 
 NodeId = Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node.")]

@@ -116,6 +116,8 @@ def _is_assigned(plan: Plan, verdict: Verdict) -> bool:
 def _headline(plan: Plan) -> str:
     feasible_count = sum(verdict.feasible for verdict in plan.verdicts)
     summary = f"{feasible_count} of {len(plan.verdicts)} regions can run it"
+    if preempts := sum(v.preempts for v in plan.verdicts if v.region == plan.chosen):
+        return f"It would run in {plan.chosen} after preempting {_runs(preempts)}. {summary}."
     if plan.chosen:
         return f"It would run in {plan.chosen} now{_advantage(plan)}. {summary}."
     return (
@@ -214,7 +216,14 @@ def _start(verdict: Verdict) -> str:
     if verdict.units_now > 0:
         return "now"
     wait_ms = verdict.expected_wait_ms
-    return "later" if wait_ms is None else f"in about {format_coarse_duration(wait_ms)}"
+    start = "later" if wait_ms is None else f"in about {format_coarse_duration(wait_ms)}"
+    if verdict.preempts:
+        return f"{start} (preempts {_runs(verdict.preempts)})"
+    return f"{start} (position {verdict.position})" if verdict.position else start
+
+
+def _runs(count: int) -> str:
+    return f"{count} run{'s' * (count != 1)}"
 
 
 def _done(verdict: Verdict) -> str:

@@ -149,13 +149,20 @@ class Quota(Value, frozen=True):
         ]
         return min(max_units, *bounds)
 
-    def charge(self, project: str, request: ResourceRequest) -> "Quota":
-        """Return the quota after one more run of a project is placed."""
-        assert self.units(project, request, 1) == 1, "the run exceeds the quota"
-        quantity = total_quantity(request)
+    def has_left(self, request: ResourceRequest) -> bool:
+        """Return whether a run fits in the total, whatever the cap of its project."""
+        return self.limit.minus(self.used).covers(total_quantity(request))
+
+    def could_admit(self, project: str, request: ResourceRequest) -> bool:
+        """Return whether a run would fit if no guest were running."""
+        return Quota(self.policy, self.limit, Quantity(), {}).units(project, request, 1) == 1
+
+    def charge(self, project: str, request: ResourceRequest, sign: int = 1) -> "Quota":
+        """Return the quota after a run of a project has started, or has ended if `sign` is -1."""
+        quantity, apply = total_quantity(request), Quantity.plus if sign > 0 else Quantity.minus
         by_project = dict(self.by_project)
-        by_project[project] = by_project.get(project, Quantity()).plus(quantity)
-        return changed(self, used=self.used.plus(quantity), by_project=by_project)
+        by_project[project] = apply(by_project.get(project, Quantity()), quantity)
+        return changed(self, used=apply(self.used, quantity), by_project=by_project)
 
 
 def select_victims(guests: Sequence[Guest], amount: Quantity) -> Sequence[str]:

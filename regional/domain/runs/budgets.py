@@ -10,7 +10,7 @@ from intertie.model.federation_session import GrantRequest
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.units import format_millis
 from intertie.ports import NS_PER_MS, Now
-from regional.domain.runs.commands import MAX_NOTICE_MS
+from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRun, StopRequest
 
@@ -21,11 +21,11 @@ class BudgetTimers:
     """One timer for each running rank with a budget.
 
     Args:
-        grace_ms: the region's default time between SIGTERM and SIGKILL.
+        notice_ms: the region's default time between SIGTERM and SIGKILL.
     """
 
-    def __init__(self, grace_ms: int) -> None:
-        self._default_grace_ms = grace_ms
+    def __init__(self, notice_ms: int) -> None:
+        self._default_grace_ms = notice_ms
         self._heap: list[tuple[int, str]] = []
         self._due_ns: dict[str, int] = {}
 
@@ -74,7 +74,7 @@ class BudgetTimers:
 
     def _grace_ms(self, run: RegionRun) -> int:
         write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
-        return max(self._default_grace_ms, min(write_ms, MAX_NOTICE_MS))
+        return grace_ms(write_ms, self._default_grace_ms)
 
     def _lead_ms(self, run: RegionRun) -> int:
         """How early SIGTERM is sent. Even the smallest budget spends half of itself on work."""

@@ -92,15 +92,15 @@ def awaits_image_digest(run: RegionRun) -> bool:
 def stop_command(run: RegionRun, notice_ms: int) -> StopRun:
     """Return the stop command for the current placement. `notice_ms` is the region's default.
 
-    An evicted run continues elsewhere, so it gets enough time to write a checkpoint.
+    An evicted or preempted run continues later, so it gets enough time to write a checkpoint.
     """
     stop = run.stop
     assert stop is not None, "the run has no stop request"
     assert run.node, "the run is not placed"
     if stop.notice_ms >= 0:
         notice_ms = stop.notice_ms
-    elif stop.outcome is Outcome.EVICTED and run.spec.checkpoint is not None:
-        notice_ms = max(notice_ms, min(run.spec.checkpoint.write_time, MAX_NOTICE_MS))
+    elif stop.outcome in (Outcome.EVICTED, Outcome.PREEMPTED) and run.spec.checkpoint is not None:
+        notice_ms = grace_ms(run.spec.checkpoint.write_time, notice_ms)
     assert notice_ms >= 0, "the notice is not negative"
     return StopRun(
         task=run.task,
@@ -114,6 +114,11 @@ def stop_command(run: RegionRun, notice_ms: int) -> StopRun:
 def _shm_bytes(run: RegionRun) -> int:
     variants, index = run.spec.run.variants, max(run.request.variant, 0)
     return ((variants[index].resources if variants else None) or run.spec.resources).shm
+
+
+def grace_ms(write_ms: int, notice_ms: int) -> int:
+    """Return the grace period of a run that needs `write_ms` to write a checkpoint."""
+    return max(notice_ms, min(write_ms, MAX_NOTICE_MS))
 
 
 def _time_limit(run: RegionRun) -> int:

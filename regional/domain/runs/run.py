@@ -15,10 +15,11 @@ from intertie.model.failure import Attestation, Failure
 from intertie.model.names import order_of_id
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
-from intertie.model.spec import Priority, TaskSpec
+from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
 from intertie.model.task import CheckpointOrigin, CheckpointRef, StoredFile, Wait
 from intertie.model.token import Epoch, Token
+from intertie.scheduling.order import OWNER, PRIORITY_NUMBERS
 from intertie.values import Value, changed, field
 
 
@@ -79,6 +80,8 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     """The thousandths of each device that the rank holds and is billed for."""
     reason: str = ""
     """Why the scheduler chose the node and the devices."""
+    backfill_for: tuple[str, ...] = ()
+    """The keys of the queued runs whose reserved resources it was allowed to use."""
     rendezvous: str = ""
     """The host:port at which the ranks of a gang connect to each other."""
     created_ms: int = 0
@@ -182,7 +185,7 @@ class RegionRun(Value, frozen=True, kw_only=True):
     message: str = ""
     stop: StopRequest | None = None
     wait: Wait | None = None
-    """Set while the node is unreachable, or while a gang waits for enough nodes."""
+    """Set while the node is unreachable, or while the run waits in the queue."""
     checkpoint: CheckpointRef | None = None
     image_digest: str = ""
     """The digest that all ranks and placements use, once a node has resolved the image."""
@@ -248,8 +251,9 @@ class RegionRun(Value, frozen=True, kw_only=True):
     def priority(self) -> int:
         """The queue priority, lowest number first: native, guaranteed, normal, opportunistic."""
         if self.native:
-            return 0
-        return 1 + list(Priority).index(self.spec.priority)
+            return OWNER
+        queue = self.request.queue  # It is empty for a run that was reconstructed after a restore.
+        return PRIORITY_NUMBERS[queue.priority if queue.project else self.spec.priority]
 
     @property
     def run_ms(self) -> int:

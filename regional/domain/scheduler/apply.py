@@ -1,29 +1,27 @@
 """Carry out a scheduler's plan."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import assert_never
 
-from intertie.model.states import WaitReason
-from intertie.model.task import Wait
+from intertie.model.states import Outcome
+from intertie.scheduling.order import PRIORITY_NAMES
+from regional.domain.admission.lending import Lender
 from regional.domain.admission.residency import ResidencyPolicy, rejection
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.fencing import incarnation_of
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs import lifecycle, usage
 from regional.domain.runs.controller import RunController
-from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.rendezvous import rendezvous_address
-from regional.domain.runs.run import RegionRun
+from regional.domain.runs.run import RegionRun, StopRequest
 from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.interface import GangBlocked, PlaceRun, Plan
-from regional.domain.scheduler.placement import RankPlacement
-from regional.domain.settings import Site
+from regional.domain.scheduler.interface import PlaceRun, Plan, PreemptRun
+from regional.domain.settings import PreemptionRule, Site
 
 
 @dataclass(eq=False)
 class PlanApplier:
-    """Turns the decisions of a plan into stored placements and start commands."""
+    """Turns the decisions of a plan into stored placements, and start and stop commands."""
 
     site: Site
     effects: EffectBuffer
@@ -31,6 +29,7 @@ class PlanApplier:
     pool: NodePool
     residency: ResidencyPolicy
     controller: RunController
+    lender: Lender
 
     def apply(self, plan: Plan) -> None:
         """Apply a plan that was made from the current state."""
@@ -38,15 +37,15 @@ class PlanApplier:
             run = self.runs.by_key[decision.run_key]
             match decision:
                 case PlaceRun():
-                    self._place(run, decision.ranks)
-                case GangBlocked():
-                    self._report_blocked(run, decision)
+                    self._place(run, decision)
+                case PreemptRun():
+                    self._preempt(run, decision)
                 case _:
                     assert_never(decision)
 
-    def _place(self, run: RegionRun, targets: Sequence[RankPlacement]) -> None:
+    def _place(self, run: RegionRun, placement: PlaceRun) -> None:
         """Place all ranks in one commit, or reject the run if residency forbids a node."""
-        ranks = self.runs.ranks(run)
+        ranks, targets = self.runs.ranks(run), placement.ranks
         assert len(ranks) == len(targets) == run.resources.nodes, "each rank needs one node"
         nodes = [self.pool.nodes[target.node] for target in targets]
         assert all(node.is_schedulable for node in nodes), "the plan uses an unschedulable node"
@@ -76,6 +75,7 @@ class PlanApplier:
                 device_uuids=tuple(uuids[index] for index in targets[i].devices),
                 share=targets[i].share,
                 reason=targets[i].reason,
+                backfill_for=placement.backfill_for,
             )
             body = usage.placement_body(
                 after, self.site.region, sites[i], policy_sha256, verdicts[i]
@@ -83,16 +83,22 @@ class PlanApplier:
             self.runs.save(rank, after, [body])
         self.controller.start(run)
 
-    def _report_blocked(self, run: RegionRun, blocked: GangBlocked) -> None:
-        detail = (
-            f"{run.resources.nodes} nodes are needed at once; "
-            f"{blocked.free} of {blocked.eligible} are available now"
+    def _preempt(self, run: RegionRun, decision: PreemptRun) -> None:
+        """Stop a guest. The reason names no task of another project."""
+        assert not run.native, "native runs are never preempted"
+        priority, lending = PRIORITY_NAMES[decision.by.priority], self.lender.policy
+        reason = {
+            PreemptionRule.OWNER: "the owner of the pool needs its resources",
+            PreemptionRule.CLASS: f"a task of a higher priority ({priority}) needs its resources",
+            PreemptionRule.SERVICE: "a task of the same project that has run less gets its turn",
+            PreemptionRule.BACKFILL: "its resources were reserved for a task ahead of it",
+        }[decision.rule]
+        is_owner = decision.by.is_native
+        request = StopRequest(
+            outcome=Outcome.PREEMPTED,
+            reason=f"preempted, because {reason}; this uses no attempt",
+            cause="owner" if is_owner else "region",
+            # A lending policy promises guests its notice whenever the owner takes resources back.
+            notice_ms=lending.notice if is_owner and lending.revision else -1,
         )
-        if run.wait is None or run.wait.detail != detail:
-            wait = Wait(
-                reason=WaitReason.GANG_WAIT,
-                detail=detail,
-                since_ms=run.wait.since_ms if run.wait is not None else self.effects.now.utc_ms,
-                next="it starts when enough nodes are available, and uses none until then",
-            )
-            self.controller.update(run, transition(run, run.state, wait=wait))
+        self.controller.stop(run, request)

@@ -1,78 +1,111 @@
 """The scheduler interface: a read-only cluster state goes in, and a plan comes out.
 
 A scheduler changes nothing. `SchedulingLoop` builds the state, and `PlanApplier` carries out the
-plan. A simulation can build a `ClusterState` by hand and call a scheduler directly.
+plan. The workload simulator builds a `ClusterState` itself and calls the scheduler directly.
+Timestamps are UTC milliseconds by the region's clock.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from intertie.values import Value
+from intertie.model.pool import ResourceRequest
+from intertie.values import Value, field
 from regional.domain.admission.lending_rules import Quota
-from regional.domain.runs.run import RegionRun
+from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.placement import Placer, RankPlacement
-from regional.domain.scheduler.queue import QueueEntry, SchedulingClass
+from regional.domain.scheduler.queue import RunQueue, SchedulingClass
+from regional.domain.scheduler.running import RunningJobs
+from regional.domain.settings import PreemptionRule
 
 
-class GangReservation(Value, frozen=True, kw_only=True):
-    """The waiting gang for which nodes are periodically kept free. Times are boot_ns."""
+class Reservation(Value, frozen=True, kw_only=True):
+    """Resources that are kept for a blocked job as they become free.
+
+    Attributes:
+        request: The job's request, limited to the device models that are lent.
+        nodes: One node for each rank, or none if the job waits only for lending quota.
+        blockers: The keys of the running jobs that must end first.
+        start_by_ms: When the job starts at the latest, or 0 if a blocker has no enforced end.
+        is_preempting: Whether all blockers are already being stopped.
+        since_ms: When the job first got a reservation.
+        review_ms: When the scheduler next looks for better nodes.
+    """
+
+    job: Job
+    request: ResourceRequest
+    nodes: tuple[str, ...]
+    blockers: tuple[str, ...]
+    start_by_ms: int = 0
+    is_preempting: bool = False
+    since_ms: int = 0
+    review_ms: int = 0
+
+
+class PlaceRun(Value, frozen=True):
+    """Start a run. `ranks` has one entry per rank, in order.
+
+    `backfill_for` has the keys of the jobs whose reserved resources it uses.
+    """
 
     run_key: str
-    since_ns: int
-    next_change_ns: int
-    """When the reservation is next suspended or resumed. The scheduler must run again then."""
+    ranks: tuple[RankPlacement, ...]
+    backfill_for: tuple[str, ...] = ()
+
+
+class PreemptRun(Value, frozen=True):
+    """Stop a run, with its grace period, so that the job `by` can start."""
+
+    run_key: str
+    by: Job
+    rule: PreemptionRule
+
+
+class Plan(Value, frozen=True, kw_only=True):
+    """The result of one scheduling pass.
+
+    Attributes:
+        decisions: What to do, in order.
+        reservations: In the order in which the pass made them.
+        next_pass_ms: When another pass is due even if nothing changes.
+        backoffs: When a long search that failed may be repeated, by class and by whether it looked
+            for victims.
+        bypassed: Since when later jobs of the same project have been passing a job, by its key.
+    """
+
+    decisions: tuple[PlaceRun | PreemptRun, ...] = ()
+    reservations: tuple[Reservation, ...] = ()
+    next_pass_ms: int | None = None
+    backoffs: Mapping[tuple[SchedulingClass, bool], int] = field(default_factory=dict)
+    bypassed: Mapping[str, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ClusterState:
     """The input of one scheduling pass.
 
-    `queue` and `runs` are views of the region's state, not copies. Do not keep them after the pass.
+    The fields are views of the region's state, not copies. Do not keep them after the pass.
     """
 
-    now_ns: int
+    now_ms: int
     nodes: Placer
-    """The free resources of the schedulable nodes. A scheduler changes them only in a what-if."""
+    """The free resources of the schedulable nodes. Change them only inside `what_if`."""
     capacity: Placer
-    """The same nodes without their runs."""
-    queue: Mapping[SchedulingClass, Sequence[QueueEntry]]
-    runs: Mapping[str, RegionRun]
-    """All open ranks, by key."""
+    """The same nodes as if they were empty."""
+    queue: RunQueue
+    running: RunningJobs
+    previous: Plan
+    """The plan of the previous pass."""
     quota: Quota | None = None
     """What guest runs may still use, or None if lending is unrestricted."""
-    may_start: Callable[[RegionRun], bool] = lambda _: True
-    """Whether the federation's lease and the restore status allow a run to start."""
-    may_start_move_runs: bool = True
-    """Whether enough of the federation's lease is left to start `move` runs."""
-    reservation: GangReservation | None = None
-    """The reservation from the previous plan."""
-
-
-class PlaceRun(Value, frozen=True):
-    """Start a run. `ranks` has one entry per rank, in order."""
-
-    run_key: str
-    ranks: tuple[RankPlacement, ...]
-
-
-class GangBlocked(Value, frozen=True):
-    """A gang must wait: `eligible` nodes could take a rank, but only `free` have space now."""
-
-    run_key: str
-    free: int
-    eligible: int
-
-
-class Plan(Value, frozen=True):
-    """The result of one scheduling pass. The decisions are applied in order."""
-
-    decisions: tuple[PlaceRun | GangBlocked, ...] = ()
-    reservation: GangReservation | None = None
+    may_start: Callable[[Job], bool] = lambda _: True
+    """Whether the federation's lease and the restore status allow a job to start."""
+    may_preempt: bool = True
+    """False after a restart, until the nodes have had time to reconnect."""
 
 
 class Scheduler(Protocol):
-    """Decides which queued runs start, and on which nodes."""
+    """Decides which queued runs start, on which nodes, and which runs are preempted."""
 
     def schedule(self, state: ClusterState) -> Plan:
         """Return a plan. The same state always gives the same plan."""

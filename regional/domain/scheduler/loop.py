@@ -1,23 +1,32 @@
 """Run the scheduler when the queue or the available resources have changed."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 
+from intertie.ports import NS_PER_MS
+from intertie.runtime.timers import earliest
+from intertie.values import changed
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
 from regional.domain.restore.status import RestoreStatus
-from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.interface import ClusterState, GangReservation, Plan, Scheduler
+from regional.domain.scheduler.interface import ClusterState, Plan, Scheduler
+from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.queue import RunQueue
+from regional.domain.scheduler.running import RunningJobs
 from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 
 
 @dataclass(eq=False)
 class SchedulingLoop:
-    """Builds the cluster state, calls the scheduler, and passes the plan to `apply`."""
+    """Builds the cluster state, calls the scheduler, and passes the plan to `apply`.
+
+    Reservations are not stored. The stop requests of preempted runs are, so after a restart the
+    first pass gives their resources to the same waiting run.
+    """
 
     scheduler: Scheduler
     timing: Timing
@@ -25,52 +34,89 @@ class SchedulingLoop:
     runs: RunStore
     pool: NodePool
     queue: RunQueue
+    running: RunningJobs
     session: FederationSession
     restore: RestoreStatus
     quota: Callable[[], Quota | None]
     apply: Callable[[Plan], None]
 
     def __post_init__(self) -> None:
+        self.deadline: int | None = None
+        """When a pass is due even if nothing else changes (boot_ns)."""
         self._needs_pass = True
-        self._reservation: GangReservation | None = None
+        self._previous = Plan()
+        self._warmup_end_ns = self.pool.started_ns + self.timing.agent_lease_over_ms * NS_PER_MS
 
-    @property
-    def deadline(self) -> int | None:
-        """When a pass is due even if nothing has changed (boot_ns)."""
-        return self._reservation.next_change_ns if self._reservation is not None else None
+    def request_pass(self, delay_ms: int = 0) -> None:
+        """Run the scheduler after the current event, or within `delay_ms`."""
+        if not delay_ms:
+            self._needs_pass = True
+        elif self.queue:
+            self.deadline = earliest(self.deadline, self.effects.now.boot_ns + delay_ms * NS_PER_MS)
 
-    def request_pass(self) -> None:
-        """Make the next call of `schedule` run the scheduler."""
-        self._needs_pass = True
+    def on_queued(self, job: Job, *, index: int) -> None:
+        """Request a pass unless the new job, at `index` of its class, is behind a blocked one."""
+        reservations = self._previous.reservations
+        may_backfill = job.timeout_ms > 0 and any(each.start_by_ms for each in reservations)
+        if index <= sum(each.is_preempting for each in reservations) or may_backfill:
+            self.request_pass()
 
     def tick(self) -> None:
-        """Request a pass if the gang reservation is due to be suspended or resumed."""
+        """Request a pass if one is due."""
         if self.deadline is not None and self.deadline <= self.effects.now.boot_ns:
-            self._needs_pass = True
+            self.request_pass()
 
     def schedule(self) -> None:
         """Run one scheduling pass if one was requested. The core calls this after every event."""
         if not self.queue:
-            self._reservation = None
+            self._previous, self.deadline = _NO_PLAN, None
         elif self._needs_pass:
-            self._needs_pass = False
-            plan = self.scheduler.schedule(self.cluster_state())
-            self._reservation = plan.reservation
+            self._needs_pass, self.deadline = False, None
+            state = self.cluster_state()
+            plan = self.scheduler.schedule(state)
+            self._previous = changed(plan, decisions=())
+            if plan.next_pass_ms is not None:
+                self.request_pass(plan.next_pass_ms - state.now_ms)
+            if not state.may_preempt:
+                self.deadline = earliest(self.deadline, self._warmup_end_ns)
             self.apply(plan)
+
+    @contextmanager
+    def what_if(self, jobs: Sequence[Job]) -> Iterator[tuple[ClusterState, Plan]]:
+        """Add jobs to the queue for the block, and return the plan that a pass would make."""
+        for job in jobs:
+            self.queue.add(job)
+        try:
+            state = self.cluster_state()
+            yield state, self.scheduler.schedule(state)
+        finally:
+            for job in jobs:
+                self.queue.remove(job.key)
 
     def cluster_state(self) -> ClusterState:
         """Return the current state. The cost does not depend on the length of the queue."""
+        pool, now = self.pool, self.effects.now
+        # A node that has not reconnected yet may already be stopping runs for the same job.
+        is_warm = now.boot_ns >= self._warmup_end_ns or pool.unreachable <= pool.nodes.keys()
         return ClusterState(
-            now_ns=self.effects.now.boot_ns,
-            nodes=self.pool.available(),
-            capacity=self.pool.capacity(),
-            queue=self.queue.classes,
-            runs=self.runs.by_key,
+            now_ms=now.utc_ms,
+            nodes=pool.available(),
+            capacity=pool.capacity(),
+            queue=self.queue,
+            running=self.running,
+            previous=self._previous,
             quota=self.quota(),
             may_start=self._may_start,
-            may_start_move_runs=self.session.lease_left_ms() > self.timing.kill_ms,
-            reservation=self._reservation,
+            may_preempt=is_warm,
         )
 
-    def _may_start(self, run: RegionRun) -> bool:
-        return not self.restore.is_held(run) and self.session.may_start(run)
+    def _may_start(self, job: Job) -> bool:
+        run, session = self.runs.get(job.key), self.session
+        if run is None:  # It exists only in a what-if.
+            return True
+        if run.is_move and session.lease_left_ms() <= self.timing.kill_ms:
+            return False
+        return not self.restore.is_held(run) and session.may_start(run)
+
+
+_NO_PLAN = Plan()

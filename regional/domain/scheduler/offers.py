@@ -5,22 +5,32 @@ again after a restart.
 """
 
 from dataclasses import dataclass
+from itertools import islice
 
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.pool import ResourceRequest
 from intertie.ports import NS_PER_MS
+from intertie.scheduling.order import PRIORITY_NUMBERS
+from intertie.values import changed
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.lending_rules import restrict_to_lent_models
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
-from regional.domain.scheduler.queue import RunQueue
+from regional.domain.runs.commands import grace_ms
+from regional.domain.scheduler.forecast import Forecast
+from regional.domain.scheduler.interface import PlaceRun, PreemptRun
+from regional.domain.scheduler.jobs import Job
+from regional.domain.scheduler.loop import SchedulingLoop
+from regional.domain.scheduler.status import MAX_REPORTED
 from regional.domain.settings import Site
 
 MAX_HOLDS = 1_000
 """Beyond this many holds, offers are still made but hold nothing."""
 _MAX_COUNTED_UNITS = 256
 """Limits how much of the pool's capacity is counted when the target queue length is computed."""
+_MAX_TRIED = 8
+"""How many units a trial pass adds to the queue. The federation asks again for the others."""
 
 
 @dataclass(slots=True)
@@ -30,6 +40,18 @@ class _Hold:
     expiry_ns: int
 
 
+@dataclass(slots=True)
+class _Trial:
+    """How many units would start or preempt, and what the first one that does neither waits for."""
+
+    started: int
+    preempting: int = 0
+    victims: int = 0
+    blockers: int = 0
+    ahead: int = 0
+    wait_ms: int = 0
+
+
 @dataclass(eq=False)
 class Offers:
     """Makes offers and tracks their holds. A unit is one run."""
@@ -37,17 +59,13 @@ class Offers:
     site: Site
     effects: EffectBuffer
     pool: NodePool
-    queue: RunQueue
+    loop: SchedulingLoop
+    forecast: Forecast
     lender: Lender
     residency: ResidencyPolicy
 
     def __post_init__(self) -> None:
         self._holds: dict[str, _Hold] = {}
-        self._mean_run_ms = 1_000.0
-
-    def record_run_time(self, run_ms: int) -> None:
-        """Update the moving average from which the expected wait is estimated."""
-        self._mean_run_ms += 0.1 * (run_ms - self._mean_run_ms)
 
     def make_offer(self, request: OfferRequest, *, is_resyncing: bool) -> Offer:
         """Offer units of the first variant that the pool can run, and hold them if requested."""
@@ -58,19 +76,12 @@ class Offers:
             return self._answer(request, -1, refusal=f"residency: {decision.reason}")
         if is_resyncing:
             return self._answer(request, 0, refusal="its store was restored a moment ago")
-        capacity, quota = self.pool.capacity(), self.lender.quota()
+        capacity = self.pool.capacity()
         for variant, requested in enumerate(request.resource_requests):
             resources = restrict_to_lent_models(self.lender.policy, requested)
             if resources is not None and capacity.fits(resources):
-                count = quota.units("", resources, request.count) if quota else request.count
-                if not count:
-                    return self._answer(request, variant, refusal="nothing more is lent now")
-                units, units_now = self._count_units(resources, count)
-                if request.hold_ms and units and len(self._holds) < MAX_HOLDS:
-                    expiry_ns = now_ns + request.hold_ms * NS_PER_MS
-                    held_units = min(units, max(units_now, 1))
-                    self._holds[request.id] = _Hold(resources, held_units, expiry_ns)
-                return self._answer(request, variant, units, units_now)
+                offer = changed(self._offer_variant(request, resources), variant=variant)
+                return self._hold(request, resources, offer)
         return self._answer(request, -1, refusal="no node could ever run it")
 
     def consume(self, offer_id: str) -> None:
@@ -85,40 +96,87 @@ class Offers:
         """Release the rest of a hold."""
         self._holds.pop(offer_id, None)
 
-    def _count_units(self, resources: ResourceRequest, limit: int) -> tuple[int, int]:
-        """Return how many units the region accepts, and how many of them can start at once."""
-        # Queued runs that fit on no node do not delay others.
-        classes, capacity = self.queue.classes.items(), self.pool.capacity()
-        ahead = sum(len(runs) for group, runs in classes if capacity.fits(group.resources))
-        units_now = 0
-        if not ahead:
-            available = self.pool.available()
-            with available.what_if():
-                for hold in self._holds.values():
-                    available.count(hold.request, hold.units, allocate=True)
-                units_now = available.count(resources, limit)
-        # A short queue keeps the nodes busy between two routing rounds of the federation.
-        slots = capacity.count(resources, _MAX_COUNTED_UNITS)
-        queue_target = min(2 * slots, self.site.max_queue)
-        held = 0 if units_now else sum(hold.units for hold in self._holds.values())
-        return min(limit, units_now + max(0, queue_target - ahead - held)), units_now
+    def _hold(self, request: OfferRequest, resources: ResourceRequest, offer: Offer) -> Offer:
+        if not (request.hold_ms and offer.units and len(self._holds) < MAX_HOLDS):
+            return offer
+        expiry_ns = self.effects.now.boot_ns + request.hold_ms * NS_PER_MS
+        self._holds[request.id] = _Hold(resources, max(offer.units_now, 1), expiry_ns)
+        return changed(offer, hold_ms=request.hold_ms)
 
-    def _answer(
-        self,
-        request: OfferRequest,
-        variant: int,
-        units: int = 0,
-        units_now: int = 0,
-        refusal: str = "",
-    ) -> Offer:
-        rounds = 1 + len(self.queue) / max(1, self.pool.placed_runs)
+    def _offer_variant(self, request: OfferRequest, resources: ResourceRequest) -> Offer:
+        """Return how many units the region accepts, and how soon they start."""
+        quota, available = self.lender.quota(), self.pool.available()
+        lent = request.count
+        if quota is not None:
+            lent = quota.units(request.queue.project, resources, request.count)
+        # A short queue keeps the nodes busy between two routing rounds of the federation.
+        slots = self.pool.capacity().count(resources, _MAX_COUNTED_UNITS)
+        queue_target = min(2 * slots, self.site.max_queue)
+        with available.what_if():
+            for hold in self._holds.values():
+                available.count(hold.request, hold.units, allocate=True)
+            units_now = available.count(resources, lent) if lent and not self.loop.queue else 0
+            trial = _Trial(units_now) if units_now else self._try(request, resources, queue_target)
+        held = 0 if trial.started else sum(hold.units for hold in self._holds.values())
+        queued = max(0, queue_target - trial.ahead - held)
+        units, refusal = min(lent, trial.started + queued), "its queue is full"
+        if trial.preempting:
+            units = trial.started + trial.preempting
+        elif not lent:
+            # Without a reservation, a large run would never find enough of the quota free at once.
+            units, refusal = int(trial.blockers > 1), "nothing more is lent now"
+        return changed(
+            self._answer(request, 0, "" if units else refusal),
+            units=units,
+            units_now=min(units, trial.started),
+            expected_wait_ms=trial.wait_ms,
+            position=trial.ahead + 1 if trial.wait_ms else 0,
+            preempts=trial.victims,
+        )
+
+    def _try(self, request: OfferRequest, resources: ResourceRequest, queue_target: int) -> _Trial:
+        """Find out what the scheduler would do if some of the units joined the queue now."""
+        now_ms = self.effects.now.utc_ms
+        job = Job(
+            key="",
+            project=request.queue.project,
+            priority=PRIORITY_NUMBERS[request.queue.priority],
+            resources=resources,
+            queued_ms=now_ms,
+            info=changed(request.queue, weight=max(1, request.queue.weight)),
+            interruptible=request.interruptible,
+            timeout_ms=request.timeout_ms,
+            grace_ms=grace_ms(request.write_ms, self.loop.timing.notice_ms),
+        )
+        # These keys sort after those of real runs.
+        jobs = {f"~{i}": changed(job, key=f"~{i}") for i in range(min(request.count, _MAX_TRIED))}
+        with self.loop.what_if(list(jobs.values())) as (state, plan):
+            held = [each for each in plan.reservations if each.job.key in jobs]
+            trial = _Trial(
+                started=sum(isinstance(d, PlaceRun) and d.run_key in jobs for d in plan.decisions),
+                preempting=sum(each.is_preempting for each in held),
+                victims=sum(isinstance(d, PreemptRun) and d.by.key in jobs for d in plan.decisions),
+                blockers=len(held[0].blockers) if held else 0,
+            )
+            depth = queue_target + 1 if request.hold_ms else MAX_REPORTED
+            for estimate in islice(self.forecast.estimates(state, plan), depth):
+                is_unit = estimate.job.key in jobs
+                trial.ahead = estimate.position - is_unit
+                trial.wait_ms = max(1, estimate.start_ms - now_ms)
+                if is_unit:
+                    break
+        if trial.started == len(jobs):
+            trial.wait_ms = 0
+        return trial
+
+    def _answer(self, request: OfferRequest, variant: int, refusal: str) -> Offer:
         return Offer(
             id=request.id,
-            units=units,
-            units_now=units_now,
-            expected_wait_ms=0 if units_now else int(self._mean_run_ms * rounds),
-            hold_ms=request.hold_ms if request.id in self._holds else 0,
+            units=0,
+            units_now=0,
+            expected_wait_ms=0,
+            hold_ms=0,
             incarnation=self.site.incarnation,
             variant=variant,
-            refusal=refusal or ("" if units else "its queue is full"),
+            refusal=refusal,
         )

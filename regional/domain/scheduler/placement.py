@@ -20,7 +20,6 @@ from intertie.capability.topology import (
 from intertie.model.pool import WHOLE, Device, Location, ResourceRequest
 from intertie.values import Value
 from regional.domain.runs.rendezvous import is_loopback
-from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.device_topology import closest_devices, describe_devices
 from regional.domain.scheduler.fragmentation import TaskMix
 from regional.domain.scheduler.node_index import SHARE_STEP, Bucket, NodeIndex
@@ -62,8 +61,8 @@ class _Search(Value, frozen=True):
 class Placer:
     """Answers placement questions about a set of nodes.
 
-    `allocate`, `release` and `remove` work only inside `what_if`, which undoes them. The real state
-    changes only through `put`.
+    `allocate` works only inside `what_if`, which undoes it. The real state changes only through
+    `put`.
     """
 
     def __init__(self, policy: PlacementPolicy | None = None, mix: TaskMix | None = None) -> None:
@@ -110,19 +109,6 @@ class Placer:
         for rank in ranks:
             claim = Claim(request, project, rank.devices, rank.share)
             self.put(rank.node, self.nodes[rank.node].plus(claim))
-
-    def release(self, ranks: Iterable[RegionRun]) -> None:
-        """Free the resources of placed ranks. Ranks on unschedulable nodes free nothing."""
-        assert self._undo, "only a what-if releases"
-        for rank in ranks:
-            if (node := self.nodes.get(rank.node)) is not None:
-                self.put(rank.node, node.minus(Claim.of(rank)))
-
-    def remove(self, node_ids: Iterable[str]) -> None:
-        """Hide nodes from later searches."""
-        assert self._undo, "only a what-if removes nodes"
-        for node_id in node_ids:
-            self.put(node_id, None)
 
     # --- questions -------------------------------------------------------------------------------
 
@@ -179,6 +165,18 @@ class Placer:
             if candidate.node.id not in seen:
                 seen.add(candidate.node.id)
                 yield candidate.node
+
+    def has_space(self, node: NodeResources, request: ResourceRequest, project: str = "") -> bool:
+        """Return whether one rank fits on a node, which need not be in the index."""
+        tenants = self._search(request, project).tenants
+        return any(node.max_ranks(request, kind, tenants) for kind in node.devices)
+
+    def claim_on(self, node: NodeResources, request: ResourceRequest, project: str) -> Claim | None:
+        """Return what one rank would take on a node, or None if it does not fit."""
+        for candidate in _candidates_on(node, self._search(request, project)):
+            devices = tuple(device.index for device in _devices_of(candidate, request))
+            return Claim(request, project, devices, candidate.share or WHOLE)
+        return None
 
     def count(self, request: ResourceRequest, limit: int, *, allocate: bool = False) -> int:
         """Return how many runs of a request fit at once, up to `limit`. This does not score.

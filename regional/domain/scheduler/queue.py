@@ -1,25 +1,25 @@
-"""The run queue of a region.
+"""The run queue of a region, and its order.
 
-Runs with equal requirements form a scheduling class, in first-come, first-served order. If the
-first run of a class does not fit, the scheduler can skip the whole class. The cost of a pass
-therefore depends on the number of classes, not on the number of runs.
+Jobs with equal requirements form a scheduling class, sorted by due time. If the first job of a
+class does not fit, the scheduler can skip the whole class. The cost of a pass therefore depends on
+the number of classes, not on the number of jobs.
 """
 
 import bisect
-from collections.abc import Mapping, Sequence
+import heapq
+from collections.abc import Iterator, Mapping, Sequence
 
 from intertie.model.pool import ResourceRequest
-from intertie.model.states import RunState
+from intertie.scheduling.order import OWNER, FairShare, OrderPolicy, service_rate
 from intertie.values import Value
-from regional.domain.runs.gangs import excluded_nodes
-from regional.domain.runs.run import RegionRun
+from regional.domain.scheduler.jobs import Job
 
 QueueEntry = tuple[int, str]
-"""The time at which a run was first queued (UTC ms), and the key of its rank 0."""
+"""The due time of a job (`OrderPolicy.due_ms`) and its key."""
 
 
-class SchedulingClass(Value, frozen=True):
-    """The requirements that a group of queued runs has in common."""
+class SchedulingClass(Value, frozen=True, cache_hash=True):
+    """What a group of queued jobs has in common. `level` is their feedback level."""
 
     priority: int
     resources: ResourceRequest
@@ -27,60 +27,130 @@ class SchedulingClass(Value, frozen=True):
     is_move: bool
     project: str
     generation: int
+    level: int
+    is_preemptible: bool
+    has_timeout: bool
 
     @property
     def is_native(self) -> bool:
-        """Whether the runs belong to the pool's owner."""
-        return self.priority == 0
+        """Whether the jobs belong to the pool's owner."""
+        return self.priority == OWNER
 
 
 class RunQueue:
-    """An index of the queued runs by scheduling class."""
+    """An index of the queued jobs by scheduling class."""
 
-    def __init__(self) -> None:
+    def __init__(self, order: OrderPolicy) -> None:
+        self.jobs: dict[str, Job] = {}
+        self.weights: dict[str, int] = {}
+        """The fair-share weight that came with each project's latest job."""
+        self._order = order
         self._classes: dict[SchedulingClass, list[QueueEntry]] = {}
-        self._entries: dict[str, tuple[SchedulingClass, QueueEntry]] = {}
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self.jobs)
 
     @property
     def classes(self) -> Mapping[SchedulingClass, Sequence[QueueEntry]]:
         """A live, read-only view of the queue. Each class is sorted and not empty."""
         return self._classes
 
-    def sync(self, ranks: Sequence[RegionRun]) -> bool:
-        """Add or remove a run after one of its ranks has changed. Return whether it was added.
-
-        A run is in the queue while all its ranks are queued. A run that is in doubt after a restore
-        stays out, because it would block the rest of its class.
-        """
-        head = ranks[0]
-        is_ready = len(ranks) == head.resources.nodes and all(
-            rank.state is RunState.QUEUED and not rank.restore.in_doubt for rank in ranks
+    def class_of(self, job: Job) -> SchedulingClass:
+        """Return the scheduling class of a job."""
+        return SchedulingClass(
+            job.priority,
+            job.resources,
+            job.excluded,
+            job.is_move,
+            job.project,
+            job.generation,
+            self._order.level(job.info.attained_ms),
+            job.is_preemptible,
+            job.timeout_ms > 0,
         )
-        is_queued = head.key in self._entries
-        if is_ready and not is_queued:
-            self._add(head, excluded_nodes(ranks))
-            return True
-        if is_queued and not is_ready:
-            self._remove(head.key)
-        return False
 
-    def _add(self, run: RegionRun, excluded: tuple[str, ...]) -> None:
-        assert not run.node, "a queued run has no node"
-        generation = run.token.epoch.generation
-        group = SchedulingClass(
-            run.priority, run.resources, excluded, run.is_move, run.project, generation
-        )
-        entry = (run.request.queued_ms, run.key)
-        self._entries[run.key] = (group, entry)
-        bisect.insort(self._classes.setdefault(group, []), entry)
+    def entry_of(self, job: Job) -> QueueEntry:
+        """Return the sort key of a job within its project and priority class."""
+        return self._order.due_ms(job.info, job.queued_ms), job.key
 
-    def _remove(self, key: str) -> None:
-        group, entry = self._entries.pop(key)
+    def add(self, job: Job) -> int:
+        """Add a job, and return its index in its class."""
+        assert job.key not in self.jobs, "the job is already queued"
+        self.jobs[job.key], self.weights[job.project] = job, job.info.weight
+        entries, entry = self._classes.setdefault(self.class_of(job), []), self.entry_of(job)
+        index = bisect.bisect_left(entries, entry)
+        entries.insert(index, entry)
+        return index
+
+    def remove(self, key: str) -> int:
+        """Remove a job, and return the index that it had in its class."""
+        job = self.jobs.pop(key)
+        group, entry = self.class_of(job), self.entry_of(job)
         entries = self._classes[group]
-        removed = entries.pop(bisect.bisect_left(entries, entry))
+        index = bisect.bisect_left(entries, entry)
+        removed = entries.pop(index)
         assert removed == entry, "the queue index is inconsistent"
         if not entries:
             del self._classes[group]
+        return index
+
+    def is_first_of_project(self, job: Job) -> bool:
+        """Return whether no job of the same project and priority is due before this one."""
+        entry = self.entry_of(job)
+        return all(
+            entry <= entries[0]
+            for group, entries in self._classes.items()
+            if group.priority == job.priority and group.project == job.project
+        )
+
+
+_ClassHead = tuple[QueueEntry, int, SchedulingClass, Sequence[QueueEntry]]
+
+
+class QueueCursor:
+    """Iterates over the queue by priority, fair share and due time, without changing it.
+
+    While the caller handles a job, it can `charge` the job's project or `skip` the job's class.
+    """
+
+    def __init__(self, queue: RunQueue, shares: FairShare, now_ms: int) -> None:
+        self._queue = queue
+        self._shares = shares
+        self._now_ms = now_ms
+        self._planned: dict[str, float] = {}
+        self._skipped: set[SchedulingClass] = set()
+
+    def __iter__(self) -> Iterator[tuple[SchedulingClass, Job]]:
+        # One heap of classes per priority and project, and one heap of those. Entries are unique,
+        # so a comparison never gets past them.
+        by_project: dict[tuple[int, str], list[_ClassHead]] = {}
+        for group, entries in self._queue.classes.items():
+            head = (entries[0], 0, group, entries)
+            by_project.setdefault((group.priority, group.project), []).append(head)
+        projects = []
+        for (priority, project), heads in by_project.items():
+            heapq.heapify(heads)
+            projects.append((priority, self._share(project), heads[0][0], heads))
+        heapq.heapify(projects)
+        while projects:
+            priority, _, _, heads = heapq.heappop(projects)
+            (_, key), index, group, entries = heapq.heappop(heads)
+            if group not in self._skipped:
+                yield group, self._queue.jobs[key]
+            if index + 1 < len(entries) and group not in self._skipped:
+                heapq.heappush(heads, (entries[index + 1], index + 1, group, entries))
+            if heads:
+                heapq.heappush(projects, (priority, self._share(group.project), heads[0][0], heads))
+
+    def charge(self, job: Job) -> None:
+        """Count a job as started, which can give the next turn to another project."""
+        rate = service_rate(job.resources)
+        self._planned[job.project] = self._planned.get(job.project, 0.0) + rate
+
+    def skip(self, group: SchedulingClass) -> None:
+        """Skip the remaining jobs of a class."""
+        self._skipped.add(group)
+
+    def _share(self, project: str) -> float:
+        weight, planned = self._queue.weights[project], self._planned.get(project, 0.0)
+        return self._shares.key(project, weight, self._now_ms, planned)

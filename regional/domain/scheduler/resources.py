@@ -8,7 +8,7 @@ from intertie.capability.matching import device_share, model_matches, needs_link
 from intertie.capability.software import satisfies_software
 from intertie.model.pool import WHOLE, Device, Location, NodeCapability, ResourceRequest
 from intertie.model.requires import accepts_guests, satisfies_requirements
-from intertie.values import Value
+from intertie.values import Value, changed
 from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.device_topology import Reach, reach_of
 
@@ -147,12 +147,12 @@ class NodeResources:
         """Return the node after more ranks were placed on it."""
         return NodeResources(self.hardware, (*self.claims, *claims))
 
-    def minus(self, claim: Claim) -> "NodeResources":
-        """Return the node after a rank has left it."""
+    def minus(self, *leaving: Claim) -> "NodeResources":
+        """Return the node after some ranks have left it."""
         claims = list(self.claims)
-        if claim not in claims:  # The pool does not trust the rank's device indices.
-            claim = Claim(claim.request, claim.project, (), claim.share)
-        claims.remove(claim)
+        for claim in leaving:
+            # The pool drops the device indices of a rank if it does not trust them.
+            claims.remove(claim if claim in claims else changed(claim, devices=()))
         return NodeResources(self.hardware, claims)
 
     def max_ranks(self, request: ResourceRequest, kind: NodeType, tenants: Sequence[str]) -> int:

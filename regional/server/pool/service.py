@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1 import pool_service_pb2_grpc as pb_grpc
+from intertie.api.regional.v1 import queue_pb2
 from intertie.blobs.store import BlobStore
 from intertie.errors import Reason, error, invalid
 from intertie.metering import records
@@ -31,6 +32,7 @@ from intertie.store.codec import decoder
 from intertie.transport.call import Context, caller
 from intertie.transport.outbox import take_batch
 from intertie.wire.canonical import check_request_id, check_size, encode_spec
+from intertie.wire.pool import QUEUE_STATUS
 from intertie.wire.tasks import spec_from_pb
 from intertie.wire.tokens import Tokens
 from regional.domain.core import RegionCore
@@ -168,6 +170,12 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             runs=[run for run in runs if not (request.live_only and run.outcome)],
             next_page_token=self._tokens.seal_page("runs", bound, more),
         )
+
+    async def GetQueue(
+        self, request: pb.GetQueueRequest, context: Context
+    ) -> queue_pb2.QueueStatus:
+        """Return the queue, the reservations and the shares."""
+        return QUEUE_STATUS.to_pb(self._core().queue_reporter.status())
 
     async def CreateNativeTask(
         self, request: pb.CreateNativeTaskRequest, context: Context

@@ -119,9 +119,9 @@ MUTANTS = (
         ("OWN", "I10"),
         (
             Cut(
-                "regional.domain.scheduler.best_fit:BestFitScheduler.schedule",
-                "request, group.excluded)",
-                "request, ())",
+                "regional.domain.scheduler.backfill:_Pass._place",
+                "job, request, excluded)",
+                "job, request, ())",
             ),
             Cut(
                 "regional.domain.runs.lifecycle:place",
@@ -293,9 +293,9 @@ MUTANTS = (
         ("I11",),
         (
             Cut(
-                "regional.domain.scheduler.best_fit:_QueueCursor.__iter__",
-                "(group.priority, runs[0],",
-                "(0, runs[0],",
+                "regional.domain.scheduler.queue:QueueCursor.__iter__",
+                "(group.priority, group.project)",
+                "(0, group.project)",
             ),
         ),
     ),

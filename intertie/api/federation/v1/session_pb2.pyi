@@ -128,7 +128,7 @@ class LeaseRenew(_message.Message):
     def __init__(self, seq: _Optional[int] = ...) -> None: ...
 
 class Offer(_message.Message):
-    __slots__ = ("id", "units", "units_now", "expected_wait_ms", "hold_ms", "incarnation", "variant", "refusal")
+    __slots__ = ("id", "units", "units_now", "expected_wait_ms", "hold_ms", "incarnation", "variant", "refusal", "position", "preempts")
     ID_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     UNITS_NOW_FIELD_NUMBER: _ClassVar[int]
@@ -137,6 +137,8 @@ class Offer(_message.Message):
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     VARIANT_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    PREEMPTS_FIELD_NUMBER: _ClassVar[int]
     id: str
     units: int
     units_now: int
@@ -145,7 +147,9 @@ class Offer(_message.Message):
     incarnation: str
     variant: int
     refusal: str
-    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ...) -> None: ...
+    position: int
+    preempts: int
+    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ...) -> None: ...
 
 class AssignAck(_message.Message):
     __slots__ = ("task", "epoch", "accepted", "reason", "message")
@@ -296,7 +300,7 @@ class LeaseGrant(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., min_generation: _Optional[int] = ...) -> None: ...
 
 class OfferRequest(_message.Message):
-    __slots__ = ("id", "resource_requests", "count", "hold_ms", "within", "not_within", "excluded", "queue")
+    __slots__ = ("id", "resource_requests", "count", "hold_ms", "within", "not_within", "excluded", "queue", "interruptible", "timeout_ms", "write_ms")
     ID_FIELD_NUMBER: _ClassVar[int]
     RESOURCE_REQUESTS_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -305,6 +309,9 @@ class OfferRequest(_message.Message):
     NOT_WITHIN_FIELD_NUMBER: _ClassVar[int]
     EXCLUDED_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
+    INTERRUPTIBLE_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    WRITE_MS_FIELD_NUMBER: _ClassVar[int]
     id: str
     resource_requests: _containers.RepeatedCompositeFieldContainer[_pool_pb2.ResourceRequest]
     count: int
@@ -313,7 +320,10 @@ class OfferRequest(_message.Message):
     not_within: _containers.RepeatedScalarFieldContainer[str]
     excluded: _containers.RepeatedScalarFieldContainer[str]
     queue: QueueInfo
-    def __init__(self, id: _Optional[str] = ..., resource_requests: _Optional[_Iterable[_Union[_pool_pb2.ResourceRequest, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ...) -> None: ...
+    interruptible: bool
+    timeout_ms: int
+    write_ms: int
+    def __init__(self, id: _Optional[str] = ..., resource_requests: _Optional[_Iterable[_Union[_pool_pb2.ResourceRequest, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., interruptible: bool = ..., timeout_ms: _Optional[int] = ..., write_ms: _Optional[int] = ...) -> None: ...
 
 class QueueInfo(_message.Message):
     __slots__ = ("project", "weight", "priority", "attained_ms", "waited_ms", "slack_ms")

@@ -10,6 +10,7 @@ from intertie.api.federation.v1 import task_pb2 as _task_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from intertie.api.federation.v1 import token_pb2 as _token_pb2
 from intertie.api.regional.v1 import lending_pb2 as _lending_pb2
+from intertie.api.regional.v1 import queue_pb2 as _queue_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -187,6 +188,10 @@ class CreateAdjustmentResponse(_message.Message):
     RID_FIELD_NUMBER: _ClassVar[int]
     rid: str
     def __init__(self, rid: _Optional[str] = ...) -> None: ...
+
+class GetQueueRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class GetLendingPolicyRequest(_message.Message):
     __slots__ = ()

@@ -6,6 +6,7 @@ import warnings
 from intertie.api.federation.v1 import failure_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2
 from intertie.api.regional.v1 import lending_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_lending__pb2
 from intertie.api.regional.v1 import pool_service_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2
+from intertie.api.regional.v1 import queue_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -71,6 +72,11 @@ class PoolServiceStub(object):
                 '/intertie.api.regional.v1.PoolService/ListRuns',
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListRunsRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListRunsResponse.FromString,
+                _registered_method=True)
+        self.GetQueue = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/GetQueue',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetQueueRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2.QueueStatus.FromString,
                 _registered_method=True)
         self.CreateNativeTask = channel.unary_unary(
                 '/intertie.api.regional.v1.PoolService/CreateNativeTask',
@@ -178,6 +184,13 @@ class PoolServiceServicer(object):
 
     def ListRuns(self, request, context):
         """Lists runs, native and guest, newest first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetQueue(self, request, context):
+        """Returns the queue, the reservations and the shares of the projects.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -297,6 +310,11 @@ def add_PoolServiceServicer_to_server(servicer, server):
                     servicer.ListRuns,
                     request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListRunsRequest.FromString,
                     response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListRunsResponse.SerializeToString,
+            ),
+            'GetQueue': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetQueue,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetQueueRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2.QueueStatus.SerializeToString,
             ),
             'CreateNativeTask': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateNativeTask,
@@ -544,6 +562,33 @@ class PoolService(object):
             '/intertie.api.regional.v1.PoolService/ListRuns',
             intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListRunsRequest.SerializeToString,
             intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListRunsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetQueue(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/GetQueue',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetQueueRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2.QueueStatus.FromString,
             options,
             channel_credentials,
             insecure,

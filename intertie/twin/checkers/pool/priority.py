@@ -64,6 +64,8 @@ def _overtakes(run: RegionRun, other: RegionRun) -> bool:
     """Return whether `run` took resources that `other`, with higher priority, could have used."""
     if other.priority >= run.priority or run.node in other.attempts.excluded:
         return False
+    if run.placement.backfill_for:  # `other` may not have been allowed to use a reservation.
+        return False
     if other.is_move and not run.is_move:  # `other` may be waiting for a lease.
         return False
     if not other.native and other.token.epoch.generation < run.token.epoch.generation:

@@ -69,7 +69,7 @@ def test_queued_run_times_out_at_the_deadline(connected: Region, spec: TaskSpec)
     assert connected.run(task).is_live
     connected.advance_ms(1_001)
     out = connected.handle(Tick())
-    (update,) = [u for u in sent(out, RunUpdate) if u.task == task]
+    update = [u for u in sent(out, RunUpdate) if u.task == task][-1]
     assert update.outcome is Outcome.TIMED_OUT
     assert "deadline" in update.message
 

@@ -86,10 +86,10 @@ def test_blocked_gang_uses_no_nodes_and_reports_why(pool: Region) -> None:
     task, out = pool.assign(gang(2))
     assert not sent(out, StartRun)
     assert not pool.run(task).node
-    wait = last_update(out).wait
-    assert wait is not None
+    pool.advance_ms(SECOND)
+    wait = present(last_update(pool.handle(Tick())).wait)
     assert wait.reason is WaitReason.GANG_WAIT
-    assert wait.detail == "2 nodes are needed at once; 1 of 3 are available now"
+    assert "it needs 2 nodes at once; 2 nodes are reserved for it" in wait.detail
 
 
 def test_cancelling_the_last_blocked_gang_clears_the_timer(pool: Region) -> None:
@@ -204,18 +204,3 @@ def test_small_runs_do_not_starve_a_gang(pool: Region) -> None:
     assert not pool.run(waiting).node
     pool.report_ended(*running[1])
     assert pool.run(waiting).node
-
-
-def test_gang_reservation_is_suspended_after_the_hold_time(pool: Region) -> None:
-    small = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(cpu=3_000, memory=GIB))
-    running = [
-        (node, start) for _ in range(3) for node, start in started(pool.assign(small)[1]).items()
-    ]
-    pool.assign(gang(2))
-    later, _ = pool.assign(small)
-    pool.report_ended(*running[0])
-    assert not pool.run(later).node
-    pool.renew(2 * pool.core.timing.gang_hold_ms)
-    pool.advance_ms(pool.core.timing.gang_hold_ms + 1)
-    pool.heartbeat(running[1][0])
-    assert pool.run(later).node

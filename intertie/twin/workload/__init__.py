@@ -1,0 +1,1 @@
+"""Run a workload through the production scheduler of one region, in virtual time."""

@@ -1,0 +1,264 @@
+"""A discrete-event simulation of jobs on nodes. Every decision comes from a real `Scheduler`.
+
+There are no messages, stores or leases here; `intertie.twin.swarm` simulates those. A preempted job
+returns to the queue at once, with the age and the service that the federation would give it. All
+times are milliseconds from the start of the workload.
+"""
+
+import heapq
+import itertools
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol
+
+from intertie.model.pool import NodeCapability, ResourceRequest
+from intertie.model.queueing import QueueInfo
+from intertie.model.spec import Priority
+from intertie.scheduling.order import OWNER, PRIORITY_NUMBERS, service_rate
+from intertie.values import Value, changed
+from regional.domain.scheduler.backfill import BackfillScheduler
+from regional.domain.scheduler.fragmentation import TaskMix
+from regional.domain.scheduler.interface import ClusterState, PlaceRun, Plan, Scheduler
+from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.placement import Placer
+from regional.domain.scheduler.queue import RunQueue
+from regional.domain.scheduler.resources import Claim, Hardware, NodeResources
+from regional.domain.scheduler.running import RunningJobs
+from regional.domain.settings import PlacementPolicy, QueuePolicy
+
+
+class JobSpec(Value, frozen=True, kw_only=True):
+    """One job of a workload. The scheduler sees only what a task file would declare.
+
+    Attributes:
+        work_ms: The true run time without interruptions.
+        priority: None for the work of the pool's owner.
+        deadline_ms: The time by which it should end, or 0.
+        grace_ms: The time between SIGTERM and SIGKILL.
+        exit_ms: The time that it takes to exit after SIGTERM.
+        saves_on_exit: Whether it then writes a checkpoint. Otherwise it loses the run's work.
+        staging_ms: The time between each placement and the start of its processes.
+        restart_ms: The run time that each run after the first spends without progress.
+    """
+
+    name: str
+    submit_ms: int
+    work_ms: int
+    resources: ResourceRequest
+    project: str = "default"
+    weight: int = 1
+    priority: Priority | None = Priority.NORMAL
+    interruptible: bool = False
+    timeout_ms: int = 0
+    deadline_ms: int = 0
+    grace_ms: int = 10_000
+    exit_ms: int = 0
+    saves_on_exit: bool = True
+    staging_ms: int = 0
+    restart_ms: int = 0
+
+
+@dataclass(slots=True)
+class JobResult:
+    """What happened to a job. `ended_ms` stays None if it never fitted.
+
+    `held_ms` is the time for which it held resources, and `saved_ms` the work that it has kept.
+    """
+
+    spec: JobSpec
+    ended_ms: int | None = None
+    held_ms: int = 0
+    saved_ms: int = 0
+    runs: int = 0
+
+    @property
+    def completion_ms(self) -> int:
+        """The time from submission to the end."""
+        assert self.ended_ms is not None, "the job has not ended"
+        return self.ended_ms - self.spec.submit_ms
+
+    @property
+    def waited_ms(self) -> int:
+        """The total time in the queue."""
+        return self.completion_ms - self.held_ms
+
+
+class Observer(Protocol):
+    """Checks or measures a simulation."""
+
+    def observe(self, state: ClusterState, plan: Plan, until_ms: int, /) -> None:
+        """Receive the state after `plan` was applied. Nothing else changes before `until_ms`."""
+        ...
+
+
+class Simulation:
+    """Simulates one region. `scheduler` replaces the default one, for example with a baseline."""
+
+    def __init__(
+        self,
+        nodes: Mapping[str, NodeCapability],
+        jobs: Iterable[JobSpec],
+        policy: QueuePolicy,
+        *,
+        placement: PlacementPolicy | None = None,
+        scheduler: Scheduler | None = None,
+    ) -> None:
+        self.now_ms = 0
+        self.results = [JobResult(spec) for spec in jobs]
+        self._scheduler = scheduler or BackfillScheduler(policy)
+        self._mix = TaskMix()
+        self._nodes, self._capacity = Placer(placement, self._mix), Placer(placement, self._mix)
+        for node_id, capability in nodes.items():
+            empty = NodeResources(Hardware.of(node_id, capability, {}))
+            self._nodes.put(node_id, empty)
+            self._capacity.put(node_id, empty)
+        self._queue, self._running = RunQueue(policy.order), RunningJobs(policy)
+        self._plan = Plan()
+        self._next_pass_ms: int | None = None
+        self._events: list[tuple[int, int, Callable[[], None]]] = []
+        self._numbers = itertools.count()
+        self._by_key: dict[str, JobResult] = {}
+        self._placed_ms: dict[str, int] = {}
+        for result in self.results:
+            self.at(result.spec.submit_ms, partial(self._enqueue, result))
+
+    def at(self, at_ms: int, action: Callable[[], None]) -> None:
+        """Call `action` at a virtual time. A scheduling pass follows."""
+        assert at_ms >= self.now_ms, "the time has passed"
+        heapq.heappush(self._events, (at_ms, next(self._numbers), action))
+
+    def run(self, observers: Sequence[Observer] = ()) -> list[JobResult]:
+        """Run until no job is running or still to come, and return the results in input order."""
+        events = self._events
+        while events:
+            self.now_ms = self._next_ms()
+            while events and events[0][0] <= self.now_ms:
+                heapq.heappop(events)[2]()
+            state = self._state()
+            self._schedule(state)
+            for observer in observers:
+                observer.observe(state, self._plan, self._next_ms())
+        return self.results
+
+    def _next_ms(self) -> int:
+        event_ms = self._events[0][0] if self._events else self.now_ms
+        return min(event_ms, self._next_pass_ms or event_ms)
+
+    def _state(self) -> ClusterState:
+        return ClusterState(
+            now_ms=self.now_ms,
+            nodes=self._nodes,
+            capacity=self._capacity,
+            queue=self._queue,
+            running=self._running,
+            previous=self._plan,
+        )
+
+    def _schedule(self, state: ClusterState) -> None:
+        self._plan = self._scheduler.schedule(state) if self._queue else Plan()
+        self._next_pass_ms = self._plan.next_pass_ms
+        for decision in self._plan.decisions:
+            if isinstance(decision, PlaceRun):
+                self._place(decision)
+            else:
+                self._stop(decision.run_key, is_preempted=True)
+
+    def _enqueue(self, result: JobResult) -> None:
+        spec, rate = result.spec, service_rate(result.spec.resources)
+        key = f"{spec.name}@{result.runs + 1}"
+        info = QueueInfo(
+            project=spec.project,
+            weight=spec.weight,
+            attained_ms=round(result.held_ms * rate),
+            waited_ms=self.now_ms - spec.submit_ms - result.held_ms,
+            slack_ms=spec.deadline_ms - self.now_ms if spec.deadline_ms else None,
+        )
+        job = Job(
+            key=key,
+            project=spec.project,
+            priority=OWNER if spec.priority is None else PRIORITY_NUMBERS[spec.priority],
+            resources=spec.resources,
+            queued_ms=self.now_ms,
+            info=info,
+            interruptible=spec.interruptible,
+            timeout_ms=spec.timeout_ms,
+            grace_ms=spec.grace_ms,
+            has_checkpoint=result.saved_ms > 0,
+        )
+        self._by_key[key] = result
+        self._mix.observe(spec.resources)
+        self._queue.add(job)
+
+    def _place(self, placement: PlaceRun) -> None:
+        key, now_ms = placement.run_key, self.now_ms
+        job, result = self._queue.jobs[key], self._by_key[key]
+        self._queue.remove(key)
+        ranks = tuple(
+            (rank.node, Claim(job.resources, job.project, rank.devices, rank.share))
+            for rank in placement.ranks
+        )
+        for node_id, claim in ranks:
+            self._nodes.put(node_id, self._nodes.nodes[node_id].plus(claim))
+        run = RunningJob(
+            job=job,
+            ranks=ranks,
+            started_ms=now_ms,
+            saved_ms=now_ms,
+            is_staging=True,
+            backfill_for=placement.backfill_for,
+        )
+        result.runs += 1
+        self._placed_ms[key] = now_ms
+        if result.spec.staging_ms:
+            self._running.put(run, now_ms)
+            self.at(now_ms + result.spec.staging_ms, partial(self._end_staging, run))
+        else:
+            self._start(run)
+
+    def _end_staging(self, run: RunningJob) -> None:
+        if self._running.by_key.get(run.job.key) is run:
+            self._start(run)
+
+    def _start(self, run: RunningJob) -> None:
+        key, now_ms = run.job.key, self.now_ms
+        result = self._by_key[key]
+        run = changed(run, started_ms=now_ms, saved_ms=now_ms, is_staging=False)
+        self._running.put(run, now_ms)
+        if self._queue and (served_ms := self._running.first_served_ms(run)) is not None:
+            self._next_pass_ms = min(served_ms, self._next_pass_ms or served_ms)
+        left_ms = _restart_ms(result) + result.spec.work_ms - result.saved_ms
+        if 0 < result.spec.timeout_ms < left_ms:
+            self.at(now_ms + result.spec.timeout_ms, partial(self._stop, key, is_preempted=False))
+        else:
+            self.at(now_ms + left_ms, partial(self._end, key, is_final=True))
+
+    def _stop(self, key: str, *, is_preempted: bool) -> None:
+        """Send SIGTERM, because of a preemption or a timeout."""
+        run = self._running.by_key.get(key)
+        if run is None or run.stop_by_ms:
+            return
+        result, now_ms = self._by_key[key], self.now_ms
+        spec = result.spec
+        self._running.put(changed(run, stop_by_ms=now_ms + spec.grace_ms), now_ms)
+        if spec.saves_on_exit and spec.exit_ms <= spec.grace_ms and not run.is_staging:
+            result.saved_ms += max(0, now_ms - run.started_ms - _restart_ms(result))
+        exit_ms = now_ms + min(spec.exit_ms, spec.grace_ms)
+        self.at(exit_ms, partial(self._end, key, is_final=not is_preempted))
+
+    def _end(self, key: str, *, is_final: bool) -> None:
+        if (run := self._running.by_key.get(key)) is None:
+            return
+        self._running.remove(key, self.now_ms)
+        for node_id, claim in run.ranks:
+            self._nodes.put(node_id, self._nodes.nodes[node_id].minus(claim))
+        result = self._by_key.pop(key)
+        result.held_ms += self.now_ms - self._placed_ms.pop(key)
+        if is_final:
+            result.ended_ms = self.now_ms
+        else:
+            self._enqueue(result)
+
+
+def _restart_ms(result: JobResult) -> int:
+    return result.spec.restart_ms if result.runs > 1 else 0

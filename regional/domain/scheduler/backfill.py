@@ -1,0 +1,323 @@
+"""The default scheduler (docs/scheduling.md).
+
+A pass visits the queued jobs in order and tries three steps for each:
+
+1. Place it, without delaying the reservations of the jobs before it.
+2. Preempt other jobs for it, and reserve what they free.
+3. Reserve the nodes that become free first.
+
+A gang gets all of its nodes at once or none, so two gangs cannot deadlock.
+"""
+
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import chain
+
+from intertie.model.pool import ResourceRequest
+from intertie.values import changed
+from regional.domain.admission.lending_rules import restrict_to_lent_models
+from regional.domain.scheduler.interface import (
+    ClusterState,
+    PlaceRun,
+    Plan,
+    PreemptRun,
+    Reservation,
+)
+from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.preemption import Candidate, Preemption
+from regional.domain.scheduler.queue import QueueCursor, SchedulingClass
+from regional.domain.scheduler.reservations import Reservations
+from regional.domain.scheduler.search import Found, Search
+from regional.domain.settings import PreemptionRule, QueuePolicy
+
+MAX_BLOCKED_CLASSES = 1_000
+"""A pass ends after this many classes that cannot start."""
+_OVERDUE_MS = 60_000
+"""A reservation is made again if its job has not started this long after `start_by_ms`."""
+_LONG_SEARCH = 1_000
+_EXAMINED_PER_BACKOFF_MS = 20
+"""A failed long search is repeated so rarely that it takes a few percent of the time."""
+
+
+@dataclass(frozen=True)
+class BackfillScheduler:
+    """Implements `Scheduler`."""
+
+    policy: QueuePolicy
+
+    def schedule(self, state: ClusterState) -> Plan:
+        """Place, preempt and reserve for the queued jobs, in order."""
+        if not state.nodes.nodes:
+            return Plan()
+        with state.nodes.what_if():
+            return _Pass(state, self.policy).run()
+
+
+class _Pass:
+    def __init__(self, state: ClusterState, policy: QueuePolicy) -> None:
+        self._state, self._policy, self._now_ms = state, policy, state.now_ms
+        self._cursor = QueueCursor(state.queue, state.running.shares, state.now_ms)
+        self._reservations = Reservations(state, policy)
+        self._preemption = Preemption(policy, state.running, state.now_ms)
+        jobs = state.queue.jobs
+        self._previous = {r.job.key: r for r in state.previous.reservations if r.job.key in jobs}
+        self._backoffs = {k: at for k, at in state.previous.backoffs.items() if at > state.now_ms}
+        self._bypassed = {key: at for key, at in state.previous.bypassed.items() if key in jobs}
+        self._first_blocked: dict[tuple[int, str], str] = {}
+        self._decisions: list[PlaceRun | PreemptRun] = []
+        self._victims: dict[str, RunningJob] = {}
+        self._used_nodes: set[str] = set()
+        self._timers: list[int] = []
+        self._blocked: dict[SchedulingClass, int] = {}
+        """The shortest timeout with which a job of each class could not start."""
+        self._scanned: Counter[SchedulingClass] = Counter()
+
+    def run(self) -> Plan:
+        pinned = deque(self._pinned())
+        pinned_keys = {job.key for job in pinned}
+        for group, job in self._cursor:
+            while pinned and pinned[0].priority <= job.priority:
+                first = pinned.popleft()
+                self._visit(self._state.queue.class_of(first), first)
+            if job.key not in pinned_keys:
+                self._visit(group, job)
+            if len(self._blocked) >= MAX_BLOCKED_CLASSES:
+                break
+        return Plan(
+            decisions=tuple(self._decisions),
+            reservations=tuple(self._reservations.all),
+            next_pass_ms=min((at for at in self._timers if at > self._now_ms), default=None),
+            backoffs=self._backoffs,
+            bypassed=self._bypassed,
+        )
+
+    def _pinned(self) -> list[Job]:
+        """Return the jobs that go first in their priority class.
+
+        1. Jobs that have preempted others.
+        2. Jobs that their own project has passed for too long. The later jobs use up the project's
+           share, so its turn might never come.
+        3. The first job with a reservation. Fair share changes all the time, so it could otherwise
+           lose its nodes again and again.
+        """
+        queue, pinned = self._state.queue, []
+        first: dict[int, Job] = {}
+        for key, reservation in self._previous.items():
+            if reservation.is_preempting:
+                pinned.append(queue.jobs[key])
+            else:
+                first.setdefault(reservation.job.priority, queue.jobs[key])
+        limit_ms = self._now_ms - self._policy.max_bypass_ms
+        starved = [queue.jobs[key] for key, at_ms in self._bypassed.items() if at_ms <= limit_ms]
+        pinned += [*starved, *filter(queue.is_first_of_project, first.values())]
+        return sorted({job.key: job for job in pinned}.values(), key=lambda job: job.priority)
+
+    def _visit(self, group: SchedulingClass, job: Job) -> None:
+        if group in self._blocked:
+            self._backfill(group, job)
+            return
+        request = self._allowed_request(job)
+        if request is None:
+            self._cursor.skip(group)
+        elif not self._place(job, request) and not self._preempt(group, job, request):
+            self._reserve(group, job, request)
+            self._blocked[group] = job.timeout_ms
+            self._first_blocked.setdefault((job.priority, job.project), job.key)
+            if not group.has_timeout or not self._state.nodes.fits(request, job.project):
+                self._cursor.skip(group)
+
+    def _backfill(self, group: SchedulingClass, job: Job) -> None:
+        """Try a later job of a blocked class. Only a shorter timeout can make a difference."""
+        self._scanned[group] += 1
+        if self._scanned[group] >= self._policy.backfill_depth:
+            self._cursor.skip(group)
+        if job.timeout_ms < self._blocked[group]:
+            request = self._allowed_request(job)
+            if request is None or not self._place(job, request):
+                self._blocked[group] = job.timeout_ms
+
+    def _allowed_request(self, job: Job) -> ResourceRequest | None:
+        """Return a job's request as limited by the lending policy, or None if it must wait."""
+        quota = self._reservations.quota
+        if not self._state.may_start(job):
+            return None
+        if job.is_native or quota is None:
+            return job.resources
+        if not quota.could_admit(job.project, job.resources):
+            return None
+        return restrict_to_lent_models(quota.policy, job.resources)
+
+    # --- place -----------------------------------------------------------------------------------
+
+    def _place(self, job: Job, request: ResourceRequest) -> bool:
+        excluded, previous = job.excluded, self._previous.get(job.key)
+        if previous is not None and previous.is_preempting:
+            # It goes before its turn only to get what it has freed.
+            others = (r for r in self._previous.values() if r.job.priority <= job.priority)
+            excluded += tuple({n for r in others for n in r.nodes}.difference(previous.nodes))
+        placement = self._reservations.find(job, request, excluded)
+        if placement is None:
+            return False
+        self._reservations.allocate(job, request, placement)
+        self._used_nodes.update(rank.node for rank in placement.ranks)
+        self._cursor.charge(job)
+        self._decisions.append(placement)
+        if (passed := self._first_blocked.get((job.priority, job.project))) is not None:
+            self._bypassed.setdefault(passed, self._now_ms)
+        holders = (r for r in self._reservations.all if r.job.key in placement.backfill_for)
+        self._timers += (r.start_by_ms - job.grace_ms for r in holders)
+        return True
+
+    # --- preempt ---------------------------------------------------------------------------------
+
+    def _preempt(self, group: SchedulingClass, job: Job, request: ResourceRequest) -> bool:
+        """Return whether the job now waits only for jobs that are being stopped."""
+        reservation = self._previous.get(job.key)
+        if reservation is None or not reservation.is_preempting or not self._is_valid(reservation):
+            reservation = self._find_victims(group, job, request)
+        if reservation is not None:
+            self._reservations.add(reservation)
+            self._cursor.charge(job)
+            self._timers.append(reservation.start_by_ms + _OVERDUE_MS)
+        elif (at_ms := self._preemption.next_candidate_ms(job)) is not None:
+            self._timers.append(at_ms)
+        return reservation is not None
+
+    def _find_victims(
+        self, group: SchedulingClass, job: Job, request: ResourceRequest
+    ) -> Reservation | None:
+        reservations, preemption = self._reservations, self._preemption
+
+        def candidates() -> Iterator[Candidate]:
+            return chain(((0, run) for run in self._victims.values()), preemption.candidates(job))
+
+        count = sum(each.is_preempting for each in reservations.all)
+        if not self._state.may_preempt or count >= self._policy.max_preemptions:
+            return None
+        if not self._victims and not preemption.has_candidates(job):
+            return None
+        search = Search(self._state, reservations, job, request, candidates, preemption.lost_ms)
+        if (found := self._search(group, search)) is None:
+            return None
+        self._used_nodes.update(found.nodes)
+        for run in found.runs:
+            self._stop(run, job, preemption.rule(job, run))
+        earlier = (each for node in found.nodes for each in reservations.by_node.get(node, ()))
+        blockers = {run.job.key: run for run in found.runs} | reservations.leaving(earlier)
+        ends = (run.stop_by_ms or self._now_ms + run.job.grace_ms for run in blockers.values())
+        return Reservation(
+            job=job,
+            request=request,
+            nodes=found.nodes,
+            blockers=tuple(blockers),
+            start_by_ms=max(ends, default=self._now_ms),
+            is_preempting=True,
+            since_ms=self._now_ms,
+        )
+
+    def _stop(self, run: RunningJob, by: Job, rule: PreemptionRule | None) -> None:
+        if not run.stop_by_ms and run.job.key not in self._victims:
+            assert rule is not None, "no rule allows this preemption"
+            self._victims[run.job.key] = run
+            self._decisions.append(PreemptRun(run.job.key, by, rule))
+
+    def _search(self, group: SchedulingClass, search: Search) -> Found | None:
+        """Run a search, unless the same one has just failed after a long time."""
+        key, found = (group, search.cost is not None), None
+        if key not in self._backoffs:
+            found = search.run()
+            if found is None and search.examined >= _LONG_SEARCH:
+                examined = search.examined * (1 + len(self._backoffs))
+                self._backoffs[key] = self._now_ms + examined // _EXAMINED_PER_BACKOFF_MS
+        else:
+            self._timers.append(self._backoffs[key])
+        return found
+
+    # --- reserve ---------------------------------------------------------------------------------
+
+    def _reserve(self, group: SchedulingClass, job: Job, request: ResourceRequest) -> None:
+        waiting = [each.request for each in self._reservations.all if not each.is_preempting]
+        unreserved = len(self._state.nodes.nodes) - len(self._reservations.by_node)
+        if len(waiting) >= self._policy.reservations or request in waiting or not unreserved:
+            return
+        previous = self._previous.get(job.key)
+        kept = None
+        if previous is not None and not previous.is_preempting and self._is_valid(previous):
+            blockers = self._reservations.leaving([previous]).values()
+            kept = changed(previous, start_by_ms=previous.start_by_ms or self._end(job, blockers))
+        if kept is None or kept.review_ms <= self._now_ms:
+            kept = self._review(group, job, request, kept)
+        if kept is not None:
+            self._reservations.add(kept)
+            self._timers.append(kept.review_ms)
+            self._stop_late_backfill(kept)
+
+    def _review(
+        self, group: SchedulingClass, job: Job, request: ResourceRequest, kept: Reservation | None
+    ) -> Reservation | None:
+        """Return the better of a job's reservation and a new one."""
+        running, previous = self._state.running, self._previous.get(job.key)
+
+        def candidates() -> Iterator[Candidate]:
+            by_end = ((0, running.by_key[key]) for _, key in running.by_end())
+            return chain(self._preemption.candidates(job), by_end)
+
+        # The time between reviews doubles, so the job eventually outwaits any blocker that ends.
+        since_ms = previous.since_ms if previous is not None else self._now_ms
+        review_ms = self._now_ms + max(self._policy.review_ms, self._now_ms - since_ms)
+        found = None
+        if self._state.capacity.fits(request, excluded=job.excluded):
+            search = Search(self._state, self._reservations, job, request, candidates)
+            found = self._search(group, search)
+        start_by_ms = self._end(job, found.runs) if found is not None else 0
+        if found is None or (
+            kept is not None
+            and kept.start_by_ms
+            and not (found.nodes != kept.nodes and 0 < start_by_ms < kept.start_by_ms)
+        ):
+            return kept and changed(kept, review_ms=review_ms)
+        return Reservation(
+            job=job,
+            request=request,
+            nodes=found.nodes,
+            blockers=tuple(run.job.key for run in found.runs),
+            start_by_ms=start_by_ms,
+            since_ms=since_ms,
+            review_ms=review_ms,
+        )
+
+    def _end(self, job: Job, blockers: Iterable[RunningJob]) -> int:
+        """Return when a job has the resources of all blockers at the latest, or 0 if unknown."""
+        ends = [self._preemption.free_by_ms(job, run) for run in blockers]
+        return max(ends) if ends and all(ends) else 0
+
+    def _is_valid(self, reservation: Reservation) -> bool:
+        """Return whether waiting for the blockers still gives the job its nodes."""
+        reservations = self._reservations
+        if 0 < reservation.start_by_ms <= self._now_ms - _OVERDUE_MS:
+            return False
+        for node_id in reservation.nodes:
+            held = [*reservations.by_node.get(node_id, ()), reservation]
+            if node_id not in self._state.nodes.nodes:
+                return False
+            if len(held) > 1 and not all(each.is_preempting for each in held):
+                return False
+            if node_id in self._used_nodes and reservations.after(node_id, held) is None:
+                return False
+        return bool(reservations.leaving([reservation]))
+
+    def _stop_late_backfill(self, reservation: Reservation) -> None:
+        """Preempt the backfill that would delay a reservation.
+
+        This includes a job with a timeout if slow staging has moved its end.
+        """
+        running, start_by_ms = self._state.running, reservation.start_by_ms
+        for _, key in running.backfill(reservation.job.key) if start_by_ms else ():
+            run = running.by_key[key]
+            if run.job.is_native or (0 < run.end_by_ms <= start_by_ms and not run.is_staging):
+                continue
+            stop_ms = start_by_ms - run.job.grace_ms
+            self._timers.append(stop_ms)
+            if stop_ms <= self._now_ms:
+                self._stop(run, reservation.job, PreemptionRule.BACKFILL)

@@ -1,0 +1,96 @@
+"""Estimate the position and the start time of queued jobs.
+
+A job with a reservation starts when its blockers are expected to end. Each later job adds its
+expected run time, divided by the number of such jobs that the pool can run at once. Estimates
+decide nothing in the scheduler, so they may rely on what users claim.
+"""
+
+from collections.abc import Iterator
+
+from intertie.model.pool import ResourceRequest
+from intertie.values import Value
+from regional.domain.scheduler.interface import ClusterState, PlaceRun, Plan, Reservation
+from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.preemption import Preemption
+from regional.domain.scheduler.queue import QueueCursor
+from regional.domain.settings import QueuePolicy
+
+_MAX_COUNTED_SLOTS = 4_096
+_SLOTS_TTL_MS = 60_000
+
+
+class StartEstimate(Value, frozen=True):
+    """A queued job, its position from 1, and its expected start (UTC ms)."""
+
+    job: Job
+    position: int
+    start_ms: int
+    reservation: Reservation | None
+
+
+class Forecast:
+    """Learns the typical run time of a region, and makes start estimates."""
+
+    def __init__(self, policy: QueuePolicy) -> None:
+        self._policy = policy
+        self._typical_ms = 1_000.0
+        self._slots: dict[ResourceRequest, int] = {}
+        self._slots_version = (0, 0)
+
+    def record_run_time(self, run_ms: int) -> None:
+        """Update the moving average of the run time."""
+        self._typical_ms += 0.1 * (run_ms - self._typical_ms)
+
+    def estimates(self, state: ClusterState, plan: Plan) -> Iterator[StartEstimate]:
+        """Yield the jobs that still wait after `plan`, in order, except those that fit no node."""
+        reservations = {each.job.key: each for each in plan.reservations}
+        placed = {each.run_key for each in plan.decisions if isinstance(each, PlaceRun)}
+        cursor, position = QueueCursor(state.queue, state.running.shares, state.now_ms), 0
+        next_start_ms: dict[bool, float] = {}  # Jobs with devices do not delay those without.
+        for group, job in cursor:
+            if not (slots := self._count_slots(state, job.resources)):
+                cursor.skip(group)
+                continue
+            cursor.charge(job)
+            if job.key in placed:
+                continue
+            has_devices, reservation = job.resources.devices > 0, reservations.get(job.key)
+            earlier_ms = next_start_ms.get(has_devices)
+            if reservation is not None:
+                start_ms = self._reserved_start_ms(state, reservation)
+            else:
+                start_ms = earlier_ms or state.now_ms + self._typical_ms
+            next_start_ms[has_devices] = max(earlier_ms or 0, start_ms) + self._run_ms(job) / slots
+            position += 1
+            yield StartEstimate(job, position, round(start_ms), reservation)
+
+    def _reserved_start_ms(self, state: ClusterState, reservation: Reservation) -> float:
+        preemption = Preemption(self._policy, state.running, state.now_ms)
+        ends = [float(state.now_ms)]
+        for run in filter(None, map(state.running.by_key.get, reservation.blockers)):
+            end_ms = self._end_ms(run, state.now_ms)
+            ends.append(min(end_ms, preemption.free_by_ms(reservation.job, run) or end_ms))
+        return max(ends)
+
+    def _end_ms(self, run: RunningJob, now_ms: int) -> float:
+        """Return when a job is expected to end.
+
+        Once it has exceeded its expected run time, it is expected to reach its limit, or else to
+        run for as long again.
+        """
+        end_ms = run.started_ms + self._run_ms(run.job)
+        if end_ms > now_ms and not run.stop_by_ms:
+            return end_ms
+        return run.end_by_ms or 2 * now_ms - run.started_ms
+
+    def _run_ms(self, job: Job) -> float:
+        run_ms = job.estimate_ms or self._typical_ms
+        return min(run_ms, job.timeout_ms or run_ms)
+
+    def _count_slots(self, state: ClusterState, request: ResourceRequest) -> int:
+        version = (len(state.capacity.nodes), state.now_ms // _SLOTS_TTL_MS)
+        if version != self._slots_version:
+            self._slots, self._slots_version = {}, version
+        if request not in self._slots:
+            self._slots[request] = state.capacity.count(request, _MAX_COUNTED_SLOTS)
+        return self._slots[request]

@@ -1,0 +1,142 @@
+"""The scheduler's view of a run: plain values without specs, tokens or billing.
+
+The region derives them from its stored runs, and the workload simulator creates them directly.
+Timestamps are UTC milliseconds by the region's clock.
+"""
+
+from collections.abc import Sequence
+
+from intertie.model.pool import ResourceRequest
+from intertie.model.queueing import QueueInfo
+from intertie.model.spec import Priority
+from intertie.scheduling.order import OWNER, PRIORITY_NUMBERS
+from intertie.values import Value
+from regional.domain.runs.commands import grace_ms
+from regional.domain.runs.gangs import excluded_nodes
+from regional.domain.runs.run import RegionRun
+from regional.domain.scheduler.resources import Claim
+
+OPPORTUNISTIC = PRIORITY_NUMBERS[Priority.OPPORTUNISTIC]
+
+
+class Job(Value, frozen=True, kw_only=True):
+    """A run that needs resources.
+
+    Attributes:
+        key: The key of its rank 0.
+        priority: Its priority number (`intertie.scheduling.order`). Lower numbers go first.
+        info: The other inputs of the queue order, as of `queued_ms`.
+        excluded: Nodes on which it must not run.
+        timeout_ms: The enforced limit on its run time, or 0.
+        grace_ms: The time that it has to exit after SIGTERM.
+        estimate_ms: Its remaining run time as the user estimates it, or 0. Nothing enforces this,
+            so only start estimates use it.
+        checkpoint_ms: Its checkpoint interval, or 0 if it declares none.
+        has_checkpoint: Whether a next run would resume instead of starting from the beginning.
+    """
+
+    key: str
+    project: str
+    priority: int
+    resources: ResourceRequest
+    queued_ms: int = 0
+    info: QueueInfo = QueueInfo()
+    excluded: tuple[str, ...] = ()
+    interruptible: bool = False
+    timeout_ms: int = 0
+    grace_ms: int = 0
+    estimate_ms: int = 0
+    checkpoint_ms: int = 0
+    has_checkpoint: bool = False
+    is_move: bool = False
+    generation: int = 1
+
+    @property
+    def is_native(self) -> bool:
+        """Whether it belongs to the pool's owner."""
+        return self.priority == OWNER
+
+    @property
+    def is_preemptible(self) -> bool:
+        """Whether another guest may preempt it. Native runs are never preempted."""
+        return not self.is_native and (self.interruptible or self.priority == OPPORTUNISTIC)
+
+
+class RunningJob(Value, frozen=True, kw_only=True):
+    """A job that holds resources.
+
+    Attributes:
+        ranks: The node and the claim of each rank that has not ended.
+        started_ms: When its processes started, or when it was placed if it is still staging.
+        saved_ms: The work done since this time is lost if the job is stopped.
+        stop_by_ms: When its grace period ends, or 0 if it is not being stopped.
+        is_stuck: Whether a node could not kill it, so its end cannot be predicted.
+        backfill_for: The jobs whose reserved resources it uses.
+    """
+
+    job: Job
+    ranks: tuple[tuple[str, Claim], ...]
+    started_ms: int
+    saved_ms: int
+    is_staging: bool = False
+    stop_by_ms: int = 0
+    is_stuck: bool = False
+    backfill_for: tuple[str, ...] = ()
+
+    @property
+    def end_by_ms(self) -> int:
+        """When it ends at the latest, or 0 if nothing enforces an end."""
+        if self.is_stuck:
+            return 0
+        job = self.job
+        return self.stop_by_ms or (
+            job.timeout_ms and self.started_ms + job.timeout_ms + job.grace_ms
+        )
+
+
+def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
+    """Return the job of a run. `notice_ms` is the region's default grace period."""
+    run = ranks[0]
+    spec = run.spec
+    return Job(
+        key=run.key,
+        project=run.project,
+        priority=run.priority,
+        resources=run.resources,
+        queued_ms=run.request.queued_ms,
+        info=run.request.queue,
+        excluded=excluded_nodes(ranks),
+        interruptible=spec.tolerance.interruptible,
+        timeout_ms=spec.run.timeout,
+        grace_ms=grace_ms(spec.checkpoint.write_time if spec.checkpoint else 0, notice_ms),
+        estimate_ms=spec.estimate.duration if spec.estimate else 0,
+        checkpoint_ms=spec.checkpoint.interval if spec.checkpoint else 0,
+        has_checkpoint=run.checkpoint is not None,
+        is_move=run.is_move,
+        generation=run.token.epoch.generation,
+    )
+
+
+def running_job_of(
+    ranks: Sequence[RegionRun], notice_ms: int, before: RunningJob | None, now_ms: int
+) -> RunningJob | None:
+    """Return what a run holds, or None if no rank is on a node. `before` is the last result."""
+    placed = [rank for rank in ranks if rank.node and rank.is_live]
+    if not placed:
+        return None
+    job, placement, stop = job_of(ranks, notice_ms), placed[0].placement, placed[0].stop
+    started_ms, stop_by_ms = placement.created_ms + placement.staging_ms, 0
+    if stop is not None:
+        stop_by_ms = now_ms + (stop.notice_ms if stop.notice_ms >= 0 else job.grace_ms)
+        if before is not None and before.stop_by_ms:
+            stop_by_ms = min(stop_by_ms, before.stop_by_ms)
+    return RunningJob(
+        job=job,
+        ranks=tuple((rank.node, Claim.of(rank)) for rank in placed),
+        started_ms=started_ms,
+        saved_ms=started_ms + placement.checkpointed_ms,
+        is_staging=not placed[0].has_started,
+        stop_by_ms=stop_by_ms,
+        is_stuck=any(rank.placement.unkillable for rank in placed),
+        backfill_for=placement.backfill_for,
+    )

@@ -1,0 +1,124 @@
+"""Who may preempt whom, and which victims are cheapest (docs/scheduling.md).
+
+- owner: a native job preempts any guest.
+- class: a job preempts opportunistic and interruptible jobs of a lower priority class.
+- service: a job preempts interruptible jobs of its own project and class that are on a lower
+  feedback level and have used their quantum.
+- backfill: a job preempts the preemptible jobs that have used its reservation.
+
+Each rule is a strict order, so a victim cannot preempt the job that displaced it.
+"""
+
+import bisect
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from intertie.scheduling.order import service_rate
+from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job, RunningJob
+from regional.domain.scheduler.running import Entries, RunningJobs
+from regional.domain.settings import PreemptionRule, QueuePolicy
+
+Candidate = tuple[int, RunningJob]
+"""A tier and a job. Victims of a lower tier are always preferred."""
+_BATCH = 512
+"""This many possible victims are compared at a time, which bounds the cost in a large pool."""
+
+
+@dataclass(frozen=True, slots=True)
+class Preemption:
+    """Applies the preemption rules to the running jobs at one point in time."""
+
+    policy: QueuePolicy
+    running: RunningJobs
+    now_ms: int
+
+    def rule(self, job: Job, run: RunningJob) -> PreemptionRule | None:
+        """Return the rule under which `job` may preempt `run`, now or later."""
+        victim, rule = run.job, None
+        if victim.is_native or run.is_stuck:
+            return None
+        if job.key in run.backfill_for and victim.is_preemptible:
+            return PreemptionRule.BACKFILL
+        if job.is_native:
+            rule = PreemptionRule.OWNER
+        elif job.priority < victim.priority and victim.is_preemptible:
+            rule = PreemptionRule.CLASS
+        elif (job.priority, job.project) == (victim.priority, victim.project):
+            is_possible = victim.interruptible and not run.is_staging and self._lower_levels(job)
+            rule = PreemptionRule.SERVICE if is_possible else None
+        return rule if rule in self.policy.preemption else None
+
+    def free_by_ms(self, job: Job, run: RunningJob) -> int:
+        """Return when `job` can have the resources of `run` at the latest, or 0 if unknown."""
+        rule = self.rule(job, run)
+        if rule is None:
+            return run.end_by_ms
+        stop_ms = self.now_ms
+        if rule is PreemptionRule.SERVICE:
+            stop_ms = max(stop_ms, self.running.served_ms(run, self._lower_levels(job)[0]))
+        free_ms = stop_ms + run.job.grace_ms
+        return min(free_ms, run.end_by_ms or free_ms)
+
+    def lost_ms(self, run: RunningJob) -> float:
+        """Return the work that stopping a job loses, including its restart, in device-ms."""
+        if run.stop_by_ms:
+            return 0.0
+        unsaved_ms = max(0, self.now_ms - run.saved_ms)
+        return (unsaved_ms + self.policy.restart_cost_ms) * service_rate(run.job.resources)
+
+    def has_candidates(self, job: Job) -> bool:
+        """Return whether `candidates` yields anything."""
+        return any(count for _, count in self._tiers(job))
+
+    def candidates(self, job: Job) -> Iterator[Candidate]:
+        """Yield the jobs that are stopping or that `job` may preempt now, cheapest first.
+
+        A job can appear more than once.
+        """
+        by_key, needed = self.running.by_key, service_rate(job.resources)
+
+        def loss_per_needed_device(run: RunningJob) -> float:
+            return self.lost_ms(run) / min(needed, service_rate(run.job.resources))
+
+        for tier, (entries, count) in enumerate(self._tiers(job)):
+            for start in range(0, count, _BATCH):
+                batch = [by_key[key] for _, key in entries[start : min(count, start + _BATCH)]]
+                for run in sorted(batch, key=loss_per_needed_device):
+                    yield tier, run
+
+    def next_candidate_ms(self, job: Job) -> int | None:
+        """Return when the service rule next gives `job` another possible victim."""
+        if not (levels := self._lower_levels(job)):
+            return None
+        entries = self.running.reaching(job, levels[0])
+        count = self._count_served(entries)
+        return entries[count][0] if count < len(entries) else None
+
+    def _tiers(self, job: Job) -> Iterator[tuple[Entries, int]]:
+        """Yield the groups of victims, last in the queue order first, and how many are eligible.
+
+        A victim from a later group would itself preempt one from an earlier group.
+        """
+        running, rules = self.running, self.policy.preemption
+        groups = [running.stopping()]
+        lower = range(OPPORTUNISTIC, job.priority, -1)
+        if (PreemptionRule.OWNER if job.is_native else PreemptionRule.CLASS) in rules:
+            groups += [running.guests(priority, preemptible=True) for priority in lower]
+            if job.is_native:
+                groups += [running.guests(priority, preemptible=False) for priority in lower]
+        yield from ((entries, len(entries)) for entries in groups)
+        for level in reversed(self._lower_levels(job)):
+            entries = running.reaching(job, level)
+            yield entries, self._count_served(entries)
+        backfill = running.backfill(job.key)
+        backfill = [entry for entry in backfill if running.by_key[entry[1]].job.is_preemptible]
+        yield backfill, len(backfill)
+
+    def _lower_levels(self, job: Job) -> range:
+        order = self.policy.order
+        if PreemptionRule.SERVICE not in self.policy.preemption:
+            return range(0)
+        return range(order.level(job.info.attained_ms) + 1, len(order.level_limits_ms) + 1)
+
+    def _count_served(self, entries: Entries) -> int:
+        return bisect.bisect_left(entries, (self.now_ms + 1, ""))

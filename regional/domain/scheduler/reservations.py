@@ -1,0 +1,151 @@
+"""The reservations of one pass, and what they leave to the jobs behind them.
+
+This is EASY backfill (Lifka, JSSPP 1995) with enforced limits instead of estimates. A job may use
+a reserved node, or reserved lending quota, in three cases:
+
+- It uses only what the holder will not need.
+- Its timeout ends before the reservation starts.
+- It is preemptible, so the holder can stop it in time.
+"""
+
+from collections.abc import Collection, Iterable
+
+from intertie.model.pool import ResourceRequest
+from regional.domain.admission.lending_rules import Quota
+from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation
+from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.resources import Claim, NodeResources
+from regional.domain.settings import PreemptionRule, QueuePolicy
+
+
+class Reservations:
+    """Tracks the reservations and the lending quota while a pass goes through the queue."""
+
+    def __init__(self, state: ClusterState, policy: QueuePolicy) -> None:
+        self.all: list[Reservation] = []
+        self.by_node: dict[str, list[Reservation]] = {}
+        self.quota = state.quota
+        self._state = state
+        self._policy = policy
+        self._backfilled: dict[str, list[RunningJob]] = {}
+        self._shadows: dict[str, NodeResources | None] = {}
+
+    def add(self, reservation: Reservation) -> None:
+        """Make later jobs respect a reservation."""
+        self.all.append(reservation)
+        for node_id in reservation.nodes:
+            self.by_node.setdefault(node_id, []).append(reservation)
+            self._shadows.pop(node_id, None)
+
+    def leaving(self, reservations: Iterable[Reservation]) -> dict[str, RunningJob]:
+        """Return the jobs that will have ended when these reservations start, by key."""
+        running, found = self._state.running, {}
+        for reservation in reservations:
+            holder = reservation.job.key
+            for key in (*reservation.blockers, *(key for _, key in running.backfill(holder))):
+                if key in running.by_key:
+                    found[key] = running.by_key[key]
+            found |= {run.job.key: run for run in self._backfilled.get(holder, ())}
+        return found
+
+    def shadow(self, node_id: str) -> NodeResources | None:
+        """Return what a reserved node has left once its holders have started."""
+        if node_id not in self._shadows:
+            self._shadows[node_id] = self.after(node_id, self.by_node[node_id])
+        return self._shadows[node_id]
+
+    def after(
+        self, node_id: str, reservations: Collection[Reservation], *more: Claim
+    ) -> NodeResources | None:
+        """Return a node with `more` claims once these reservations start, or None if one cannot."""
+        nodes = self._state.nodes
+        runs = self.leaving(reservations).values()
+        claims = (claim for run in runs for at, claim in run.ranks if at == node_id)
+        node = nodes.nodes[node_id].minus(*claims)
+        node = node.plus(*more) if more else node
+        for reservation in reservations:
+            claim = nodes.claim_on(node, reservation.request, reservation.job.project)
+            if claim is None:
+                return None
+            node = node.plus(claim)
+        return node
+
+    def quota_after(self, leaving: Iterable[RunningJob]) -> Quota:
+        """Return the lending quota once these jobs have ended and all holders have started."""
+        quota = self.quota
+        assert quota is not None, "lending is unrestricted"
+        changes = [(run.job, -1) for run in leaving] + [(each.job, 1) for each in self.all]
+        for job, runs in changes:
+            if not job.is_native:
+                quota = quota.charge(job.project, job.resources, runs)
+        return quota
+
+    def find(
+        self, job: Job, request: ResourceRequest, excluded: Collection[str]
+    ) -> PlaceRun | None:
+        """Return the best placement that delays no reservation. Reserved nodes are used last."""
+        nodes, holders = self._state.nodes, self._quota_holders(job)
+        if holders is None or not all(self._may_backfill(job, each) for each in holders):
+            return None
+        if self.by_node and not nodes.fits(request, job.project):
+            return None
+        ranks = nodes.find(request, job.project, excluded={*excluded, *self.by_node})
+        if not ranks and self.by_node:
+            closed = (node for node in self.by_node if not self._admits(job, request, node))
+            ranks = nodes.find(request, job.project, excluded={*excluded, *closed})
+            for rank in ranks:
+                if rank.node in self.by_node and not self._is_spare(job, request, rank.node):
+                    holders += self.by_node[rank.node]
+        if not ranks:
+            return None
+        return PlaceRun(job.key, ranks, tuple(sorted({each.job.key for each in holders})))
+
+    def allocate(self, job: Job, request: ResourceRequest, placement: PlaceRun) -> None:
+        """Subtract a placement that `find` has returned."""
+        state = self._state
+        state.nodes.allocate(request, job.project, placement.ranks)
+        if self.quota is not None and not job.is_native:
+            self.quota = self.quota.charge(job.project, request)
+        for rank in placement.ranks:
+            self._shadows.pop(rank.node, None)
+        for holder in placement.backfill_for:
+            ranks = tuple(
+                (rank.node, Claim(request, job.project, rank.devices, rank.share))
+                for rank in placement.ranks
+            )
+            run = RunningJob(job=job, ranks=ranks, started_ms=state.now_ms, saved_ms=state.now_ms)
+            self._backfilled.setdefault(holder, []).append(run)
+
+    def _quota_holders(self, job: Job) -> list[Reservation] | None:
+        """Return the reservations whose quota a job would use, or None if no quota is left."""
+        if self.quota is None or job.is_native:
+            return []
+        if not self.quota.units(job.project, job.resources, 1):
+            return None
+        guests = [each for each in self.all if not each.job.is_native]
+        later = self.quota_after(self.leaving(guests).values())
+        return [] if later.units(job.project, job.resources, 1) else guests
+
+    def _admits(self, job: Job, request: ResourceRequest, node_id: str) -> bool:
+        nodes = self._state.nodes
+        if all(self._may_backfill(job, each) for each in self.by_node[node_id]):
+            return True
+        fits_now = nodes.has_space(nodes.nodes[node_id], request, job.project)
+        return fits_now and self._is_spare(job, request, node_id)
+
+    def _is_spare(self, job: Job, request: ResourceRequest, node_id: str) -> bool:
+        """Return whether the holders of a node can start even if the job never ends."""
+        nodes, shadow = self._state.nodes, self.shadow(node_id)
+        if shadow is None or not nodes.has_space(shadow, request, job.project):
+            return False
+        # The job takes devices that are free now, which may not be the spare ones.
+        claim = nodes.claim_on(nodes.nodes[node_id], request, job.project)
+        return claim is not None and self.after(node_id, self.by_node[node_id], claim) is not None
+
+    def _may_backfill(self, job: Job, reservation: Reservation) -> bool:
+        if reservation.is_preempting or not self._policy.backfill:
+            return False
+        start_by_ms, stop_ms = reservation.start_by_ms, self._state.now_ms + job.grace_ms
+        if job.is_preemptible and PreemptionRule.BACKFILL in self._policy.preemption:
+            return not start_by_ms or stop_ms < start_by_ms
+        return job.timeout_ms > 0 and stop_ms + job.timeout_ms <= start_by_ms

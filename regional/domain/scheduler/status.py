@@ -1,0 +1,161 @@
+"""Report the queue: each run's position and start estimate, and the operator's overview."""
+
+from dataclasses import dataclass
+from itertools import islice
+
+from intertie.model.days import day_of
+from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
+from intertie.model.states import WaitReason
+from intertie.model.task import Wait
+from intertie.ports import NS_PER_MS
+from intertie.scheduling.order import PRIORITY_NAMES
+from regional.domain.effects import EffectBuffer
+from regional.domain.restore.status import RestoreStatus
+from regional.domain.runs.controller import RunController
+from regional.domain.runs.lifecycle import transition
+from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.forecast import Forecast, StartEstimate
+from regional.domain.scheduler.interface import ClusterState
+from regional.domain.scheduler.loop import SchedulingLoop
+
+MAX_REPORTED = 1_000
+"""Only this many runs at the head of the queue get a position and a start estimate."""
+_PERIOD_MS = 1_000
+_MAX_UPDATES = 100
+"""Each update is a write here and at the federation, so a period sends at most this many."""
+_EXACT_POSITIONS = 10
+
+
+@dataclass(eq=False)
+class QueueReporter:
+    """Updates the `wait` of queued runs whose position or start estimate has clearly changed."""
+
+    region: str
+    effects: EffectBuffer
+    runs: RunStore
+    restore: RestoreStatus
+    controller: RunController
+    loop: SchedulingLoop
+    forecast: Forecast
+
+    def __post_init__(self) -> None:
+        self.deadline: int | None = None
+        """When the next report is due (boot_ns)."""
+
+    def update_timer(self) -> None:
+        """Start or stop the periodic reports. The core calls this after every event."""
+        if not self.loop.queue:
+            self.deadline = None
+        elif self.deadline is None:
+            self.deadline = self.effects.now.boot_ns + _PERIOD_MS * NS_PER_MS
+
+    def tick(self) -> None:
+        """Send the updates that are due."""
+        if self.deadline is None or self.effects.now.boot_ns < self.deadline:
+            return
+        self.deadline = None
+        if self.restore.in_progress:
+            return
+        state, updates = self.loop.cluster_state(), 0
+        for estimate in self._estimates(state):
+            run = self.runs.by_key[estimate.job.key]
+            if abs(state.now_ms - estimate.job.queued_ms) < _PERIOD_MS:
+                continue  # Most runs start before anyone reads their status.
+            wait = self._wait(estimate, state)
+            if updates < _MAX_UPDATES and _differs(run.wait, wait, state.now_ms):
+                updates += 1
+                self.controller.update(run, transition(run, run.state, wait=wait))
+
+    def status(self) -> QueueStatus:
+        """Return the head of the queue, the reservations and the shares of the projects."""
+        state = self.loop.cluster_state()
+        estimates = self._estimates(state)
+        return QueueStatus(
+            queued=len(state.queue),
+            runs=tuple(map(self._queued_run, estimates)),
+            reservations=tuple(
+                ReservedNodes(
+                    task=self.runs.by_key[each.job.key].task,
+                    nodes=each.nodes,
+                    blockers=sum(key in state.running.by_key for key in each.blockers),
+                    backfilled=len(state.running.backfill(each.job.key)),
+                    preempting=each.is_preempting,
+                    until_ms=each.start_by_ms,
+                )
+                for each in state.previous.reservations
+                if each.job.key in state.queue.jobs
+            ),
+            shares=_shares(state),
+        )
+
+    def _estimates(self, state: ClusterState) -> list[StartEstimate]:
+        return list(islice(self.forecast.estimates(state, state.previous), MAX_REPORTED))
+
+    def _queued_run(self, estimate: StartEstimate) -> QueuedRun:
+        job = estimate.job
+        return QueuedRun(
+            task=self.runs.by_key[job.key].task,
+            position=estimate.position,
+            priority=PRIORITY_NAMES[job.priority],
+            resources=job.resources,
+            attained_ms=job.info.attained_ms,
+            queued_ms=job.queued_ms,
+            next_ms=estimate.start_ms,
+        )
+
+    def _wait(self, estimate: StartEstimate, state: ClusterState) -> Wait:
+        job, reservation, position = estimate.job, estimate.reservation, estimate.position
+        about = "about " * (position > _EXACT_POSITIONS)
+        parts = [f"{about}position {position} in the queue of {self.region}"]
+        if job.resources.nodes > 1:
+            parts.append(f"it needs {job.resources.nodes} nodes at once")
+        if reservation is not None and reservation.is_preempting:
+            parts.append("other runs are being stopped for it")
+        elif reservation is not None:
+            nodes = reservation.nodes
+            names = f"{len(nodes)} nodes are" if len(nodes) > 1 else f"{''.join(nodes)} is"
+            parts.append(f"{names if nodes else 'lent capacity is'} reserved for it")
+            if reservation.start_by_ms:
+                parts.append(f"the runs before it end by {_format_utc(reservation.start_by_ms)}")
+            else:
+                parts.append("a run that must end first has no timeout")
+        return Wait(
+            reason=WaitReason.GANG_WAIT if job.resources.nodes > 1 else WaitReason.QUEUED_IN_REGION,
+            detail="; ".join(parts),
+            since_ms=job.queued_ms,
+            next="estimated start",
+            next_ms=max(estimate.start_ms, state.now_ms),
+            position=position,
+        )
+
+
+def _format_utc(utc_ms: int) -> str:
+    minutes, seconds = divmod(utc_ms // 1000, 60)
+    return f"{day_of(utc_ms)} {minutes // 60 % 24:02d}:{minutes % 60:02d}:{seconds:02d} UTC"
+
+
+def _differs(old: Wait | None, new: Wait, now_ms: int) -> bool:
+    """Return whether an update is worth sending. Far from the start, small changes are not."""
+    if old is None or (new.position <= _EXACT_POSITIONS and old.detail != new.detail):
+        return True
+    tolerance_ms = max(2 * _PERIOD_MS, (new.next_ms - new.since_ms) // 4)
+    has_moved = abs(new.position - old.position) > old.position // 4
+    is_overdue = old.next_ms < now_ms - _PERIOD_MS and new.next_ms > now_ms + 2 * _PERIOD_MS
+    return has_moved or is_overdue or abs(new.next_ms - old.next_ms) > tolerance_ms
+
+
+def _shares(state: ClusterState) -> tuple[ProjectShare, ...]:
+    shares, weights = state.running.shares, state.queue.weights
+    queued = dict.fromkeys(shares.projects, 0)
+    for group, entries in state.queue.classes.items():
+        queued[group.project] = queued.get(group.project, 0) + len(entries)
+    return tuple(
+        ProjectShare(
+            project=project,
+            weight=weights.get(project, 1),
+            usage_ms=round(shares.usage_ms(project, state.now_ms)),
+            devices=shares.rate(project),
+            queued=count,
+        )
+        for project, count in sorted(queued.items())
+    )

@@ -1,0 +1,99 @@
+"""Keep the scheduler's queue and running jobs in step with the region's runs."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from intertie.model.states import RunState
+from intertie.runtime.effects import Write
+from intertie.values import Value
+from regional.domain.effects import EffectBuffer
+from regional.domain.rows import SHARD, USAGE
+from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.fragmentation import TaskMix
+from regional.domain.scheduler.jobs import job_of, running_job_of
+from regional.domain.scheduler.loop import SchedulingLoop
+from regional.domain.scheduler.queue import RunQueue
+from regional.domain.scheduler.running import RunningJobs
+
+_SAVE_USAGE_EVERY_MS = 60_000
+_REMOVAL_DELAY_MS = 100
+"""A pass waits this long after a cancellation, so that a mass cancellation causes few passes."""
+
+
+class ProjectUsage(Value, frozen=True, kw_only=True):
+    """The stored fair-share usage of a project, in device-milliseconds as of `at_ms` (UTC)."""
+
+    project: str
+    usage_ms: int
+    at_ms: int
+
+
+@dataclass(eq=False)
+class JobTracker:
+    """Applies each change of a run, and requests a pass if the change can matter."""
+
+    effects: EffectBuffer
+    runs: RunStore
+    queue: RunQueue
+    running: RunningJobs
+    mix: TaskMix
+    loop: SchedulingLoop
+    notice_ms: int
+
+    def __post_init__(self) -> None:
+        self._started_ms = self.effects.now.utc_ms
+        self._usage_saved_ms: dict[str, int] = {}
+
+    def load(self, row: ProjectUsage) -> None:
+        """Load a stored row, before or after the project's runs."""
+        shares = self.running.shares
+        rate = shares.rate(row.project)
+        shares.restore(row.project, row.usage_ms, row.at_ms)
+        shares.allocate(row.project, rate, self.effects.now.utc_ms)
+
+    def on_run_change(self, run: RegionRun) -> None:
+        """Handle a rank that was loaded or changed."""
+        key, ranks = key_of(run.task, run.token.epoch), self.runs.ranks(run)
+        if ranks[0].key == key:  # At startup, rank 0 may be loaded last.
+            self._update_running(key, ranks)
+            self._update_queue(key, ranks)
+
+    def _update_queue(self, key: str, ranks: Sequence[RegionRun]) -> None:
+        # A run that is in doubt after a restore stays out: it would block the rest of its class.
+        is_ready = len(ranks) == ranks[0].resources.nodes and all(
+            rank.state is RunState.QUEUED and not rank.restore.in_doubt for rank in ranks
+        )
+        if is_ready and key not in self.queue.jobs:
+            job = job_of(ranks, self.notice_ms)
+            self.mix.observe(job.resources)
+            self.loop.on_queued(job, index=self.queue.add(job))
+        elif not is_ready and key in self.queue.jobs:
+            self.queue.remove(key)
+            if not ranks[0].node:
+                self.loop.request_pass(_REMOVAL_DELAY_MS)
+
+    def _update_running(self, key: str, ranks: Sequence[RegionRun]) -> None:
+        now_ms, before = self.effects.now.utc_ms, self.running.by_key.get(key)
+        after = running_job_of(ranks, self.notice_ms, before, now_ms)
+        if before is not None:
+            self._save_usage(before.job.project)
+        if after == before:
+            return
+        if after is None:
+            self.running.remove(key, now_ms)
+            return
+        self.running.put(after, now_ms)
+        self.queue.weights.setdefault(after.job.project, after.job.info.weight)
+        was_staging = before is not None and before.is_staging
+        if was_staging and (at_ms := self.running.first_served_ms(after)) is not None:
+            self.loop.request_pass(max(1, at_ms - now_ms))
+
+    def _save_usage(self, project: str) -> None:
+        now_ms = self.effects.now.utc_ms
+        saved_ms = self._usage_saved_ms.get(project, self._started_ms)
+        if abs(now_ms - saved_ms) >= _SAVE_USAGE_EVERY_MS:
+            self._usage_saved_ms[project] = now_ms
+            usage_ms = round(self.running.shares.usage_ms(project, now_ms))
+            row = ProjectUsage(project=project, usage_ms=usage_ms, at_ms=now_ms)
+            self.effects.emit(Write(SHARD, USAGE, project, row))

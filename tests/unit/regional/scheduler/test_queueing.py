@@ -1,0 +1,369 @@
+"""Queue order, reservations, backfill and preemption, through the region's core."""
+
+from collections import Counter, deque
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+
+from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.federation_session import CancelRun, Offer, OfferRequest, RunUpdate
+from intertie.model.lending import Lending, ProjectCap, Quantity
+from intertie.model.queueing import QueueInfo
+from intertie.model.spec import (
+    Accelerators,
+    CheckpointSpec,
+    Estimate,
+    Gang,
+    Priority,
+    Resources,
+    RunSpec,
+    TaskSpec,
+    Tolerance,
+)
+from intertie.model.states import Outcome, RunState
+from intertie.model.token import Epoch
+from intertie.model.validate import resource_requests
+from intertie.runtime.effects import Tick
+from intertie.values import changed
+from regional.domain.events import CreateNative, SetLending
+from regional.domain.scheduler.backfill import BackfillScheduler
+from regional.domain.scheduler.interface import ClusterState, Plan
+from regional.domain.settings import QueuePolicy
+from tests.support.regional import CAPABILITY, SITE, Region, gpus, present, sent, task_name
+
+MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
+NODE = changed(CAPABILITY, cpu=64_000, memory=512 << 30, devices=gpus(8))
+GUARANTEED, OPPORTUNISTIC = Priority.GUARANTEED, Priority.OPPORTUNISTIC
+
+
+def job(devices: int, *, timeout: int = 0, interruptible: bool = False, **more: Any) -> TaskSpec:
+    return TaskSpec(
+        run=RunSpec(command=("train",), timeout=timeout),
+        resources=Resources(accelerators=Accelerators(count=devices)),
+        tolerance=Tolerance(interruptible=interruptible),
+        **more,
+    )
+
+
+@pytest.fixture
+def pool(region: Region) -> Region:
+    """A region with a long lease and one node of eight devices."""
+    region.restart(site=changed(SITE, max_queue=100_000))
+    region.connect_federation(lease_ms=30 * DAY)
+    region.attach("n1", capability=NODE)
+    return region
+
+
+def start(pool: Region, spec: TaskSpec, **more: Any) -> StartRun:
+    """Assign a run that starts at once."""
+    task, out = pool.assign(spec, **more)
+    (command,) = sent(out, StartRun)
+    pool.report_running(pool.run(task).node, command)
+    return command
+
+
+def stopped(pool: Region, command: StartRun) -> list[object]:
+    node = pool.run(command.task).node
+    return pool.report_ended(node, command, exit_code=None, signal=15, evidence={"stopped": "1"})
+
+
+def tasks(out: Sequence[object], of_type: type[StartRun] | type[StopRun]) -> list[str]:
+    return [message.task for message in sent(out, of_type)]  # type: ignore[attr-defined]  # both have it
+
+
+def wait(pool: Region, ms: int) -> list[object]:
+    pool.advance_ms(ms)
+    return pool.handle(Tick())
+
+
+def lend(pool: Region, policy: Lending) -> None:
+    pool.handle(
+        SetLending(correlation_id=1, request_id="l", request_digest="d", policy=policy, revision=-1)
+    )
+
+
+def offer(pool: Region, spec: TaskSpec) -> Offer:
+    request = OfferRequest(
+        id="o",
+        resource_requests=resource_requests(spec),
+        count=1,
+        hold_ms=0,
+        queue=QueueInfo(project="vision", priority=spec.priority),
+        timeout_ms=spec.run.timeout,
+    )
+    (answer,) = sent(pool.from_federation(request), Offer)
+    return answer
+
+
+# --- preemption ----------------------------------------------------------------------------------
+
+
+def test_guaranteed_run_preempts_a_full_node_and_gets_all_that_it_frees(pool: Region) -> None:
+    small = job(1, priority=OPPORTUNISTIC)
+    victims = [start(pool, small) for _ in range(8)]
+    large, out = pool.assign(job(8, priority=GUARANTEED))
+    assert {(s.outcome, s.notice_ms) for s in sent(out, StopRun)} == {(Outcome.PREEMPTED, 10_000)}
+    started = []
+    for victim in victims:
+        started += tasks(pool.assign(small)[1], StartRun)
+        out = stopped(pool, victim)
+        started += tasks(out, StartRun)
+    assert started == [large]
+    end = next(update for update in sent(out, RunUpdate) if update.task == victims[-1].task)
+    assert "a task of a higher priority (guaranteed) needs its resources" in end.message
+
+
+def test_victim_is_the_run_that_loses_the_least_work(pool: Region) -> None:
+    spec = job(4, priority=OPPORTUNISTIC, checkpoint=CheckpointSpec(write_time=MINUTE))
+    old = start(pool, spec)
+    wait(pool, 10 * MINUTE)
+    start(pool, spec)
+    wait(pool, 10 * MINUTE)
+    pool.checkpoint("n1", old, step=1, at_ms=19 * MINUTE)
+    (stop,) = sent(pool.assign(job(4))[1], StopRun)
+    assert (stop.task, stop.notice_ms) == (old.task, MINUTE)
+
+
+def test_one_large_victim_makes_space_for_several_runs(pool: Region) -> None:
+    victim = start(pool, job(4, priority=OPPORTUNISTIC))
+    wait(pool, MINUTE)
+    other = start(pool, job(4, priority=OPPORTUNISTIC))
+    stops = [task for _ in range(4) for task in tasks(pool.assign(job(1))[1], StopRun)]
+    assert stops == [other.task]
+    assert len(tasks(stopped(pool, other), StartRun)) == 4
+    assert pool.run(victim.task).state is RunState.RUNNING
+
+
+def test_nothing_is_preempted_if_that_would_not_be_enough(pool: Region) -> None:
+    start(pool, job(4, priority=OPPORTUNISTIC))
+    start(pool, job(4))
+    assert not sent(pool.assign(job(8, priority=GUARANTEED))[1], StopRun)
+
+
+def test_owner_preempts_any_guest_but_interruptible_ones_first(pool: Region) -> None:
+    fixed = start(pool, job(4, priority=GUARANTEED))
+    flexible = start(pool, job(4, priority=GUARANTEED, interruptible=True))
+    for n, victim in enumerate((flexible, fixed)):
+        native = CreateNative(
+            correlation_id=n,
+            request_id=str(n),
+            request_digest="d",
+            task=task_name(1_000 + n).replace("vision", "eu"),
+            spec=job(4),
+            principal="op",
+        )
+        assert tasks(pool.handle(native), StopRun) == [victim.task]
+        assert tasks(stopped(pool, victim), StartRun) == [native.task]
+        assert pool.run(victim.task).cause == "owner"
+
+
+def test_less_served_run_preempts_after_the_quantum_and_keeps_its_turn(pool: Region) -> None:
+    served = start(pool, job(8, interruptible=True))
+    new, out = pool.assign(job(8, interruptible=True))
+    assert not sent(out + wait(pool, 10 * MINUTE - 1), StopRun)
+    assert tasks(wait(pool, 1), StopRun) == [served.task]
+    (command,) = sent(stopped(pool, served), StartRun)
+    pool.report_running("n1", command)
+    info = QueueInfo(project="vision", attained_ms=8 * 10 * MINUTE)
+    _, out = pool.assign(job(8, interruptible=True), served.task, epoch=Epoch(1, 2), queue=info)
+    assert command.task == new
+    assert not sent(out + wait(pool, 10 * MINUTE), StopRun)
+
+
+def test_restart_during_preemption_stops_no_further_run(pool: Region) -> None:
+    pool.attach("n2", capability=NODE)
+    commands = [start(pool, job(8, priority=OPPORTUNISTIC)) for _ in range(2)]
+    large, out = pool.assign(job(8, priority=GUARANTEED))
+    pool.assign(job(1, priority=OPPORTUNISTIC))
+    commands.sort(key=lambda command: command.task in tasks(out, StopRun))
+    pool.restart()
+    out = pool.connect_federation()
+    for command in commands:  # The victim's node reconnects last.
+        out += pool.attach(pool.run(command.task).node, capability=NODE, runs=[command])
+    assert tasks(out, StopRun) == [commands[1].task]
+    assert tasks(stopped(pool, commands[1]), StartRun) == [large]
+
+
+@pytest.mark.parametrize(
+    "policy",
+    [
+        Lending(share=500),
+        Lending(
+            caps=(
+                ProjectCap(project="vision", limit=Quantity(cpu=9_000, memory=1 << 40, devices=4)),
+            )
+        ),
+    ],
+)
+def test_preemption_also_frees_lending_quota(pool: Region, policy: Lending) -> None:
+    lend(pool, policy)
+    small = job(1, priority=OPPORTUNISTIC)
+    victims = {command.task: command for command in (start(pool, small) for _ in range(4))}
+    assert offer(pool, job(2)).preempts == 2
+    large, out = pool.assign(job(2))
+    pool.assign(small)
+    ends = [tasks(stopped(pool, victims[task]), StartRun) for task in tasks(out, StopRun)]
+    assert ends == [[], [large]]
+
+
+def test_preemption_can_be_switched_off(pool: Region) -> None:
+    pool.restart(site=changed(SITE, queue=QueuePolicy(preemption=frozenset())))
+    pool.connect_federation()
+    pool.attach("n1", capability=NODE)
+    start(pool, job(8, priority=OPPORTUNISTIC))
+    assert not sent(pool.assign(job(8, priority=GUARANTEED))[1], StopRun)
+
+
+def test_gang_preempts_only_on_the_nodes_that_it_needs(pool: Region) -> None:
+    for node in ("n2", "n3"):
+        pool.attach(node, capability=NODE)
+    start(pool, job(8, priority=OPPORTUNISTIC))
+    wait(pool, MINUTE)
+    young = start(pool, job(8, priority=OPPORTUNISTIC))
+    gang, out = pool.assign(job(8, gang=Gang(nodes=2)))
+    assert tasks(out, StopRun) == [young.task]
+    assert not sent(pool.assign(job(1, priority=OPPORTUNISTIC))[1], StartRun)
+    assert tasks(stopped(pool, young), StartRun) == [gang, gang]
+
+
+# --- reservations and backfill -------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("spec", "starts"),
+    [
+        (job(1), False),
+        (job(1, estimate=Estimate(duration=1_000)), False),
+        (job(1, timeout=2 * HOUR, estimate=Estimate(duration=1_000)), False),
+        (job(1, timeout=30 * MINUTE), True),
+        (job(1, interruptible=True), True),
+        (job(1, priority=OPPORTUNISTIC), True),
+        (job(0), True),
+    ],
+)
+def test_backfill_needs_an_enforced_end(pool: Region, spec: TaskSpec, *, starts: bool) -> None:
+    start(pool, job(4, timeout=HOUR))
+    pool.assign(job(8))
+    assert bool(sent(pool.assign(spec)[1], StartRun)) is starts
+
+
+def test_short_timeout_is_found_behind_long_ones(pool: Region) -> None:
+    start(pool, job(4, timeout=HOUR))
+    for spec in (job(8), job(1, timeout=3 * HOUR), job(1, timeout=2 * HOUR)):
+        pool.assign(spec)
+    short, out = pool.assign(job(1, timeout=MINUTE))
+    assert tasks(out, StartRun) == [short]
+
+
+def test_estimate_of_a_blocker_opens_no_backfill_window(pool: Region) -> None:
+    start(pool, job(4, estimate=Estimate(duration=DAY)))
+    pool.assign(job(8))
+    assert not sent(pool.assign(job(1, timeout=HOUR))[1], StartRun)
+
+
+def test_holder_preempts_its_backfill_when_the_blocker_ends_early(pool: Region) -> None:
+    blocker = start(pool, job(4))
+    large, _ = pool.assign(job(8))
+    backfill = start(pool, job(4, interruptible=True))
+    assert tasks(pool.report_ended("n1", blocker), StopRun) == [backfill.task]
+    assert tasks(stopped(pool, backfill), StartRun) == [large]
+
+
+def test_backfill_that_stages_too_long_is_stopped_in_time(pool: Region) -> None:
+    start(pool, job(4, timeout=5 * MINUTE))
+    pool.assign(job(8))
+    slow, _ = pool.assign(job(4, timeout=MINUTE))
+    assert not sent(wait(pool, 5 * MINUTE - 1), StopRun)
+    assert tasks(wait(pool, 1), StopRun) == [slow]
+
+
+def test_reservation_moves_away_from_a_run_that_never_ends(pool: Region) -> None:
+    pool.attach("n2", capability=NODE)
+    ending = start(pool, job(5))
+    wait(pool, 1_000)
+    endless = start(pool, job(5))
+    pool.assign(job(8))
+
+    def reserved() -> tuple[str, ...]:
+        return pool.core.queue_reporter.status().reservations[0].nodes
+
+    assert reserved() == (pool.run(endless.task).node,)
+    wait(pool, MINUTE)
+    start(pool, job(1))
+    pool.report_ended(pool.run(ending.task).node, ending)
+    wait(pool, 10 * MINUTE)
+    assert reserved() == (pool.run(ending.task).node,)
+
+
+def test_cancelling_the_holder_frees_its_reservation(pool: Region) -> None:
+    start(pool, job(4))
+    large, _ = pool.assign(job(8))
+    small, _ = pool.assign(job(1))
+    pool.from_federation(CancelRun(task=large, epoch=Epoch(1, 1), reason="enough"))
+    assert tasks(wait(pool, 100), StartRun) == [small]
+
+
+def test_mass_cancellation_causes_no_pass_and_no_preemption(
+    pool: Region, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start(pool, job(8))
+    passes, schedule = [], BackfillScheduler.schedule
+
+    def counting(self: BackfillScheduler, state: ClusterState) -> Plan:
+        passes.append(state.now_ms)
+        return schedule(self, state)
+
+    monkeypatch.setattr(BackfillScheduler, "schedule", counting)
+    spec = job(1)
+    for task in [pool.assign(spec)[0] for _ in range(10_000)]:
+        pool.from_federation(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
+    assert (len(passes), len(pool.core.queue)) == (1, 0)
+
+
+# --- order and status ----------------------------------------------------------------------------
+
+
+def test_projects_share_by_weight_and_usage_survives_a_restart(pool: Region) -> None:
+    running: deque[StartRun] = deque()
+    for n in range(200):
+        project, weight = ("large", 3) if n % 2 else ("small", 1)
+        info = QueueInfo(project=project, weight=weight)
+        task = task_name(n).replace("vision", project)
+        running += sent(pool.assign(job(8), task, queue=info)[1], StartRun)
+    turns = Counter[str]()
+    for _ in range(40):
+        pool.advance_ms(MINUTE)
+        turns[running[0].task.split("/")[1]] += 1
+        running += sent(pool.report_ended("n1", running.popleft()), StartRun)
+    assert 29 <= turns["large"] <= 31
+    before = pool.core.queue_reporter.status().shares
+    pool.restart()
+    after = pool.core.queue_reporter.status().shares
+    assert [s.usage_ms for s in after] == pytest.approx([s.usage_ms for s in before], rel=0.01)
+
+
+def test_returning_task_keeps_its_age_and_deadlines_go_by_slack(pool: Region) -> None:
+    start(pool, job(8))
+    infos = [{}, {"waited_ms": HOUR}, {"slack_ms": 2 * HOUR}, {"slack_ms": HOUR}]
+    queued = [pool.assign(job(8), queue=QueueInfo(project="vision", **i))[0] for i in infos]  # type: ignore[arg-type]  # integers only
+    assert [run.task for run in pool.core.queue_reporter.status().runs] == queued[::-1]
+
+
+def test_position_and_start_estimate_reach_run_updates_and_offers(pool: Region) -> None:
+    began_ms = pool.now.utc_ms
+    start(pool, job(4, timeout=HOUR))
+    first, _ = pool.assign(job(8, estimate=Estimate(duration=HOUR)))
+    second, _ = pool.assign(job(8))
+    updates = sent(wait(pool, 10 * MINUTE), RunUpdate)
+    waits = {update.task: present(update.wait) for update in updates}
+    assert len(updates) <= 4  # A steady estimate is not repeated.
+    assert [waits[task].position for task in (first, second)] == [1, 2]
+    assert "n1 is reserved for it" in waits[first].detail
+    assert waits[first].next_ms - began_ms == pytest.approx(HOUR, abs=MINUTE)
+    assert waits[second].next_ms - began_ms == pytest.approx(2 * HOUR, abs=MINUTE)
+    urgent = offer(pool, job(8, priority=GUARANTEED))
+    assert (urgent.position, urgent.units, urgent.units_now) == (1, 1, 0)
+    assert urgent.expected_wait_ms == pytest.approx(50 * MINUTE, abs=MINUTE)
+    assert offer(pool, job(1, timeout=MINUTE)).units_now == 1
+    assert offer(pool, job(1)).position == 3
