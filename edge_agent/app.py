@@ -18,6 +18,8 @@ from edge_agent.adapters.region.debug import DebugSessions
 from edge_agent.adapters.region.logs import LogReads
 from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import Backoff, RegionSession
+from edge_agent.data.inputs import InputStep, with_volumes
+from edge_agent.data.transfers import Transfers
 from edge_agent.domain.core import AgentCore, NodeSettings
 from edge_agent.domain.events import Event, EventSink, ExternalEffect, RunKey
 from edge_agent.domain.lease import LeaseMargin
@@ -50,6 +52,7 @@ from intertie.model.agent_session import AgentHello, AgentRun, PurgeCache, Start
 from intertie.model.pool import NodeCapability
 from intertie.pki.load import IdentityDirectory
 from intertie.ports import Clock, IdSource, Now, StoreUnavailableError
+from intertie.residency.cache_keys import largest
 from intertie.runtime.background import cancel_and_wait, wait_first
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.runtime.runtime import LoadedRow, LogEntry, Runtime
@@ -97,6 +100,7 @@ class Application:
         self.directory_cache = DirectoryCache(
             self.directories, settings.directory_cache_bytes, self._boot_id
         )
+        self._blob_cache = BlobCache(self.directories.cache, settings.cache_bytes)
         self._store: JournalStore | None = None
         self._commit_loop: CommitLoop[Event, ExternalEffect] | None = None
         self._channels: Channels | None = None
@@ -185,6 +189,7 @@ class Application:
         )
         self._capability = apply_declarations(self._capability, settings)
         self._capability = advertise(self._capability, self.sandbox, support)
+        self._capability = with_volumes(self._capability, settings.volumes)
         await self._build(self._store, self._capability)
         assert self._commit_loop is not None, "not started"
         assert self.supervisor is not None, "not started"
@@ -242,14 +247,16 @@ class Application:
         blobs = connection.blobs(self._rng)
         trees = self._trees = TreePool(directories)
         await asyncio.to_thread(trees.start)
-        cache = BlobCache(directories.cache, settings.cache_bytes)
+        cache = self._blob_cache
         await asyncio.to_thread(cache.load)
-        checkpoints = Checkpoints(directories, blobs, self._clock)
-        assert self.sandbox is not None, "not started"
         task_settings = self._task_settings(capability)
         assert self.sandbox is not None, "not started"
         self.session.on_purge = partial(self._purge, store, cache)
         secrets = RunSecrets(partial(fetch_secrets, connection))
+        transfers = Transfers(self.sandbox, secrets, settings.transfer_stall_ms)
+        checkpoints = Checkpoints(directories, blobs, transfers, self._clock)
+        inputs = InputStep(self.directory_cache, cache, blobs.download, transfers, settings.volumes)
+        steps = [inputs, *self._steps(task_settings)]
         stats = StatsReader(
             settings.node, self.supervisor, directories, capability.devices, self._clock
         )
@@ -262,9 +269,9 @@ class Application:
                 self.supervisor, directories, trees, task_settings, commit_loop.post, self.sandbox
             ),
             trees=trees,
-            stager=Stager(directories, trees, cache, blobs, secrets, self._steps(task_settings)),
+            stager=Stager(directories, trees, cache, blobs, secrets, transfers, steps),
             checkpoints=checkpoints,
-            collector=Collector(directories, blobs, checkpoints),
+            collector=Collector(directories, blobs, checkpoints, transfers),
             post=commit_loop.post,
         )
 
@@ -286,6 +293,9 @@ class Application:
             lambda: self._hello(capability),
             post,
             free_disk=self._free_disk,
+            cached=lambda: largest(
+                {**self._blob_cache.summary(), **self.directory_cache.summary()}
+            ),
             margin=self._margin,
             clock=self._clock,
             rng=self._rng,
@@ -366,6 +376,7 @@ class Application:
                 await store.compact()
 
         cache.discard(message.digests)
+        self.directory_cache.discard(message.digests)
         if self._compaction is None or self._compaction.done():
             self._compaction = asyncio.create_task(compact())
 

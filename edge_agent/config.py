@@ -11,13 +11,14 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from edge_agent.domain.settings import ImageSettings, PythonSettings, SandboxSettings
+from edge_agent.domain.settings import ImageSettings, PythonSettings, SandboxSettings, Volume
 from edge_agent.domain.settings import Settings as AgentSettings
 from intertie.capability.simulated import simulated_devices
 from intertie.capability.topology import DOMAIN_NAME
 from intertie.config import NESTED, Bytes, Millis, RegionId, Section, Settings, millis
 from intertie.errors import IntertieError
 from intertie.model.egress import parse_egress_rule
+from intertie.model.inputs import VOLUME_NAME
 from intertie.model.jurisdiction import path_error
 from intertie.model.names import NODE
 from intertie.model.pool import Location
@@ -110,6 +111,11 @@ class TimingSection(Section):
         default=millis("10s"),
         ge=0,
         description="Time between SIGTERM and SIGKILL when a task reaches its timeout.",
+    )
+    transfer_stall: Millis = Field(
+        default=millis("1m"),
+        gt=0,
+        description="How long to retry an S3 or web server that fails. Outputs get five times this.",
     )
     reconnect: Millis = Field(
         default=millis("200ms"),
@@ -280,6 +286,22 @@ class PythonSection(Section):
         )
 
 
+class VolumeSection(Section):
+    """A directory that tasks mount with `volume:NAME` (docs/data.md)."""
+
+    path: Path = Field(description="Absolute path of the directory on this node.")
+    projects: list[str] = Field(
+        min_length=1, description="The projects that may use it. `*` allows all projects."
+    )
+    writable: bool = Field(default=False, description="Allow `mode: write`.")
+
+    @model_validator(mode="after")
+    def _check_path(self) -> Self:
+        if not (self.path.is_absolute() and self.path.is_dir()):
+            raise ValueError(f"path: {self.path} is not the absolute path of a directory")
+        return self
+
+
 class Config(Settings):
     """All settings of an agent."""
 
@@ -356,6 +378,10 @@ class Config(Settings):
             "For development: advertise simulated devices, such as `H100:8`, instead of real ones."
         ),
     )
+    volumes: dict[Annotated[str, Field(pattern=f"^{VOLUME_NAME.pattern}$")], VolumeSection] = Field(
+        default={},
+        description="Directories that tasks may mount, by name: `path`, `projects`, `writable`.",
+    )
     capacity: Capacity = Capacity()
     topology: TopologySection = TopologySection()
     timing: TimingSection = TimingSection()
@@ -395,6 +421,11 @@ class Config(Settings):
             first_uid=self.uid_base if self.uid_base and may_change_users else None,
             cache_bytes=self.cache,
             directory_cache_bytes=self.directory_cache,
+            volumes={
+                name: Volume(path=str(v.path), projects=tuple(v.projects), writable=v.writable)
+                for name, v in self.volumes.items()
+            },
+            transfer_stall_ms=self.timing.transfer_stall,
             cpu=self.capacity.cpu_millis,
             memory=self.capacity.memory,
             disk=self.capacity.disk,

@@ -56,6 +56,7 @@ class Reason(StrEnum):
     SHUTTING_DOWN = "SHUTTING_DOWN"
     UNREACHABLE = "UNREACHABLE"
     DEADLINE_EXCEEDED = "DEADLINE_EXCEEDED"
+    SOURCE_CHANGED = "SOURCE_CHANGED"
     CACHE_FULL = "CACHE_FULL"
     NOT_COSIGNED = "NOT_COSIGNED"
     LOG_FORK = "LOG_FORK"
@@ -190,6 +191,9 @@ CATALOGUE: Mapping[Reason, Entry] = {
     Reason.UNREACHABLE: Entry("UNAVAILABLE", Exit.UNAVAILABLE, _W, "The server is unreachable."),
     Reason.DEADLINE_EXCEEDED: Entry(
         "DEADLINE_EXCEEDED", Exit.UNAVAILABLE, _W, "The call timed out."
+    ),
+    Reason.SOURCE_CHANGED: Entry(
+        "ABORTED", Exit.CONFLICT, _W, "A remote input changed while it was being downloaded."
     ),
     Reason.CACHE_FULL: Entry(
         "RESOURCE_EXHAUSTED", Exit.UNAVAILABLE, _W, "The node's cache has no space for an input."

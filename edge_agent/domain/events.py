@@ -313,6 +313,7 @@ class Collect(Value, frozen=True):
     slot: int
     snapshot: TakeSnapshot
     end: Exit
+    succeeded: bool = False
 
 
 class PurgeRun(Value, frozen=True):

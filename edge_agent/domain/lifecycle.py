@@ -150,7 +150,7 @@ class RunLifecycle:
         forced = not end.evidence.keys().isdisjoint({"oom", "disk", "lost", "unkillable"})
         exit_ = Exit(at_ms=end.at_ms, code=end.exit_code, signal=end.signal, forced=forced)
         command, snapshot = self._store.commands[run.key], self._checkpoints.next_request(run)
-        self._step.emit(Collect(run.key, command, run.slot, snapshot, exit_))
+        self._step.emit(Collect(run.key, command, run.slot, snapshot, exit_, end.succeeded))
 
     def on_collected(self, event: Collected) -> None:
         """Report the end of a run, now that its outputs and logs are stored in the region."""

@@ -42,6 +42,14 @@ class PythonSettings(Value, frozen=True, kw_only=True):
     timeout_ms: int
 
 
+class Volume(Value, frozen=True, kw_only=True):
+    """A directory that the operator offers to some projects. `*` stands for all projects."""
+
+    path: str
+    projects: tuple[str, ...]
+    writable: bool
+
+
 class Settings(Value, frozen=True, kw_only=True):
     """Durations are in ms and sizes in bytes. `edge_agent.config` describes each field.
 
@@ -66,6 +74,8 @@ class Settings(Value, frozen=True, kw_only=True):
     first_uid: int | None
     cache_bytes: int
     directory_cache_bytes: int
+    volumes: Mapping[str, Volume]
+    transfer_stall_ms: int
     cpu: int
     memory: int
     disk: int

@@ -34,7 +34,8 @@ def container_user(prepared: Prepared, uid: int | None, name: str) -> User:
 
 def working_directory(command: StartRun, source: Image | None) -> str:
     """Return the image's directory for a task that brings no files, or else the work directory."""
-    path = source.working_dir if source is not None and not command.execution.files else ""
+    has_files = command.execution.files or command.data or command.model_weights
+    path = source.working_dir if source is not None and not has_files else ""
     exists = source is not None and path and image.resolve(source.rootfs, path).is_dir()
     return os.path.normpath(f"/{path.lstrip('/')}") if exists else INSIDE.work
 

@@ -182,6 +182,7 @@ class Sandbox:
         network: bool = True,
         max_file_bytes: int = 0,
         on_line: Callable[[str], None] | None = None,
+        uid: int | None = None,
     ) -> HelperResult:
         """Run a program in a container under the egress policy, and wait for it.
 
@@ -200,6 +201,7 @@ class Sandbox:
             network: Whether the helper needs the network.
             max_file_bytes: The maximum size of one file, or 0 for none.
             on_line: Receives each line of both streams as it is written.
+            uid: Run as this user instead of `helper_uid`, to read the files of a run.
 
         Raises:
             IntertieError: WRONG_STATE if the node has no sandbox.
@@ -207,7 +209,8 @@ class Sandbox:
         """
         if self.unavailable:
             raise error(Reason.WRONG_STATE, f"This node has no sandbox: {self.unavailable}.")
-        uid, directory = self.helper_uid, tempfile.mkdtemp(prefix="helper-", dir=self._directory)
+        uid = uid or self.helper_uid
+        directory = tempfile.mkdtemp(prefix="helper-", dir=self._directory)
         try:
             Path(directory, "tmp").mkdir()
             mounts = [Mount(source=f"{directory}/tmp", target=TMP, writable=True), *mounts]
@@ -306,6 +309,25 @@ async def _run(request: str, stdin: bytes, on_line: Callable[[str], None] | None
     finally:
         os.close(request_fd)
         os.close(stdin_fd)
+    return await _wait(process, on_line)
+
+
+async def run_unconfined(
+    argv: Sequence[str], env: Mapping[str, str], stdin: bytes, on_line: Callable[[str], None]
+) -> HelperResult:
+    """Run one of the agent's own helpers on a node without a sandbox. It gets only `env`."""
+    with os.fdopen(memory_file(), "wb") as file:
+        os.pwrite(file.fileno(), stdin, 0)
+        pipe = asyncio.subprocess.PIPE
+        process = await asyncio.create_subprocess_exec(
+            *argv, stdin=file, stdout=pipe, stderr=pipe, env={"HOME": "/nonexistent", **env}
+        )
+    return await _wait(process, on_line)
+
+
+async def _wait(
+    process: asyncio.subprocess.Process, on_line: Callable[[str], None] | None
+) -> HelperResult:
     try:
         stdout, stderr = await asyncio.gather(
             _read(process.stdout, on_line), _read(process.stderr, on_line)

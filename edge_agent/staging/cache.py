@@ -30,6 +30,7 @@ class BlobCache:
         self._verified: dict[str, tuple[int, int]] = {}
         """Size and modification time of each blob when its digest was last verified."""
         self._locks: dict[str, asyncio.Lock] = {}
+        self._tags: dict[str, str] = {}
         self.bytes = 0
 
     def load(self) -> None:
@@ -49,6 +50,15 @@ class BlobCache:
     def path(self, sha256: str) -> Path:
         """Return the path of a cached blob."""
         return self._directory / sha256[:2] / sha256
+
+    def tag(self, sha256: str, key: str) -> None:
+        """Include a cached blob in `summary`, until the agent restarts."""
+        if key and sha256 in self._sizes:
+            self._tags[sha256] = key
+
+    def summary(self) -> dict[str, int]:
+        """Return the cached bytes by cache key (`intertie.residency.cache_keys`)."""
+        return {key: self._sizes[sha256] for sha256, key in self._tags.items()}
 
     def partial_size(self, sha256: str) -> int:
         """Return the bytes that an unfinished download has received."""
@@ -124,6 +134,7 @@ class BlobCache:
     def _drop(self, sha256: str) -> None:
         self.bytes -= self._sizes.pop(sha256)
         self._verified.pop(sha256, None)
+        self._tags.pop(sha256, None)
         with suppress(FileNotFoundError):
             self.path(sha256).unlink()
 

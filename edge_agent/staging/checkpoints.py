@@ -9,6 +9,8 @@ from pathlib import Path
 
 import msgspec
 
+from edge_agent.data.checkpoints import S3Snapshots
+from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import RunKey, SavedCheckpoint, TakeSnapshot
 from edge_agent.domain.snapshot import Exit, ObservedFile, Selection, SnapshotPolicy, is_log
 from edge_agent.staging.blobs import RegionBlobs
@@ -70,8 +72,11 @@ class Restored(Value, frozen=True, kw_only=True):
 class Checkpoints:
     """The snapshotters of all runs of this node."""
 
-    def __init__(self, directories: Directories, blobs: RegionBlobs, clock: Clock) -> None:
+    def __init__(
+        self, directories: Directories, blobs: RegionBlobs, transfers: Transfers, clock: Clock
+    ) -> None:
         self._directories = directories
+        self._transfers = transfers
         self._blobs = blobs
         self._clock = clock
         self._runs: dict[RunKey, Snapshotter] = {}
@@ -80,7 +85,9 @@ class Checkpoints:
         """Return the snapshotter of a staged run. It is kept until `release`."""
         if key not in self._runs:
             directories, uid = self._directories.for_run(key), self._directories.uid(slot)
-            self._runs[key] = Snapshotter(directories, uid, self._blobs, self._clock)
+            self._runs[key] = Snapshotter(
+                directories, uid, self._blobs, self._transfers, self._clock
+            )
         return self._runs[key]
 
     def release(self, key: RunKey) -> None:
@@ -98,12 +105,18 @@ class Snapshotter:
     """Observes one run's checkpoint directory and uploads snapshots of it."""
 
     def __init__(
-        self, directories: RunDirectories, uid: int | None, blobs: RegionBlobs, clock: Clock
+        self,
+        directories: RunDirectories,
+        uid: int | None,
+        blobs: RegionBlobs,
+        transfers: Transfers,
+        clock: Clock,
     ) -> None:
         self._blobs = blobs
         self._clock = clock
         self._notice = Path(directories.control, NOTICE_FILE)
         self._tree = TreeReader(Path(directories.checkpoint), uid)
+        self._s3 = S3Snapshots(transfers, self._tree)
         self._restored = restored = Restored.read(directories)
         self._borrowed = {entry.path for entry in restored.borrowed}
         self._observer = Observer(self._tree, (*restored.own, *restored.borrowed), clock)
@@ -220,9 +233,16 @@ class Snapshotter:
         if manifest.size > MAX_BYTES:
             raise RefusedError(f"the list of files exceeds {MAX_BYTES} bytes")
         # Uploads verify digests, so a file that changes from here on fails the upload.
-        separate = task_files(self._tree, listed[len(bundles) :])
-        await self._blobs.upload([*bundles, *separate, manifest])
-        differences, self._uploaded = set(files) ^ set(self._uploaded), files
+        separate = listed[len(bundles) :]
+        logs_only = all(is_log(entry.path) for entry in set(files) ^ set(self._uploaded))
+        if request.command.checkpoint_uri:
+            now_ms = self._clock.now().utc_ms
+            await self._s3.upload(
+                request.command, manifest, separate, bundles, now_ms, logs_only=logs_only
+            )
+        else:
+            await self._blobs.upload([*bundles, *task_files(self._tree, separate), manifest])
+        self._uploaded = files
         now = self._clock.now()
         state = (f.changed_ms for f in selection.files if not is_log(f.entry.path))
         age_ms = max(0, now.utc_ms - int(max(state, default=0)))
@@ -231,7 +251,7 @@ class Snapshotter:
             manifest=manifest.sha256,
             size=tree_size(files),
             written_ns=now.boot_ns - age_ms * NS_PER_MS,
-            logs_only=all(is_log(entry.path) for entry in differences),
+            logs_only=logs_only,
         )
 
     def _hash(self, files: Sequence[ObservedFile], max_bytes: int) -> tuple[FileRef, ...]:

@@ -8,6 +8,8 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
+from edge_agent.data.exports import export_outputs
+from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import Collect, Collected
 from edge_agent.staging.blobs import RegionBlobs
 from edge_agent.staging.checkpoints import Checkpoints
@@ -33,8 +35,13 @@ class Collector:
     """Handles `Collect` effects. All processes of the run must be dead."""
 
     def __init__(
-        self, directories: Directories, blobs: RegionBlobs, checkpoints: Checkpoints
+        self,
+        directories: Directories,
+        blobs: RegionBlobs,
+        checkpoints: Checkpoints,
+        transfers: Transfers,
     ) -> None:
+        self._transfers = transfers
         self._directories = directories
         self._blobs = blobs
         self._checkpoints = checkpoints
@@ -43,7 +50,7 @@ class Collector:
         """Upload the run's files and return the event that lists them."""
         directories = self._directories.for_run(request.key)
         tree = TreeReader(Path(directories.out), self._directories.uid(request.slot))
-        outputs = await self._outputs(tree, request.command)
+        outputs = await self._export(tree, request)
         logs = await self._logs(directories, outputs.warnings)
         tail = await asyncio.to_thread(_tail_digest, directories)
         snapshotter = self._checkpoints.for_run(request.key, request.slot)
@@ -58,9 +65,26 @@ class Collector:
             tail=tail,
         )
 
-    async def _outputs(self, tree: TreeReader, start: StartRun) -> Outputs:
+    async def _export(self, tree: TreeReader, request: Collect) -> Outputs:
+        """Only a successful run writes to S3. The region keeps whatever does not get there."""
+        start = request.command
+        if not (start.exports and request.succeeded):
+            return await self._outputs(tree, start)
         try:
-            outputs = await asyncio.to_thread(read_outputs, tree, start)
+            messages = await export_outputs(self._transfers, tree, start)
+        except (IntertieError, RefusedError, OSError) as error:
+            outputs = await self._outputs(tree, start)
+            outputs.errors.insert(0, f"{error} The region keeps the outputs instead")
+            return outputs
+        outputs = await self._outputs(tree, start, [output.path for output in start.exports])
+        outputs.warnings[:0] = messages
+        return outputs
+
+    async def _outputs(
+        self, tree: TreeReader, start: StartRun, exported: Sequence[str] = ()
+    ) -> Outputs:
+        try:
+            outputs = await asyncio.to_thread(read_outputs, tree, start, exported)
             await self._blobs.upload(outputs.blobs)
         except (IntertieError, RefusedError, OSError) as error:
             if not tree.root.exists() and not start.outputs:

@@ -3,6 +3,7 @@
     ROOT/                 0711
       KEY.RANDOM/         0711   the random part keeps other users from finding the entry
         content/          what the builder made; runs get it read-only
+        boot-ID           the boot in which the build started
         entry.json        written when the build has finished
         synced            written when the content is on disk
 
@@ -17,7 +18,7 @@ import os
 import secrets
 import shutil
 import threading
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -42,7 +43,8 @@ Build = Callable[[Path], Awaitable[None]]
 
 class _Record(Value, frozen=True, kw_only=True):
     size: int
-    boot_id: str
+    blob: str
+    """The digest of the uploaded blob that it was made from, if any."""
     tags: tuple[str, ...] = ()
 
 
@@ -79,8 +81,8 @@ class DirectoryCache:
             key, record = path.name.partition(".")[0], None
             with suppress(OSError, msgspec.DecodeError):
                 record = msgspec.json.decode((path / "entry.json").read_bytes(), type=_Record)
-            is_damaged = record and record.boot_id != self._boot_id and not _is_synced(path)
-            if is_damaged or not key or key in self._entries:
+            is_intact = (path / "synced").exists() or (path / f"boot-{self._boot_id}").exists()
+            if not is_intact or not key or key in self._entries:
                 remove_tree(str(path))
             else:
                 self._entries[key] = _Entry(
@@ -88,9 +90,15 @@ class DirectoryCache:
                 )
 
     def summary(self) -> Mapping[str, int]:
-        """Return the cached bytes for each cache key of a task spec (`TaskSpec.cache_keys`)."""
+        """Return the cached bytes by cache key (`intertie.residency.cache_keys`)."""
         records = (entry.record for entry in self._entries.values() if entry.record)
         return {tag: record.size for record in records for tag in record.tags}
+
+    def available_bytes(self, content: Path) -> int:
+        """Return how large the directory that is being built may become."""
+        pinned = self._pinned()
+        others = (e for k, e in self._entries.items() if k in pinned and e.path != content.parent)
+        return max(0, self.max_bytes - sum(entry.size for entry in others))
 
     async def get(
         self,
@@ -102,6 +110,7 @@ class DirectoryCache:
         shared: bool = False,
         size: int = 0,
         resume: bool = False,
+        blob: str = "",
     ) -> Path:
         """Return a directory that stays until the run is removed. Build it if it is not cached.
 
@@ -116,6 +125,7 @@ class DirectoryCache:
             shared: Let other projects use the entry. Only for public content that no tenant made.
             size: The expected bytes, if known. That much space is freed before the build.
             resume: After a failed or cancelled build, keep the content for the next `build`.
+            blob: The digest of an upload that the content comes from; see `discard`.
 
         Raises:
             IntertieError: CACHE_FULL, or the error of `build`.
@@ -131,7 +141,10 @@ class DirectoryCache:
             entry = self._entries[key] = self._entries.pop(key, new)
             if entry.record is None:
                 await self._build(field, entry, build, size, resume=resume)
-            self._touch(entry, "")
+                entry.record = _Record(size=entry.size, blob=blob)
+                _write_record(entry)
+                threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
+            self._touch(entry, run.command.cache_keys.get(field, ""))
         return entry.path / "content"
 
     async def _build(
@@ -146,6 +159,7 @@ class DirectoryCache:
             for path, mode in ((entry.path, TRAVERSABLE), (content, 0o755)):
                 path.mkdir(exist_ok=True)
                 path.chmod(mode)
+            (entry.path / f"boot-{self._boot_id}").touch()
             await build(content)
             entry.size = await asyncio.to_thread(disk_usage, content)
             await self._make_space(field, entry, 0)
@@ -157,9 +171,6 @@ class DirectoryCache:
             if not entry.size:
                 await self._evict([entry.path.name.partition(".")[0]])
             raise
-        entry.record = _Record(size=entry.size, boot_id=self._boot_id)
-        _write_record(entry)
-        threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
 
     def _touch(self, entry: _Entry, tag: str) -> None:
         assert entry.record is not None, "the entry is complete"
@@ -174,8 +185,7 @@ class DirectoryCache:
         excess = max(used - self.max_bytes, missing - shutil.disk_usage(self._root).free)
         if excess <= 0:
             return
-        pinned = {pin.name.removeprefix(_PIN) for pin in self._runs.glob(f"*/{LOGS}/{_PIN}*")}
-        victims = []
+        pinned, victims = self._pinned(), []
         for key, each in self._entries.items():
             if excess > 0 and key not in pinned and key not in self._locks:
                 victims.append(key)
@@ -189,21 +199,28 @@ class DirectoryCache:
             )
         await self._evict(victims)
 
-    async def _evict(self, keys: Sequence[str]) -> None:
-        # Rename first, so that an interrupted removal cannot leave an entry that looks complete.
-        paths = [self._entries.pop(key).path for key in keys]
-        renamed = [path.rename(path.with_name(f".{path.name}")) for path in paths if path.exists()]
-        for path in renamed:
+    def _pinned(self) -> set[str]:
+        return {pin.name.removeprefix(_PIN) for pin in self._runs.glob(f"*/{LOGS}/{_PIN}*")}
+
+    def discard(self, blobs: Container[str]) -> None:
+        """Remove the entries that were made from these blobs, except those that a run uses."""
+        found = {key for key, e in self._entries.items() if e.record and e.record.blob in blobs}
+        for path in self._detach(found - self._pinned()):
+            threading.Thread(target=remove_tree, args=(str(path),), daemon=True).start()
+
+    async def _evict(self, keys: Iterable[str]) -> None:
+        for path in self._detach(keys):
             await asyncio.to_thread(remove_tree, str(path))
+
+    def _detach(self, keys: Iterable[str]) -> list[Path]:
+        """Rename entries, so that an interrupted removal cannot leave one that looks complete."""
+        paths = [self._entries.pop(key).path for key in keys]
+        return [path.rename(path.with_name(f".{path.name}")) for path in paths if path.exists()]
 
 
 def _write_record(entry: _Entry) -> None:
     (entry.path / "entry.new").write_bytes(msgspec.json.encode(entry.record))
     (entry.path / "entry.new").replace(entry.path / "entry.json")
-
-
-def _is_synced(path: Path) -> bool:
-    return (path / "synced").exists()
 
 
 def _sync(path: Path) -> None:

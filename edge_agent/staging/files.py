@@ -41,8 +41,8 @@ class FileStager:
         self._label = label
         self._progress = progress
         self._pins = ExitStack()
-        self._bundled: dict[FileRef, tuple[str, int]] = {}
-        """The bundle and offset of each entry that came from a bundle."""
+        self._bundled: dict[str, tuple[str, int]] = {}
+        """The bundle and offset of the content of each bundled file, by its digest."""
 
     def __enter__(self) -> Self:
         return self
@@ -81,18 +81,20 @@ class FileStager:
                 f"limit of {format_size(max_bytes)}.",
                 remedy="Raise resources.disk.",
             )
-        await self._fetch(ref for ref in writer.files if ref not in self._bundled)
+        await self._fetch(ref for ref in writer.files if ref.sha256 not in self._bundled)
         self._progress(f"{self._label}: writing {len(entries)} files")
         await asyncio.to_thread(self._write, writer)
 
     def _read_header(self, sha256: str) -> Sequence[FileRef]:
         with self._cache.path(sha256).open("rb") as file:
             entries, offsets = decode_header(file.readline(MAX_BYTES).removesuffix(b"\n"))
-        self._bundled |= {entry: (sha256, offsets.get(entry.sha256, 0)) for entry in entries}
+        self._bundled |= {
+            e.sha256: (sha256, offsets.get(e.sha256, 0)) for e in entries if e.is_file
+        }
         return entries
 
     def _write(self, writer: TreeWriter) -> None:
-        sources = ((ref, *self._bundled.get(ref, ("", 0))) for ref in writer.files)
+        sources = ((ref, *self._bundled.get(ref.sha256, ("", 0))) for ref in writer.files)
         for bundle, group in groupby(sources, key=lambda source: source[1]):
             if bundle:
                 writer.extract(self._cache.path(bundle), ((ref, at) for ref, _, at in group))

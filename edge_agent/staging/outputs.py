@@ -38,16 +38,22 @@ class Outputs:
     warnings: list[str] = field(default_factory=list)
 
 
-def read_outputs(tree: TreeReader, start: StartRun) -> Outputs:
+def read_outputs(tree: TreeReader, start: StartRun, exported: Sequence[str] = ()) -> Outputs:
     """Return the declared outputs of a run, or its whole output directory if it declares none.
+
+    Files that match a pattern in `exported` are already stored elsewhere, and are left out.
 
     Raises:
         RefusedError: there are too many files or bytes.
         OSError: the directory cannot be read.
     """
     result = Outputs()
-    entries = hash_tree(tree, _select(tree, start.outputs, result), start.disk)
-    paths = [entry.path for entry in entries]
+    selected = select_outputs(tree, start.outputs, result)
+    paths = [entry.path for entry in selected]
+    if exported:
+        kept = [pattern for pattern in start.outputs if pattern not in exported]
+        selected = [entry for entry in selected if kept and is_declared(kept, entry.path)]
+    entries = hash_tree(tree, selected, start.disk)
     # Any rank of a gang may write an output, so there the region checks.
     if start.nodes == 1 and (missing := missing_outputs(start.outputs, paths)):
         result.errors.append(missing)
@@ -64,7 +70,7 @@ def read_outputs(tree: TreeReader, start: StartRun) -> Outputs:
     return result
 
 
-def _select(tree: TreeReader, patterns: Sequence[str], result: Outputs) -> list[FileRef]:
+def select_outputs(tree: TreeReader, patterns: Sequence[str], result: Outputs) -> list[FileRef]:
     """Return the entries to keep, sorted by path, and add to `result` what is left out."""
     undeclared = 0
 

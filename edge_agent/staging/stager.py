@@ -8,6 +8,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from edge_agent.data.checkpoints import already_fetched, fetch_snapshot
+from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import (
     EventSink,
     ImageResolved,
@@ -27,7 +29,7 @@ from edge_agent.staging.steps import Prepared, StagingContext, StagingStep
 from edge_agent.staging.tree_pool import TreePool
 from edge_agent.supervisor.masking import mask_text
 from intertie.errors import CallerError, IntertieError, Reason, error
-from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
+from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest, merge_trees
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.telemetry.logs import logger
 from intertie.values import changed
@@ -47,10 +49,12 @@ class Stager:
         cache: BlobCache,
         blobs: RegionBlobs,
         secrets: RunSecrets,
+        transfers: Transfers,
         steps: Sequence[StagingStep] = (),
     ) -> None:
         self._steps = steps
         self._secrets = secrets
+        self._transfers = transfers
         self._directories = directories
         self._trees = trees
         self._cache = cache
@@ -64,7 +68,9 @@ class Stager:
             ) as progress:
                 return await self._stage(request, progress, post)
         except IntertieError as exc:
-            return StagingFailed(key=request.key, message=str(exc))
+            is_external = request.command.checkpoint_uri and exc.message.startswith("checkpoint")
+            evidence = "staging_transient" if is_external else "staging"
+            return StagingFailed(key=request.key, message=str(exc), evidence=evidence)
         except OSError as exc:
             return StagingFailed(key=request.key, message=f"error on the node: {exc.strerror}")
 
@@ -124,8 +130,20 @@ class Stager:
         return Restored(warnings=(*warnings, "the run started with an empty directory"))
 
     async def _restore_snapshot(self, run: StagingContext, snapshot: Snapshot) -> Restored:
+        if run.command.checkpoint_uri:
+            parent = self._directories.trees
+            async with fetch_snapshot(self._transfers, run, snapshot.manifests, parent) as found:
+                if found is not None:
+                    stager = FileStager(found[1], already_fetched, "checkpoint", run.progress)
+                    return await self._write_snapshot(run, snapshot, found[0], stager)
         ranks = [decode_manifest(await self._blobs.get(m, MAX_BYTES)) for m in snapshot.manifests]
-        with FileStager(self._cache, self._blobs.download, "checkpoint", run.progress) as stager:
+        stager = FileStager(self._cache, self._blobs.download, "checkpoint", run.progress)
+        return await self._write_snapshot(run, snapshot, ranks, stager)
+
+    async def _write_snapshot(
+        self, run: StagingContext, snapshot: Snapshot, ranks: Sequence[Manifest], stager: FileStager
+    ) -> Restored:
+        with stager:
             trees = [await stager.expand(rank.files) for rank in ranks]
             # A smaller gang divides the removed ranks among the rest, so every file keeps an owner.
             own = merge_trees(trees[run.command.rank :: run.command.nodes])

@@ -8,6 +8,8 @@ import re
 from collections.abc import Mapping, Sequence
 from itertools import zip_longest
 
+from intertie.model.inputs import VOLUME
+
 _CONDITION = re.compile(r"([a-z][a-z0-9_.-]*)(?: ?(>=|<=|==|>|<) ?([0-9][0-9A-Za-z.+-]*))?")
 _LEADING = re.compile(r"[0-9]+(?:\.[0-9]+)*")
 
@@ -18,6 +20,8 @@ def satisfies_software(conditions: Sequence[str], software: Mapping[str, str]) -
 
 
 def _satisfies(condition: str, software: Mapping[str, str]) -> bool:
+    if condition.startswith(VOLUME):
+        return condition in software or f"{condition.partition('@')[0]}@*" in software
     match = _CONDITION.fullmatch(condition)
     if match is None:
         return False

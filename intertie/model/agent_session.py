@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from intertie.model.debug import DialBack
 from intertie.model.pool import NodeCapability
-from intertie.model.spec import RunSpec
+from intertie.model.spec import DataItem, OutputSpec, RunSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile
 from intertie.model.token import Token
@@ -67,6 +67,8 @@ class Heartbeat(Value, frozen=True, kw_only=True):
     seq: int
     free_disk: int = 0
     pressure: float = 0.0
+    cached: Mapping[str, int] = field(default_factory=dict)
+    has_cached: bool = False
 
 
 class AgentRunUpdate(Value, frozen=True, kw_only=True):
@@ -94,8 +96,6 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     image_digest: str = ""
     outputs: tuple[StoredFile, ...] = ()
     logs: tuple[StoredFile, ...] = ()
-    staged_bytes: int = 0
-    total_bytes: int = 0
 
 
 class UsageSample(Value, frozen=True, kw_only=True):
@@ -208,6 +208,11 @@ class StartRun(Value, frozen=True, kw_only=True):
     not_within: tuple[str, ...] = ()
     master: str = ""
     shm: int = 0
+    data: tuple[DataItem, ...] = ()
+    model_weights: tuple[DataItem, ...] = ()
+    exports: tuple[OutputSpec, ...] = ()
+    checkpoint_uri: str = ""
+    cache_keys: Mapping[str, str] = field(default_factory=dict)
     started_ms: int = 0
 
 

@@ -1,7 +1,6 @@
-"""Maps a task's `data` and `model_weights` to files in its working directory.
+"""The URIs of a task's `data` and `model_weights`, and where the task finds those inputs.
 
-Each input is a blob in the federation's store, identified by the digest in its `uri`. A region
-downloads it unless it already has a copy. `intertie.model.validate` checks the inputs.
+`intertie.model.validate` checks the inputs. docs/data.md describes each scheme.
 """
 
 import re
@@ -11,11 +10,19 @@ from intertie.model.spec import DataItem, FileRef, TaskSpec
 FEDERATION = "the federation"
 """Source name of the federation's blob store. It is not a valid region ID, so it cannot collide."""
 BLOB, LOCAL = "sha256:", "file:"
-"""URI schemes: an uploaded blob, and a file next to the task file that the client uploads."""
+"""An uploaded blob, and a path next to the task file that the client uploads. `sha256:DIGEST/` is a
+directory, stored as a bundle."""
+S3, HUB, HTTPS = "s3://", "hf://", "https://"
+REMOTE = (S3, HUB, HTTPS)
+"""Schemes that the node fetches itself."""
+VOLUME = "volume:"
+VOLUME_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
+READ, COPY, WRITE = "read", "copy", "write"
+"""Values of `DataItem.mode`. Empty means `READ`."""
 VARIABLE = "INTERTIE_DATA_"
 READ_ONLY = 0o444
 
-_DIGEST = re.compile(r"[0-9a-f]{64}")
+_BLOB_URI = re.compile(r"sha256:([0-9a-f]{64})/?")
 _NO_LETTER = re.compile(r"[^A-Z0-9]")
 
 
@@ -32,8 +39,39 @@ def items_of(spec: TaskSpec) -> tuple[tuple[str, DataItem], ...]:
 
 def digest_of(item: DataItem) -> str:
     """Return the digest in the item's URI, or "" if it is not a valid `sha256:` URI."""
-    digest = item.uri.removeprefix(BLOB)
-    return digest if item.uri.startswith(BLOB) and _DIGEST.fullmatch(digest) else ""
+    match = _BLOB_URI.fullmatch(item.uri)
+    return match[1] if match else ""
+
+
+def blob_items(spec: TaskSpec) -> list[tuple[str, DataItem]]:
+    """Return the inputs that are uploaded blobs, with their field paths."""
+    return [(field, item) for field, item in items_of(spec) if digest_of(item)]
+
+
+def is_file_blob(item: DataItem) -> bool:
+    """Return whether an input is one uploaded file. It is staged together with `run.files`."""
+    return bool(digest_of(item)) and not item.uri.endswith("/")
+
+
+def volume_of(item: DataItem) -> tuple[str, str]:
+    """Return the name and the path of `volume:NAME/PATH`. Both are empty for other schemes."""
+    if not item.uri.startswith(VOLUME):
+        return "", ""
+    name, _, path = item.uri.removeprefix(VOLUME).partition("/")
+    return name, path.removesuffix("/")
+
+
+def volume_requirements(spec: TaskSpec, project: str) -> tuple[str, ...]:
+    """Return the `volume_capability` that a task's nodes need for each of its volumes."""
+    if not (project and (spec.data or spec.model_weights)):
+        return ()
+    names = {volume_of(item)[0] for _, item in items_of(spec)} - {""}
+    return tuple(volume_capability(name, project) for name in sorted(names))
+
+
+def volume_capability(name: str, project: str) -> str:
+    """Return the software name by which a node offers a volume to a project. `*` means all."""
+    return f"{VOLUME}{name}@{project}"
 
 
 def class_of(spec: TaskSpec, item: DataItem) -> str:
@@ -52,16 +90,16 @@ def variable_of(item: DataItem) -> str:
 
 
 def staged_files(spec: TaskSpec) -> tuple[FileRef, ...]:
-    """Return all files to stage in the working directory: `run.files` and the inputs."""
+    """Return `run.files` and the inputs that are single uploaded files."""
     items = items_of(spec)
     if not items:
         return spec.run.files
-    return (*spec.run.files, *(_file(item) for _, item in items))
+    return (*spec.run.files, *(_file(item) for _, item in items if is_file_blob(item)))
 
 
 def _file(item: DataItem) -> FileRef:
-    digest = digest_of(item)
-    return FileRef(path=path_of(item), sha256=digest, size=item.size, mode=READ_ONLY)
+    mode = 0o644 if item.mode == COPY else READ_ONLY
+    return FileRef(path=path_of(item), sha256=digest_of(item), size=item.size, mode=mode)
 
 
 def uploaded_digests(spec: TaskSpec) -> set[str]:

@@ -195,3 +195,4 @@ class Summary(Value, frozen=True, kw_only=True):
     accepting: bool = True
     policy_sha256: str = ""
     lending: LendingTerms | None = None
+    cached: Mapping[str, int] = field(default_factory=dict)

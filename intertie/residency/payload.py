@@ -12,7 +12,7 @@ from itertools import chain, repeat
 from typing import Any, TypeVar
 
 from intertie.model.dependencies import split_task_uri, task_uri
-from intertie.model.inputs import BLOB, class_of, items_of
+from intertie.model.inputs import BLOB, REMOTE, VOLUME, class_of, items_of
 from intertie.model.spec import (
     CheckpointSpec,
     DataItem,
@@ -33,6 +33,7 @@ from intertie.values import changed, fallback, fields
 T = TypeVar("T")
 
 _NO_DIGEST = "0" * 64
+_ANY_BUCKET = "s3://withheld"
 
 
 def _total_size(files: Sequence[FileRef]) -> tuple[FileRef, ...]:
@@ -45,8 +46,14 @@ def _any_image(image: str) -> str:
 
 
 def _any_uri(uri: str) -> str:
-    upstream, _ = split_task_uri(uri)
-    return task_uri(upstream) if upstream else BLOB + _NO_DIGEST
+    """Keep the kind of an input, and the name of its task or volume."""
+    if upstream := split_task_uri(uri)[0]:
+        return task_uri(upstream)
+    if uri.startswith(VOLUME):
+        return uri.partition("/")[0]
+    if uri.startswith(REMOTE):
+        return _ANY_BUCKET
+    return BLOB + _NO_DIGEST + "/" * uri.endswith("/")
 
 
 METADATA: Mapping[type, Sequence[str]] = {
@@ -75,7 +82,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
     },
     Variant: {"command": None, "image": _any_image},
     DataItem: {"uri": _any_uri, "path": None},
-    CheckpointSpec: {"uri": None},
+    CheckpointSpec: {"uri": lambda uri: uri and _ANY_BUCKET},
     PayloadRef: {"salt": None},
 }
 """The other fields, each with a function that returns its placeholder, or None for its default.

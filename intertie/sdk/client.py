@@ -820,7 +820,9 @@ class Client(ServiceClient):
         return await download_files(
             directory,
             {f: checkpoint.bundled.get(f.sha256, (f.sha256, 0)) for f in checkpoint.files},
-            lambda sha256, offset: read_blob(self.connection, task, sha256, offset),
+            lambda sha256, offset: read_blob(
+                self.connection, task, sha256, offset, checkpoint.objects
+            ),
             on_progress,
             force=force,
         )

@@ -146,8 +146,8 @@ FIELDS: Mapping[str, str] = {
     "MeasuredRtt.p95": "95th percentile of the round-trip time.",
     "DataItem.name": "Name of the input. The task finds it through INTERTIE_DATA_<NAME>.",
     "DataItem.uri": (
-        "file:PATH to upload a file relative to this file, or sha256:DIGEST for a blob that your "
-        "project uploaded. Other schemes are not supported yet."
+        "A file or directory: file:PATH (relative to this file), s3://BUCKET/KEY, "
+        "hf://OWNER/NAME[@REVISION][/PATH], https://URL, volume:NAME[/PATH] or sha256:DIGEST."
     ),
     "DataItem.size": "Size of the data, used for routing and staging. Required with sha256:.",
     "DataItem.at": "Regions that already have a copy. Routing favours them.",
@@ -155,9 +155,9 @@ FIELDS: Mapping[str, str] = {
         "Data class, which selects the transfer rules for moving the data from the federation. "
         "Defaults to residency.data_class."
     ),
-    "DataItem.mode": "How the data is provided to the task.",
-    "DataItem.path": "Read-only location in the work directory. Defaults to data/NAME.",
-    "CheckpointSpec.uri": "Where to store checkpoints. Defaults to the region's blob store.",
+    "DataItem.mode": "read (default): read-only. copy: a private, writable copy. write: a writable volume.",
+    "DataItem.path": "Location in the work directory. Defaults to data/NAME.",
+    "CheckpointSpec.uri": "An s3:// prefix for the checkpoints. By default the region stores them.",
     "CheckpointSpec.interval": "Minimum time between snapshots of a running task. Defaults to 10m.",
     "CheckpointSpec.settle": (
         "How long the directory must be unchanged before a snapshot. Defaults to 2s or half the "
@@ -169,7 +169,7 @@ FIELDS: Mapping[str, str] = {
     ),
     "CheckpointSpec.size": "Size of a checkpoint, used to estimate the time to restore it.",
     "OutputSpec.path": "File, directory or glob (`*.pt`, `**/*.json`) below INTERTIE_OUTPUT_DIR.",
-    "OutputSpec.uri": "Destination of the output.",
+    "OutputSpec.uri": "An s3:// prefix that receives the output instead of the region.",
     "Residency.within": "Allowed jurisdictions, for example CN, CN/CN-JS, DE/DE-HE/fra1.",
     "Residency.not_within": "Forbidden jurisdictions.",
     "Residency.data_class": "Data class, which selects the transfer rules.",

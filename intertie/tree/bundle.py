@@ -37,7 +37,8 @@ class Bundle:
 
     def __init__(self, tree: TreeReader, entries: Sequence[FileRef]) -> None:
         self.tree = tree
-        self._header = encode_manifest(Manifest(files=tuple(entries))) + b"\n"
+        self.entries = tuple(entries)
+        self._header = encode_manifest(Manifest(files=self.entries)) + b"\n"
         if len(self._header) > MAX_BYTES:
             raise RefusedError(f"the list of {len(entries)} files is too long")
         self._layout = bundle_layout(entries, len(self._header))

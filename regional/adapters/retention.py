@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Container, Iterator
 from intertie.blobs.collector import BlobCollector
 from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason
-from intertie.model.inputs import staged_files, uploaded_digests
+from intertie.model.inputs import uploaded_digests
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.names import order_at_ms
 from intertie.ports import Clock, Store
@@ -138,9 +138,7 @@ def _direct_references(run: RegionRun) -> Iterator[str]:
     for file in (*run.result.logs, *run.result.outputs):
         yield file.sha256
     if run.is_live:
-        yield from (ref.sha256 for ref in staged_files(run.spec))
-        if run.spec.run.function:
-            yield run.spec.run.function
+        yield from uploaded_digests(run.spec)
 
 
 def make_sweepers(

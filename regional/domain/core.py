@@ -493,4 +493,5 @@ class RegionCore:
             queued=len(self.queue),
             running=self.pool.placed_runs,
             lending=self.lender.terms(),
+            cached=self.pool.locality.summary(),
         )

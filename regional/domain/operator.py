@@ -41,7 +41,7 @@ class RunRequests:
             native=True,
             request=RunRequest(
                 spec=request.spec,
-                resources=changed(resource_requests(request.spec)[0], native=True),
+                resources=changed(resource_requests(request.spec, self.region)[0], native=True),
                 principal=request.principal,
                 payer=self.region,
                 request_id=request.request_id,

@@ -35,6 +35,7 @@ from intertie.transport.outbox import Outbox
 from intertie.transport.rpc_errors import error_of_call, preserve_status
 from intertie.transport.tunnels import DialBacks
 from intertie.transport.versions import negotiate
+from intertie.values import changed
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 
 HELLO_TIMEOUT_S = 10.0
@@ -68,6 +69,7 @@ class RegionSession:
         hello: Builds the hello, with the node's current runs, for each attempt.
         post: Receives the events for the core.
         free_disk: Returns the bytes of disk space available to tasks.
+        cached: Returns the bytes in the node's caches by cache key.
         margin: The node's configured lease margin.
         clock: Source of heartbeat send times.
         rng: Source of reconnect jitter.
@@ -82,6 +84,7 @@ class RegionSession:
         post: EventSink,
         *,
         free_disk: Callable[[], int],
+        cached: Callable[[], dict[str, int]] = dict,
         margin: LeaseMargin,
         clock: Clock,
         rng: random.Random,
@@ -92,6 +95,7 @@ class RegionSession:
         self._hello = hello
         self._post = post
         self._free_disk = free_disk
+        self._cached = cached
         self._margin = margin
         self._clock = clock
         self._rng = rng
@@ -276,13 +280,17 @@ class RegionSession:
             raise outbox.error
 
     async def _heartbeat(self, outbox: Outbox[session_pb2.AgentMessage], every_s: float) -> None:
+        reported = None
         while True:
             if self._unanswered >= MAX_MISSED_HEARTBEATS:
                 raise error(Reason.REGION_UNREACHABLE, "The region is not answering heartbeats.")
             self._seq += 1
             self._unanswered += 1
             self._post(HeartbeatSent(seq=self._seq, sent_ns=self._clock.now().boot_ns))
-            outbox.put(agent_message_to_pb(Heartbeat(seq=self._seq, free_disk=self._free_disk())))
+            heartbeat = Heartbeat(seq=self._seq, free_disk=self._free_disk())
+            if (cached := self._cached()) != reported:
+                heartbeat, reported = changed(heartbeat, cached=cached, has_cached=True), cached
+            outbox.put(agent_message_to_pb(heartbeat))
             await asyncio.sleep(every_s)
 
 

@@ -9,6 +9,7 @@ from intertie.model.federation_session import RegionHello
 from intertie.model.pool import Summary
 from intertie.model.states import Reachability, RegionState
 from intertie.ports import NS_PER_MS, Now
+from intertie.residency.cache_keys import CacheDirectory
 from intertie.values import Value, changed
 
 _IGNORED_BY_ROUTING = frozenset(
@@ -51,6 +52,7 @@ class Fleet:
 
     def __init__(self, started: Now, timing: Timing) -> None:
         self.members: dict[str, Member] = {}
+        self.cached = CacheDirectory()
         self.started_ns = started.boot_ns
         self._timing = timing
         self._changed: set[str] = set()
@@ -103,6 +105,7 @@ class Fleet:
             return False
         if member.summary is not None and summary.revision < member.summary.revision:
             return False
+        self.cached.update(region, summary.cached)
         self.update(member, summary=summary, summary_ns=now.boot_ns, inflight=0)
         return True
 

@@ -71,7 +71,7 @@ class Router:
         self.policy: Policy = EMPTY_POLICY
         self.rejections = Rejections()
         self.places: dict[str, str] = {}
-        self.classes = SchedulingClasses(self.history, self.places)
+        self.classes = SchedulingClasses(self.history, self.places, fleet.cached)
         self._fleet = fleet
         self._timing = timing
         self._rng = rng

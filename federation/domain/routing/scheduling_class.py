@@ -11,6 +11,7 @@ from functools import lru_cache
 
 from federation.domain.routing.history import History
 from intertie.model.dependencies import with_input_locations
+from intertie.model.inputs import items_of, volume_requirements
 from intertie.model.money import Money
 from intertie.model.pool import ResourceRequest
 from intertie.model.spec import (
@@ -30,6 +31,7 @@ from intertie.model.task import Task
 from intertie.model.validate import resource_requests
 from intertie.model.validate.requests import requirements
 from intertie.residency import Constraints, constraints_of
+from intertie.residency.cache_keys import CacheDirectory, cache_keys
 from intertie.scheduling.order import OrderPolicy, attained_ms
 from intertie.values import Value, changed
 
@@ -134,9 +136,16 @@ class SchedulingClasses:
     """Interns scheduling classes, so that requirements are compared only once per task.
 
     `places` maps regions and the federation, the sources of data, to their jurisdiction paths.
+    `cached` knows what the nodes of each region have cached.
     """
 
-    def __init__(self, history: History, places: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self,
+        history: History,
+        places: Mapping[str, str] | None = None,
+        cached: CacheDirectory | None = None,
+    ) -> None:
+        self._cached = cached or CacheDirectory()
         self.order = OrderPolicy()
         self._history = history
         self._places = places if places is not None else {}
@@ -191,10 +200,13 @@ class SchedulingClasses:
             work = changed(work, ms=spec.run.timeout)
         attempts = max(1, spec.tolerance.max_attempts - used_attempts)
         inputs, residency = _inputs(spec), constraints_of(spec, self._places)
+        if self._cached.by_key:
+            inputs = _with_cached(inputs, spec, project, self._cached)
         key = (
             spec.resources,
             spec.run.variants,
             requirements(spec),
+            volume_requirements(spec, project),
             excluded,
             project,
             spec.kind,
@@ -241,8 +253,11 @@ def _new_class(
 ) -> SchedulingClass:
     placement: Placement = spec.placement
     budget, checkpoint = spec.budget, spec.checkpoint or _NO_CHECKPOINT
+    requests = _requests(spec.resources, spec.run.variants, requirements(spec), spec.gang)
+    if volumes := volume_requirements(spec, project):
+        requests = tuple(changed(each, software=each.software + volumes) for each in requests)
     return SchedulingClass(
-        requests=_requests(spec.resources, spec.run.variants, requirements(spec), spec.gang),
+        requests=requests,
         residency=residency,
         only=placement.only,
         never=placement.never,
@@ -331,6 +346,22 @@ def _inputs(spec: TaskSpec) -> tuple[Input, ...]:
         for item in (*spec.data, *spec.model_weights)
     )
     return (*code, *items)
+
+
+def _with_cached(
+    inputs: tuple[Input, ...], spec: TaskSpec, project: str, cached: CacheDirectory
+) -> tuple[Input, ...]:
+    """Count a cached image, environment or input as a copy, which saves its transfer time."""
+    found = {item.name: item for item in inputs}
+    updated: dict[str, Input] = {}
+    names = {path: item.name for path, item in items_of(spec)}
+    for path, key in cache_keys(spec, project).items():
+        if regions := cached.by_key.get(key):
+            name = names.get(path, path)
+            item = found.get(name, Input(name, 0))
+            size = item.size or _round_duration(max(regions.values()))
+            updated[name] = Input(name, size, tuple(sorted({*item.at, *regions})))
+    return (*(item for item in inputs if item.name not in updated), *updated.values())
 
 
 @lru_cache(maxsize=1_000)

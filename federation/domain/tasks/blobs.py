@@ -11,7 +11,7 @@ from federation.domain.effects import GLOBAL_SHARD, EffectBuffer
 from federation.domain.events import AdoptBlobs, PurgeBlob, RetainBlob
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
-from intertie.model.inputs import class_of, digest_of, items_of, uploaded_digests
+from intertie.model.inputs import blob_items, class_of, digest_of, uploaded_digests
 from intertie.model.names import SHARDS
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
@@ -53,7 +53,7 @@ def blobs_of(spec: TaskSpec) -> Iterator[tuple[str, str, int]]:
     for number, ref in enumerate(spec.run.files):
         if ref.is_file:
             yield f"run.files[{number}].sha256", ref.sha256, ref.size
-    for field, item in items_of(spec):
+    for field, item in blob_items(spec):
         yield f"{field}.uri", digest_of(item), item.size
 
 
@@ -114,7 +114,7 @@ class BlobUsage:
         spec = spec_of(task)
         if not (spec.data or spec.model_weights):
             return
-        for sha256 in {digest_of(item) for _, item in items_of(spec) if class_of(spec, item)}:
+        for sha256 in {digest_of(item) for _, item in blob_items(spec) if class_of(spec, item)}:
             tasks = self.classified.setdefault(sha256, set())
             (tasks.add if is_live else tasks.discard)(task.id)
             if not tasks:

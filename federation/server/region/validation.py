@@ -37,6 +37,7 @@ from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
 from intertie.model.validate.limits import MAX_GANG
 from intertie.pki.identity import Identity
+from intertie.residency.cache_keys import is_valid_summary
 from intertie.transport.versions import negotiate
 
 POLICY = "policy"
@@ -194,6 +195,8 @@ def _check_summary(summary: Summary) -> None:
         raise _protocol_error("summary: counts must not be negative")
     if len(summary.classes) > MAX_CLASSES:
         raise _protocol_error(f"summary.classes: at most {MAX_CLASSES}")
+    if not is_valid_summary(summary.cached):
+        raise _protocol_error("summary.cached: too many keys, or an invalid key or size")
     terms = summary.lending
     if terms is not None:
         left = (terms.left_cpu, terms.left_memory, terms.left_devices)

@@ -60,7 +60,9 @@ class Checkpoints:
         Raises:
             IntertieError: NOT_FOUND if there is none or it has expired; REGION_UNREACHABLE.
         """
-        await self._relay.read(*_locate(task))
+        region, read = _locate(task)
+        if not _is_in_s3(task.spec):
+            await self._relay.read(region, read)
 
     async def source(self, project: str, spec: TaskSpec) -> Task:
         """Return the task that `spec.resume_from` names, and retain its checkpoint.
@@ -78,8 +80,15 @@ class Checkpoints:
             )
         source = await self._tasks.get(name)
         check_residency(source, spec)
+        if _is_in_s3(source.spec) and not _is_in_s3(spec):
+            message = f"must be the same as in {source.name}, whose checkpoint is in S3"
+            raise invalid("checkpoint.uri", message)
         await self.retain(source)
         return source
+
+
+def _is_in_s3(spec: TaskSpec | None) -> bool:
+    return spec is not None and spec.checkpoint is not None and bool(spec.checkpoint.uri)
 
 
 def _locate(task: Task) -> tuple[str, ReadBytes]:

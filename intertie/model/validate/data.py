@@ -1,24 +1,30 @@
-"""Validation of `data` and `model_weights`."""
+"""Validation of `data`, `model_weights`, and the URIs of outputs and checkpoints."""
 
 import re
 
+from intertie.model import inputs
 from intertie.model.inputs import BLOB, LOCAL, digest_of, items_of, path_of, variable_of
 from intertie.model.names import REGION
 from intertie.model.spec import DataItem, TaskSpec
 from intertie.model.texts import path_conflicts, relative_path_error, text_error
+from intertie.model.uris import VARIABLE, parse_https, parse_hub, parse_s3
 from intertie.model.validate import limits
 from intertie.model.validate.violations import Violations
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,62}")
 _CLASS = re.compile(r"[a-z][a-z0-9_-]{0,62}")
-_URI_REMEDY = (
-    f"Use {LOCAL}PATH for a file next to the task file, or {BLOB}DIGEST with a size for a blob "
-    "that your project uploaded."
-)
+_PARSERS = {inputs.S3: parse_s3, inputs.HUB: parse_hub, inputs.HTTPS: parse_https}
+_MAX_URI_CHARS = 4_096
+_URI_REMEDY = "Use file:PATH, s3://, hf://, https:// or volume:NAME (docs/data.md)."
 
 
 def check_data(spec: TaskSpec, violations: Violations, *, packed: bool) -> None:
     """Check each input, and check the inputs for conflicts with `run.files`."""
+    if spec.checkpoint is not None and spec.checkpoint.uri:
+        _check_destination("checkpoint.uri", spec.checkpoint.uri, violations)
+    for i, output in enumerate(spec.outputs):
+        if output.uri:
+            _check_destination(f"outputs[{i}].uri", output.uri, violations)
     items = items_of(spec)
     if not items:
         return
@@ -47,6 +53,14 @@ def _check_item(field: str, item: DataItem, violations: Violations, *, packed: b
         )
         violations.add(f"{field}.name", message)
     _check_uri(field, item, violations, packed=packed)
+    if item.mode not in ("", inputs.READ, inputs.COPY, inputs.WRITE):
+        violations.add(f"{field}.mode", f"{item.mode[:40]!r} is not read, copy or write")
+    elif item.mode == inputs.WRITE and not item.uri.startswith(inputs.VOLUME):
+        violations.add(f"{field}.mode", "write is only for volumes; use copy to change an input")
+    elif item.mode == inputs.COPY and item.uri.startswith(inputs.VOLUME):
+        violations.add(f"{field}.mode", "a volume is always mounted; copy from it in run.setup")
+    if item.data_class and not item.at and item.uri.startswith((*inputs.REMOTE, inputs.VOLUME)):
+        violations.add(f"{field}.at", "must name the regions where data with a data_class is")
     if item.path and (problem := relative_path_error(item.path)):
         violations.add(f"{field}.path", problem)
     if item.data_class and not _CLASS.fullmatch(item.data_class):
@@ -61,11 +75,14 @@ def _check_item(field: str, item: DataItem, violations: Violations, *, packed: b
 
 def _check_uri(field: str, item: DataItem, violations: Violations, *, packed: bool) -> None:
     if not packed and item.uri.startswith(LOCAL):
-        if problem := relative_path_error(item.uri.removeprefix(LOCAL)):
+        if problem := relative_path_error(item.uri.removeprefix(LOCAL).removesuffix("/")):
             violations.add(f"{field}.uri", problem)
         return
     if problem := _uri_error(item.uri):
         violations.add(f"{field}.uri", problem, remedy=_URI_REMEDY)
+    elif not digest_of(item):
+        if not 0 <= item.size <= limits.MAX_BYTES:
+            violations.add(f"{field}.size", f"{item.size} is out of range")
     elif not 0 < item.size <= limits.MAX_FILES_BYTES:
         message = f"{item.size} is not between 1 byte and 64 GiB; routing and staging need the size"
         violations.add(f"{field}.size", message)
@@ -79,6 +96,13 @@ def _uri_error(uri: str) -> str:
         return problem
     if uri.startswith(LOCAL):
         return f"{uri[:120]!r} is a local file; the client must upload it before submitting"
+    if uri.startswith(inputs.REMOTE):
+        return _remote_error(uri)
+    if uri.startswith(inputs.VOLUME):
+        name, path = inputs.volume_of(DataItem(name="", uri=uri))
+        if not inputs.VOLUME_NAME.fullmatch(name):
+            return f"{name[:80]!r} is not a volume name (a-z, 0-9, - and _)"
+        return path and relative_path_error(path)
     if not uri.startswith(BLOB):
         scheme = uri.partition(":")[0] if ":" in uri else ""
         if not scheme:
@@ -89,13 +113,31 @@ def _uri_error(uri: str) -> str:
     return ""
 
 
+def _remote_error(uri: str) -> str:
+    """Parse a URI with a placeholder for each `${VARIABLE}`. The node parses it again."""
+    if len(uri) > _MAX_URI_CHARS:
+        return f"is longer than {_MAX_URI_CHARS} characters"
+    try:
+        _PARSERS[uri[: uri.index("//") + 2]](VARIABLE.sub("xxx", uri))
+    except ValueError as problem:
+        return str(problem)
+    return text_error(uri)
+
+
+def _check_destination(field: str, uri: str, violations: Violations) -> None:
+    problem = _remote_error(uri) if uri.startswith(inputs.S3) else "must start with s3://"
+    if problem:
+        violations.add(field, problem)
+
+
 def _check_against_files(spec: TaskSpec, violations: Violations) -> None:
     items = items_of(spec)
     files = [ref.path for ref in spec.run.files]
     for i, problem in path_conflicts([*files, *(path_of(item) for _, item in items)]):
         if i >= len(files):
             violations.contradiction(f"{items[i - len(files)][0]}.path", problem)
-    size = sum(item.size for _, item in items) + sum(ref.size for ref in spec.run.files)
+    copied = (i for _, i in items if inputs.is_file_blob(i) or i.mode == inputs.COPY)
+    size = sum(item.size for item in copied) + sum(ref.size for ref in spec.run.files)
     if size > spec.resources.disk:
         message = f"data, weights and files need {size} bytes, which exceeds resources.disk"
         violations.contradiction("resources.disk", message)

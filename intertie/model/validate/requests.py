@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from intertie.model.images import image_of
+from intertie.model.inputs import volume_requirements
 from intertie.model.pool import LEVELS, ResourceRequest
 from intertie.model.requires import GANG_NETWORK, IMAGES, INTERNET, SANDBOX
 from intertie.model.spec import Gang, TaskSpec, When
@@ -12,8 +13,11 @@ BASE = -1
 _SINGLE_NODE = Gang()
 
 
-def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
-    """Return the resource request of a variant, or of the base spec."""
+def resource_request(spec: TaskSpec, variant: int = BASE, project: str = "") -> ResourceRequest:
+    """Return the resource request of a variant, or of the base spec.
+
+    With a `project`, the request includes the volumes, to which nodes grant access by project.
+    """
     resources, when = spec.resources, When()
     if variant != BASE:
         chosen = spec.run.variants[variant]
@@ -28,8 +32,8 @@ def resource_request(spec: TaskSpec, variant: int = BASE) -> ResourceRequest:
         device_models=accelerators.model,
         device_vendors=_intersect(accelerators.vendor, when.vendor),
         architectures=_intersect(resources.architecture, when.architecture),
-        software=when.software,
         requires=requirements(spec, variant),
+        software=when.software + volume_requirements(spec, project),
         nodes=gang.nodes,
         sharing=accelerators.isolation.value if accelerators.is_share else "",
         fraction=accelerators.fraction,
@@ -53,7 +57,7 @@ def requirements(spec: TaskSpec, variant: int = BASE) -> tuple[str, ...]:
     return (*spec.requires, *added)
 
 
-def resource_requests(spec: TaskSpec) -> tuple[ResourceRequest, ...]:
+def resource_requests(spec: TaskSpec, project: str = "") -> tuple[ResourceRequest, ...]:
     """Return the alternative resource requests of a task, in order of preference.
 
     If the spec has variants, entry i belongs to `run.variants[i]` and one of them must match. A
@@ -61,8 +65,8 @@ def resource_requests(spec: TaskSpec) -> tuple[ResourceRequest, ...]:
     `BASE`.
     """
     if not spec.run.variants:
-        return (resource_request(spec),)
-    return tuple(resource_request(spec, i) for i in range(len(spec.run.variants)))
+        return (resource_request(spec, BASE, project),)
+    return tuple(resource_request(spec, i, project) for i in range(len(spec.run.variants)))
 
 
 def _intersect(one: Sequence[str], other: Sequence[str]) -> tuple[str, ...]:

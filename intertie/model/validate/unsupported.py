@@ -14,22 +14,6 @@ _NOT_SUPPORTED = "is not supported by this version"
 UNSUPPORTED: Mapping[str, tuple[Callable[[TaskSpec], object], str]] = {
     "kind": (lambda s: s.kind is Kind.SERVICE, "Use another kind."),
     "run.function": (lambda s: s.run.function, "Use run.command."),
-    "data.mode": (
-        lambda s: s.data and any(item.mode for item in s.data),
-        "Remove it: each run gets a read-only copy.",
-    ),
-    "model_weights.mode": (
-        lambda s: s.model_weights and any(item.mode for item in s.model_weights),
-        "Remove it: each run gets a read-only copy.",
-    ),
-    "checkpoint.uri": (
-        lambda s: s.checkpoint is not None and s.checkpoint.uri,
-        "Remove it: the region stores checkpoints.",
-    ),
-    "outputs.uri": (
-        lambda s: any(o.uri for o in s.outputs),
-        "Use path: the region stores outputs.",
-    ),
 }
 """Maps a field to a predicate that detects its use, and to a remedy."""
 

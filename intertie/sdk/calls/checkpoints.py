@@ -1,16 +1,21 @@
 """List and download the checkpoint of a task."""
 
+import asyncio
 import hashlib
+import os
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.blobs.s3 import decode_index, index_uri, open_bucket
 from intertie.errors import Reason, error, invalid
+from intertie.model.arrays import INDEX_VARIABLE, parameters_of
 from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
+from intertie.model.uris import expand_uri, parse_s3
 from intertie.sdk.calls.download import read_bundle_header
-from intertie.sdk.calls.payloads import read_result
+from intertie.sdk.calls.payloads import read_result, read_spec
 from intertie.sdk.connection import Connection
 from intertie.tree.bundle import is_bundle
 from intertie.values import Value, field
@@ -29,6 +34,8 @@ class Checkpoint(Value, frozen=True, kw_only=True):
     shadowed: tuple[str, ...]
     bundled: Mapping[str, tuple[str, int]] = field(default_factory=dict)
     """The bundle and offset of each digest that is not a blob of its own."""
+    objects: Mapping[str, str] = field(default_factory=dict)
+    """The s3:// URI of each blob, if the task has a `checkpoint.uri`."""
 
 
 async def read_checkpoint(
@@ -48,11 +55,13 @@ async def read_checkpoint(
     name, manifests = str(task.name), snapshots[0].manifests
     if not 0 <= rank < len(manifests):
         raise invalid("rank", f"{rank} is not between 0 and {len(manifests) - 1}")
-    trees = [list(await _manifest(connection, task, digest)) for digest in manifests]
+    objects: dict[str, str] = {}
+    trees = [list(await _manifest(connection, task, digest, objects)) for digest in manifests]
     bundled: dict[str, tuple[str, int]] = {}
     for tree in trees:
         for bundle in list(filter(is_bundle, tree)):
-            entries, offsets = await read_bundle_header(read_blob(connection, task, bundle.sha256))
+            stream = read_blob(connection, task, bundle.sha256, 0, objects)
+            entries, offsets = await read_bundle_header(stream)
             bundled |= {sha256: (bundle.sha256, offset) for sha256, offset in offsets.items()}
             tree.remove(bundle)
             tree.extend(entries)
@@ -66,16 +75,27 @@ async def read_checkpoint(
         files=tuple(files),
         shadowed=shadowed,
         bundled=bundled,
+        objects=objects,
     )
 
 
-async def _manifest(connection: Connection, task: Task, sha256: str) -> tuple[FileRef, ...]:
+async def _manifest(
+    connection: Connection, task: Task, sha256: str, objects: dict[str, str]
+) -> tuple[FileRef, ...]:
+    """Return the entries of a manifest, and add the URIs of those in S3 to `objects`."""
+    prefix = await _s3_prefix(connection, task)
+    if prefix:
+        objects[sha256] = index_uri(prefix, sha256)
     data = bytearray()
-    async with aclosing(read_blob(connection, task, sha256)) as chunks:
+    async with aclosing(read_blob(connection, task, sha256, 0, objects)) as chunks:
         async for chunk in chunks:
             data += chunk
             if len(data) > MAX_BYTES:
                 break
+    if prefix:
+        location, manifest = decode_index(sha256, bytes(data))
+        objects |= {f.sha256: f"{prefix}/{location}/{f.sha256}" for f in manifest.files}
+        return manifest.files
     if hashlib.sha256(data).hexdigest() != sha256:
         raise error(
             Reason.DIGEST_MISMATCH,
@@ -85,10 +105,46 @@ async def _manifest(connection: Connection, task: Task, sha256: str) -> tuple[Fi
     return decode_manifest(bytes(data)).files
 
 
-async def read_blob(
-    connection: Connection, task: Task, sha256: str, offset: int = 0
+async def _s3_prefix(connection: Connection, task: Task) -> str:
+    if task.spec is None or task.spec.checkpoint is None or not task.spec.checkpoint.uri:
+        return ""
+    spec = await read_spec(connection, task)
+    assert spec.checkpoint is not None, "the payload matches the metadata"
+    env = {**spec.run.env, **parameters_of(spec, task.index), INDEX_VARIABLE: str(task.index)}
+    env["INTERTIE_TASK"] = str(task.name)
+    return expand_uri("checkpoint", spec.checkpoint.uri, env).removesuffix("/")
+
+
+async def _read_object(uri: str, offset: int) -> AsyncGenerator[bytes, None]:
+    """Read from S3 with the caller's variables. The task's own secrets are never revealed."""
+    from obstore.exceptions import BaseError  # noqa: PLC0415 - most commands never need it
+
+    bucket, key = parse_s3(uri)
+    try:
+        store = await asyncio.to_thread(open_bucket, bucket, os.environ)
+        result = await store.get_async(key, options={"range": {"offset": offset}})
+        async for data in result.stream(1 << 20):
+            yield bytes(data)
+    except (BaseError, OSError) as exc:
+        raise error(
+            Reason.NOT_FOUND,
+            f"Cannot read {uri}: {str(exc).splitlines()[0][:300]}",
+            remedy="Set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL.",
+        ) from None
+
+
+def read_blob(
+    connection: Connection, task: Task, sha256: str, offset: int, objects: Mapping[str, str]
 ) -> AsyncGenerator[bytes, None]:
-    """Stream a checkpoint blob, resuming after a disconnect. The caller verifies the digest."""
+    """Stream a checkpoint blob from S3 or from its region. The caller verifies the digest."""
+    if sha256 in objects:
+        return _read_object(objects[sha256], offset)
+    return _read_from_region(connection, task, sha256, offset)
+
+
+async def _read_from_region(
+    connection: Connection, task: Task, sha256: str, offset: int
+) -> AsyncGenerator[bytes, None]:
     origin = task.checkpoint_origin
     if origin is None:
         raise error(Reason.NOT_FOUND, f"No run of {task.name} has a checkpoint.")

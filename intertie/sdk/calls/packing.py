@@ -106,12 +106,26 @@ def _pack_items(
     """Replace `file:` URIs with digests and add those files to `local`."""
     packed: list[DataItem] = []
     for i, item in enumerate(items):
-        if item.uri.startswith(LOCAL):
-            ref = _read(f"{field}[{i}].uri", item.uri.removeprefix(LOCAL), base)
+        path = item.uri.removeprefix(LOCAL)
+        if item.uri.startswith(LOCAL) and (base / path).is_dir():
+            bundle = _bundle(f"{field}[{i}].uri", path.removesuffix("/"), base)
+            local[bundle.ref] = bundle
+            item = changed(item, uri=f"{BLOB}{bundle.sha256}/", size=bundle.size)
+        elif item.uri.startswith(LOCAL):
+            ref = _read(f"{field}[{i}].uri", path, base)
             local[ref] = base / ref.path
             item = changed(item, uri=BLOB + ref.sha256, size=ref.size)
         packed.append(item)
     return tuple(packed)
+
+
+def _bundle(field: str, path: str, base: Path) -> Bundle:
+    if problem := relative_path_error(path):
+        raise invalid(field, problem)
+    try:
+        return Bundle(*pack_directory(base / path, field))
+    except (OSError, RefusedError) as exc:
+        raise invalid(field, str(exc)) from None
 
 
 def _pack_file(i: int, ref: FileRef, base: Path) -> tuple[FileRef, Path | None]:

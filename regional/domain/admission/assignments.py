@@ -147,7 +147,7 @@ class Assignments:
 
     def _new_run(self, event: Assigned) -> RegionRun:
         assignment, now_ms = event.assignment, self.effects.now.utc_ms
-        variants = resource_requests(event.spec)
+        variants = resource_requests(event.spec, TaskName.parse(event.assignment.task).project)
         assert -1 <= assignment.variant < len(variants), "the adapter validates the variant"
         assert assignment.deadline_ms >= 0, "the adapter validates the deadline"
         resources = variants[max(assignment.variant, 0)]

@@ -110,6 +110,8 @@ class NodeController:
         Such placements are stopped again on each heartbeat until the node reports their end,
         because the first stop command may be lost or arrive after the lease.
         """
+        if heartbeat.has_cached:
+            self.pool.locality.update(node.id, heartbeat.cached)
         abandoned = [
             run
             for run in node.allocation.unfenced.values()

@@ -19,6 +19,7 @@ from intertie.values import Value, changed
 from regional.domain.admission.lending_rules import rank_quantity
 from regional.domain.effects import Alarm, EffectBuffer, ToNode
 from regional.domain.nodes.classes import NodeClasses
+from regional.domain.nodes.locality import Locality
 from regional.domain.nodes.racks import Racks
 from regional.domain.rows import METERED, SHARD
 from regional.domain.runs.run import RegionRun
@@ -186,6 +187,7 @@ class NodePool:
         """How many placed ranks use each rendezvous address."""
         self._racks = Racks()
         self.mix = TaskMix()
+        self.locality = Locality()
         self._available = Placer(self.policy, self.mix)
         self._capacity = Placer(self.policy, self.mix)
         self._classes = NodeClasses()

@@ -73,6 +73,7 @@ class NodeRemoval:
             self.completion.abandon(run, message, node_is_dead=True)
         assert not allocation.runs, "a removed node has no runs"
         self.pool.put_node(node_id, None)
+        self.pool.locality.update(node_id, {})
         self.pool.unreachable.discard(node_id)
         self.on_removed(node_id)
         self.effects.reply(request, len(runs), result=str(len(runs)))

@@ -9,6 +9,7 @@ from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.spec import CheckpointSpec, RunSpec
 from intertie.model.states import Outcome
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS, CHECKPOINT_SETTLE_MS
+from intertie.residency.cache_keys import cache_keys
 from intertie.values import changed
 from regional.domain.runs.run import RegionRun
 
@@ -39,7 +40,12 @@ def start_command(run: RegionRun, lease_ms: int, paths: ZonePaths) -> StartRun:
         rank=run.rank,
         nodes=run.resources.nodes,
         execution=execution_spec(run),
-        outputs=tuple(output.path for output in spec.outputs),
+        outputs=tuple(output.path or "*" for output in spec.outputs),
+        exports=tuple(changed(o, path=o.path or "*") for o in spec.outputs if o.uri),
+        data=spec.data,
+        model_weights=spec.model_weights,
+        checkpoint_uri=checkpoint.uri,
+        cache_keys=cache_keys(spec, run.project),
         cpu=run.resources.cpu,
         memory=run.resources.memory,
         disk=run.resources.disk,

@@ -74,7 +74,9 @@ class RunCompletion:
         if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
             failure = _failure(run, cause, update)
             # The task chooses its sources, so it must not be able to get a node quarantined.
-            if "staging_transient" not in update.evidence:
+            if "staging_transient" in update.evidence:
+                self.pool.locality.avoid(run)
+            else:
                 self.on_placement_end(observed, cause.outcome, failure)
             observed = _with_failure(observed, failure)
         self._complete(run, observed, with_output_warning(cause, update))

@@ -43,7 +43,7 @@ def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) ->
     paths = [file.path for rank in (run, *others) for file in rank.result.outputs]
     if any(path.startswith(BUNDLE_PREFIX) for path in paths):
         return cause  # The file names are inside a blob, which the scheduler does not read.
-    missing = missing_outputs([output.path for output in run.spec.outputs], paths)
+    missing = missing_outputs([output.path for output in run.spec.outputs if not output.uri], paths)
     return Cause(Outcome.FAILED, FailureClass.USER, "task", missing) if missing else cause
 
 

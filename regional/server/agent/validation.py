@@ -14,6 +14,7 @@ from intertie.model.agent_session import (
     AgentRunUpdate,
     CheckpointOffer,
     FromAgent,
+    Heartbeat,
     UsageSample,
     output_list_error,
 )
@@ -26,6 +27,7 @@ from intertie.model.tags import SANDBOX_TAGS
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
 from intertie.pki.identity import Identity
+from intertie.residency.cache_keys import is_valid_summary
 from intertie.transport.versions import negotiate
 from regional.domain.runs.usage import MAX_INSTANT_MS, sample_error
 
@@ -106,6 +108,8 @@ def check_message(message: FromAgent) -> None:
                 raise _protocol_error(f"usage_sample.{problem}")
         case CheckpointOffer():
             _check_offer(message)
+        case Heartbeat() if not is_valid_summary(message.cached):
+            raise _protocol_error("heartbeat.cached: too many keys, or an invalid key or size")
         case AgentHello():
             raise _protocol_error("a second hello")
         case _:

@@ -95,17 +95,28 @@ class AgentHello(_message.Message):
     def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("seq", "free_disk_bytes", "pressure")
+    __slots__ = ("seq", "free_disk_bytes", "pressure", "cached", "has_cached")
+    class CachedEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     SEQ_FIELD_NUMBER: _ClassVar[int]
     FREE_DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
     PRESSURE_FIELD_NUMBER: _ClassVar[int]
+    CACHED_FIELD_NUMBER: _ClassVar[int]
+    HAS_CACHED_FIELD_NUMBER: _ClassVar[int]
     seq: int
     free_disk_bytes: int
     pressure: float
-    def __init__(self, seq: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., pressure: _Optional[float] = ...) -> None: ...
+    cached: _containers.ScalarMap[str, int]
+    has_cached: bool
+    def __init__(self, seq: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., pressure: _Optional[float] = ..., cached: _Optional[_Mapping[str, int]] = ..., has_cached: bool = ...) -> None: ...
 
 class AgentRunUpdate(_message.Message):
-    __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "staged_bytes", "total_bytes", "image_digest")
+    __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "image_digest")
     class EvidenceEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -129,8 +140,6 @@ class AgentRunUpdate(_message.Message):
     RESUMED_STEP_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     LOGS_FIELD_NUMBER: _ClassVar[int]
-    STAGED_BYTES_FIELD_NUMBER: _ClassVar[int]
-    TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     IMAGE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
@@ -148,10 +157,8 @@ class AgentRunUpdate(_message.Message):
     resumed_step: int
     outputs: _containers.RepeatedCompositeFieldContainer[_files_pb2.StoredFile]
     logs: _containers.RepeatedCompositeFieldContainer[_files_pb2.StoredFile]
-    staged_bytes: int
-    total_bytes: int
     image_digest: str
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., pid: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., evidence: _Optional[_Mapping[str, str]] = ..., message: _Optional[str] = ..., resumed_step: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., staged_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., image_digest: _Optional[str] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., pid: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., evidence: _Optional[_Mapping[str, str]] = ..., message: _Optional[str] = ..., resumed_step: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., image_digest: _Optional[str] = ...) -> None: ...
 
 class UsageSample(_message.Message):
     __slots__ = ("task", "token", "interval", "start_ms", "end_ms", "boot_ms", "cpu_used_ms", "memory_peak_bytes", "final")
@@ -244,7 +251,14 @@ class AgentLease(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ...) -> None: ...
 
 class StartRun(_message.Message):
-    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "started_ms", "checkpoint_settle_ms")
+    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "started_ms", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys")
+    class CacheKeysEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
@@ -268,6 +282,11 @@ class StartRun(_message.Message):
     MASTER_FIELD_NUMBER: _ClassVar[int]
     STARTED_MS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_SETTLE_MS_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    MODEL_WEIGHTS_FIELD_NUMBER: _ClassVar[int]
+    EXPORTS_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_URI_FIELD_NUMBER: _ClassVar[int]
+    CACHE_KEYS_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     token: _token_pb2.Token
@@ -291,7 +310,12 @@ class StartRun(_message.Message):
     master: str
     started_ms: int
     checkpoint_settle_ms: int
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., started_ms: _Optional[int] = ..., checkpoint_settle_ms: _Optional[int] = ...) -> None: ...
+    data: _containers.RepeatedCompositeFieldContainer[_task_spec_pb2.DataItem]
+    model_weights: _containers.RepeatedCompositeFieldContainer[_task_spec_pb2.DataItem]
+    exports: _containers.RepeatedCompositeFieldContainer[_task_spec_pb2.OutputSpec]
+    checkpoint_uri: str
+    cache_keys: _containers.ScalarMap[str, str]
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., started_ms: _Optional[int] = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class StopRun(_message.Message):
     __slots__ = ("task", "token", "outcome", "reason", "notice_ms")

@@ -233,7 +233,14 @@ class NodeClass(_message.Message):
     def __init__(self, architecture: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., nodes: _Optional[int] = ..., max_cpu_millis: _Optional[int] = ..., max_memory_bytes: _Optional[int] = ..., max_disk_bytes: _Optional[int] = ..., max_devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_blocks: _Optional[_Mapping[int, int]] = ..., software: _Optional[_Mapping[str, str]] = ..., tags: _Optional[_Mapping[str, str]] = ..., declared: _Optional[_Iterable[str]] = ..., partition: _Optional[int] = ..., max_linked: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., free_shares: _Optional[_Mapping[int, int]] = ..., locations: _Optional[_Iterable[_Union[NodesAt, _Mapping]]] = ..., is_secondary: bool = ...) -> None: ...
 
 class Summary(_message.Message):
-    __slots__ = ("region", "incarnation", "revision", "jurisdiction", "classes", "queued", "running", "health", "accepting", "policy_sha256", "lending")
+    __slots__ = ("region", "incarnation", "revision", "jurisdiction", "classes", "queued", "running", "health", "accepting", "policy_sha256", "lending", "cached")
+    class CachedEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     REGION_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -245,6 +252,7 @@ class Summary(_message.Message):
     ACCEPTING_FIELD_NUMBER: _ClassVar[int]
     POLICY_SHA256_FIELD_NUMBER: _ClassVar[int]
     LENDING_FIELD_NUMBER: _ClassVar[int]
+    CACHED_FIELD_NUMBER: _ClassVar[int]
     region: str
     incarnation: str
     revision: int
@@ -256,7 +264,8 @@ class Summary(_message.Message):
     accepting: bool
     policy_sha256: str
     lending: LendingTerms
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., classes: _Optional[_Iterable[_Union[NodeClass, _Mapping]]] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., health: _Optional[float] = ..., accepting: bool = ..., policy_sha256: _Optional[str] = ..., lending: _Optional[_Union[LendingTerms, _Mapping]] = ...) -> None: ...
+    cached: _containers.ScalarMap[str, int]
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., classes: _Optional[_Iterable[_Union[NodeClass, _Mapping]]] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., health: _Optional[float] = ..., accepting: bool = ..., policy_sha256: _Optional[str] = ..., lending: _Optional[_Union[LendingTerms, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class LendingTerms(_message.Message):
     __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network")

@@ -1,0 +1,154 @@
+"""Store the blobs of checkpoints in S3 instead of the region. `intertie.blobs.s3` has the layout.
+
+The region still commits the digest of each manifest, so fencing works as for any checkpoint: a run
+that was replaced can add objects, but no run resumes from them.
+"""
+
+import asyncio
+import tempfile
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from edge_agent.data.jobs import GetObjects, Object, PutObjects
+from edge_agent.data.transfers import Transfers
+from edge_agent.staging.cache import BlobCache
+from edge_agent.staging.sources import Bytes
+from edge_agent.staging.steps import StagingContext
+from edge_agent.staging.tree_pool import remove_tree
+from intertie.blobs.s3 import decode_index, encode_index, index_uri
+from intertie.errors import IntertieError, Reason
+from intertie.model.agent_session import StartRun
+from intertie.model.manifest import MAX_BYTES, Manifest
+from intertie.model.names import TaskName
+from intertie.model.spec import FileRef
+from intertie.model.uris import expand_uri
+from intertie.tree.bundle import Bundle
+from intertie.tree.reader import TreeReader
+
+KEPT_SNAPSHOTS = 3
+KEPT_MS = 3_600_000
+"""How long a snapshot stays after a newer one. The federation may not know the newer one yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Saved:
+    at_ms: int
+    uris: frozenset[str]
+    is_progress: bool
+
+
+class S3Snapshots:
+    """Uploads the snapshots of one run, and deletes those of them that nothing can resume from."""
+
+    def __init__(self, transfers: Transfers, tree: TreeReader) -> None:
+        self._transfers = transfers
+        self._tree = tree
+        self._saved: list[_Saved] = []
+
+    async def upload(
+        self,
+        command: StartRun,
+        manifest: Bytes,
+        files: Sequence[FileRef],
+        bundles: Sequence[Bundle],
+        now_ms: int,
+        *,
+        logs_only: bool,
+    ) -> None:
+        """Upload a snapshot. `files` are those outside the bundles. Raises as `Transfers.run`."""
+        root = _root(command)
+        location = f"{TaskName.parse(command.task).id}/{command.rank}"
+        objects = {
+            f.sha256: Object(
+                uri=f"{root}/{location}/{f.sha256}", sha256=f.sha256, size=f.size, file=f
+            )
+            for f in files
+            if f.is_file
+        } | {
+            b.sha256: Object(
+                uri=f"{root}/{location}/{b.sha256}", sha256=b.sha256, size=b.size, bundle=b.entries
+            )
+            for b in bundles
+        }
+        index = Object(
+            uri=index_uri(root, manifest.sha256), data=encode_index(location, manifest.data)
+        )
+        uris = frozenset(each.uri for each in (*objects.values(), index))
+        expired = self._count_expired(now_ms)
+        saved = self._saved
+        needed = uris.union(*(each.uris for each in saved[expired:]))
+        job = PutObjects(
+            objects=(*objects.values(), index),
+            root=str(self._tree.root),
+            uid=self._tree.uid,
+            skip_existing=True,
+            delete=tuple({uri for each in saved[:expired] for uri in each.uris} - needed),
+        )
+        await self._transfers.run(command, "checkpoint.uri", job)
+        self._saved = [*saved[expired:], _Saved(now_ms, uris, not logs_only)]
+
+    def _count_expired(self, now_ms: int) -> int:
+        """Count the snapshots that have enough successors which are old enough to be known."""
+        known = [
+            number
+            for number, each in enumerate(self._saved)
+            if each.is_progress and now_ms - each.at_ms >= KEPT_MS
+        ]
+        return known[-KEPT_SNAPSHOTS] if len(known) >= KEPT_SNAPSHOTS else 0
+
+
+@asynccontextmanager
+async def fetch_snapshot(
+    transfers: Transfers, run: StagingContext, digests: Sequence[str], parent: Path
+) -> AsyncIterator[tuple[list[Manifest], BlobCache] | None]:
+    """Download a snapshot into a temporary directory below `parent`.
+
+    Yields:
+        The manifest of each rank and a cache with their blobs. None if the manifests are not in S3,
+        as when the task resumes from one that had no `checkpoint.uri`.
+
+    Raises:
+        IntertieError: NOT_FOUND or DIGEST_MISMATCH for a damaged snapshot; see `Transfers.run`.
+    """
+    command, directory = run.command, Path(tempfile.mkdtemp(prefix=".restore-", dir=parent))
+    root, parts = _root(command), directory / "parts"
+
+    async def get(objects: Sequence[Object]) -> None:
+        job = GetObjects(objects=tuple(objects), target=str(parts))
+        await transfers.run(command, "checkpoint", job, progress=run.progress)
+
+    try:
+        directory.chmod(0o711)
+        parts.mkdir(mode=0o700)
+        try:
+            await get(
+                [Object(uri=index_uri(root, each), size=2 * MAX_BYTES) for each in set(digests)]
+            )
+        except IntertieError as exc:
+            if exc.reason is not Reason.NOT_FOUND:
+                raise
+            yield None
+            return
+        ranks = [decode_index(each, (parts / each).read_bytes()) for each in digests]
+        for each in set(digests):
+            (parts / each).unlink()
+        blobs = {
+            f.sha256: Object(uri=f"{root}/{location}/{f.sha256}", sha256=f.sha256, size=f.size)
+            for location, manifest in ranks
+            for f in manifest.files
+            if f.is_file
+        }
+        await get(list(blobs.values()))
+        yield [manifest for _, manifest in ranks], BlobCache(directory, 1 << 62)
+    finally:
+        await asyncio.to_thread(remove_tree, str(directory))
+
+
+async def already_fetched(_sha256: str, _size: int, _path: Path) -> None:
+    """The download function for the cache of `fetch_snapshot`."""
+
+
+def _root(command: StartRun) -> str:
+    return expand_uri("checkpoint", command.checkpoint_uri, command.execution.env).removesuffix("/")

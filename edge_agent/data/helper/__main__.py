@@ -1,0 +1,47 @@
+"""Entry point of the transfer helper."""
+
+import os
+import resource
+import sys
+from concurrent.futures import ThreadPoolExecutor, wait
+from ipaddress import ip_address
+
+import msgspec
+
+from edge_agent.data.helper.sources import Sources
+from edge_agent.data.helper.transfer import Transfer, explain
+from edge_agent.data.jobs import Report, Request
+from edge_agent.sandbox.egress import EgressPolicy
+from intertie.clock import SystemClock
+
+MAX_MEMORY_BYTES = 4 << 30
+"""A server must not be able to exhaust the node's memory with an endless listing."""
+REPORT_S = 0.5
+
+
+def main() -> None:
+    """Run the request on standard input."""
+    resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
+    os.umask(0o022)
+    request = msgspec.json.decode(sys.stdin.buffer.read(), type=Request)
+    addresses = frozenset(map(ip_address, request.host_addresses))
+    policy = EgressPolicy(request.rules or (), addresses, request.resolved)
+    sources = Sources(None if request.rules is None else policy)
+    transfer = Transfer(sources, request.stall_ms, SystemClock())
+    running = ThreadPoolExecutor(1).submit(transfer.run, request.job)
+    while wait([running], REPORT_S).not_done:
+        _write(Report(done=transfer.done, total=transfer.total))
+    try:
+        _write(Report(result=running.result()))
+    except Exception as exc:  # noqa: BLE001 - the libraries have no common base class
+        problem = explain(exc)
+        _write(Report(reason=problem.reason, message=str(problem)))
+    os._exit(0)
+
+
+def _write(report: Report) -> None:
+    os.write(1, msgspec.json.encode(report) + b"\n")
+
+
+if __name__ == "__main__":
+    main()

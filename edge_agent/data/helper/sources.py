@@ -1,0 +1,239 @@
+"""List and read the files behind s3://, hf:// and https:// URIs. All calls block."""
+
+import hashlib
+import os
+import socket
+import ssl
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from obstore.store import S3Store
+
+from edge_agent.data.jobs import SINGLE_FILE
+from edge_agent.sandbox.egress import EgressPolicy
+from intertie.blobs.s3 import endpoint_of, open_bucket
+from intertie.errors import IntertieError, Reason, error
+from intertie.model import inputs
+from intertie.model.outputs import is_declared
+from intertie.model.texts import path_conflicts, relative_path_error
+from intertie.model.uris import parse_https, parse_hub, parse_s3
+
+if TYPE_CHECKING:
+    import httpx
+
+CHUNK_BYTES = 1 << 20
+MAX_FILES = 1_000_000
+TIMEOUT_S = 30
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteFile:
+    """A file to download. `read` yields it from an offset. `size` is None if it is unknown."""
+
+    path: str
+    size: int | None
+    read: Callable[[int], Iterator[bytes]]
+    sha256: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """The content of a URI. `version` changes with the content, or is empty if that is unknown."""
+
+    files: Sequence[RemoteFile]
+    version: str
+    is_file: bool = False
+
+
+class Sources:
+    """Clients with the run's credentials. The sandbox enforces `policy`; it is checked here too, so
+    that the user gets an explanation instead of a refused connection.
+    """
+
+    def __init__(self, policy: EgressPolicy | None) -> None:
+        self._policy = policy
+        self._buckets: dict[str, S3Store] = {}
+
+    def list(self, uri: str) -> Listing:
+        """List a URI. Raises IntertieError, or the errors of the client libraries."""
+        if uri.startswith(inputs.S3):
+            listing = self._list_s3(uri)
+        else:
+            listing = self._list_hub(uri) if uri.startswith(inputs.HUB) else self._list_https(uri)
+        if not listing.files:
+            raise error(Reason.NOT_FOUND, "there is no such file or directory.")
+        paths = [file.path for file in listing.files]
+        problems = [*map(relative_path_error, paths), *(p for _, p in path_conflicts(paths))]
+        if problem := next(filter(None, problems), ""):
+            raise error(Reason.INVALID_FIELD, f"a name cannot be used for a file: {problem}.")
+        return listing
+
+    def locate(self, uri: str) -> tuple[S3Store, str]:
+        """Return the bucket and the key of an s3:// URI."""
+        bucket, key = parse_s3(uri)
+        if bucket not in self._buckets:
+            if endpoint := endpoint_of(os.environ):
+                self._check_egress(endpoint)
+            self._buckets[bucket] = open_bucket(bucket, os.environ)
+        return self._buckets[bucket], key
+
+    def read_object(self, uri: str, etag: str | None, offset: int) -> Iterator[bytes]:
+        """Yield an object from an offset. With an `etag`, fail if the object has changed."""
+        store, key = self.locate(uri)
+        if offset:
+            result = store.get(key, options={"if_match": etag, "range": {"offset": offset}})
+        else:
+            result = store.get(key, options={"if_match": etag})
+        return map(bytes, result.stream(CHUNK_BYTES))
+
+    def _list_s3(self, uri: str) -> Listing:
+        store, key = self.locate(uri)
+        bucket = inputs.S3 + parse_s3(uri)[0]
+        objects = []
+        if key and not uri.endswith("/"):
+            with suppress(FileNotFoundError):
+                objects = [store.head(key)]
+        # Some servers answer HEAD for a directory, so an empty object may be a prefix.
+        if not (objects and objects[0]["size"]):
+            below = []
+            for page in store.list(key or None, chunk_size=1_000):
+                below += [each for each in page if each["path"] != key]
+                if len(below) > MAX_FILES:
+                    raise error(Reason.TOO_LARGE, f"there are more than {MAX_FILES} objects.")
+            objects = below or objects
+        is_file = len(objects) == 1 and objects[0]["path"] == key
+        # Consoles create empty objects to show directories.
+        parents = {each["path"].rpartition("/")[0] for each in objects}
+        objects = [each for each in objects if each["size"] or each["path"] not in parents]
+        version = hashlib.sha256(endpoint_of(os.environ).encode())
+        files = []
+        for each in sorted(objects, key=lambda each: each["path"]):
+            version.update(repr(sorted(each.items())).encode())
+            path = SINGLE_FILE if is_file else each["path"].removeprefix(f"{key}/")
+            read = partial(self.read_object, f"{bucket}/{each['path']}", each["e_tag"])
+            files.append(RemoteFile(path, each["size"], read))
+        return Listing(files, version.hexdigest(), is_file)
+
+    def _list_hub(self, uri: str) -> Listing:
+        import huggingface_hub as hub  # noqa: PLC0415 - takes longer than most S3 jobs
+
+        repo, api = parse_hub(uri), hub.HfApi(token=os.environ.get("HF_TOKEN") or False)
+        self._check_egress(api.endpoint)
+        info = api.repo_info(
+            repo.repository,
+            revision=repo.revision,
+            repo_type=repo.kind,
+            files_metadata=True,
+            timeout=TIMEOUT_S,
+        )
+        headers = hub.utils.build_hf_headers(token=api.token)
+        patterns = repo.path.split(",") if repo.path else []
+        files, is_file = [], False
+        for each in info.siblings or ():
+            name = each.rfilename
+            if is_declared(patterns, name):
+                is_file = name == repo.path
+                url = hub.hf_hub_url(repo.repository, name, repo_type=repo.kind, revision=info.sha)
+                path = SINGLE_FILE if is_file else name.removeprefix(f"{repo.path}/")
+                read = partial(self._read_url, url, headers)
+                files.append(RemoteFile(path, each.size, read, each.lfs.sha256 if each.lfs else ""))
+        return Listing(files, f"{api.endpoint} {info.sha}" if info.sha else "", is_file)
+
+    def _list_https(self, uri: str) -> Listing:
+        url, sha256 = parse_https(uri)
+        # Not HEAD: a presigned URL is valid for one method only.
+        with self._http.stream("GET", url) as response:
+            _raise_for_status(response.status_code)
+            headers, final_url = response.headers, response.url
+        etag, modified = headers.get("etag", ""), headers.get("last-modified", "")
+        is_sized = "content-length" in headers and "content-encoding" not in headers
+        size = int(headers["content-length"]) if is_sized else None
+        validator = {"If-Range": etag if etag.startswith('"') else modified}
+        if any(validator.values()) or sha256:
+            read = partial(self._read_url, url, {k: v for k, v in validator.items() if v})
+        else:
+            read = partial(self._read_once, url)
+        version = (
+            etag or modified
+        ) and f"{final_url.host}{final_url.path} {etag} {modified} {size}"
+        return Listing([RemoteFile(SINGLE_FILE, size, read, sha256)], sha256 or version, True)
+
+    def _read_once(self, url: str, offset: int) -> Iterator[bytes]:
+        if offset:
+            raise changed_error("the download broke off, and the server cannot resume it")
+        return self._read_url(url, {}, 0)
+
+    def _read_url(self, url: str, headers: Mapping[str, str], offset: int) -> Iterator[bytes]:
+        ranged = {**headers, "Range": f"bytes={offset}-"} if offset else headers
+        with self._http.stream("GET", url, headers=ranged) as response:
+            if offset and response.status_code == 416:  # The file is already complete.
+                return
+            _raise_for_status(response.status_code)
+            validators = (None, *map(response.headers.get, ("etag", "last-modified")))
+            if headers.get("If-Range") not in validators:
+                raise changed_error()
+            skip = offset if response.status_code != 206 else 0
+            for data in response.iter_bytes():
+                yield data[skip:]
+                skip = max(0, skip - len(data))
+
+    @cached_property
+    def _http(self) -> "httpx.Client":
+        import httpx  # noqa: PLC0415 - S3 jobs do not need it
+
+        is_secure = False
+
+        def check(request: httpx.Request) -> None:
+            nonlocal is_secure
+            self._check_egress(str(request.url))
+            if is_secure and request.url.scheme != "https":
+                raise error(Reason.PERMISSION_DENIED, "the server redirects from HTTPS to HTTP.")
+            is_secure = request.url.scheme == "https"
+
+        return httpx.Client(
+            follow_redirects=True,
+            timeout=TIMEOUT_S,
+            verify=ssl.create_default_context(),
+            headers={"Accept-Encoding": "identity"},
+            event_hooks={"request": [check]},
+        )
+
+    def _check_egress(self, url: str) -> None:
+        parts = urlsplit(url)
+        host, port = parts.hostname or "", parts.port or (80 if parts.scheme == "http" else 443)
+        with suppress(socket.gaierror):  # A proxy may know the name.
+            found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+            policy = self._policy
+            if policy and not any(policy.allows(str(each[4][0]), port, host) for each in found):
+                raise error(
+                    Reason.PERMISSION_DENIED,
+                    f"{host}:{port} is a private address, which the node's egress policy denies.",
+                    remedy="The operator can allow it in sandbox.allow_egress.",
+                )
+
+
+def changed_error(what: str = "the source changed during the download") -> IntertieError:
+    """Return the error after which another attempt must start from the beginning."""
+    return error(Reason.SOURCE_CHANGED, f"{what}.")
+
+
+def _raise_for_status(status: int) -> None:
+    if status >= 300:
+        raise status_error(status, "")
+
+
+def status_error(status: int, detail: str) -> IntertieError:
+    """Return the error for an HTTP status."""
+    message = f"the server answered {status}{detail}."
+    if status in (401, 403):
+        remedy = "Check the credentials in run.secrets (docs/data.md)."
+        return error(Reason.PERMISSION_DENIED, message, remedy=remedy)
+    if status == 412:
+        return changed_error()
+    if status >= 500 or status in (408, 429):
+        return error(Reason.UNREACHABLE, message)
+    return error(Reason.NOT_FOUND if status in (404, 410) else Reason.INVALID_FIELD, message)

@@ -1,0 +1,186 @@
+"""Carry out one job, with retries that resume. All calls block."""
+
+import errno
+import hashlib
+import re
+import time
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from threading import Lock
+from typing import TypeVar, assert_never
+
+from obstore import exceptions
+
+from edge_agent.data.helper.sources import (
+    CHUNK_BYTES,
+    RemoteFile,
+    Sources,
+    changed_error,
+    status_error,
+)
+from edge_agent.data.jobs import Download, GetObjects, Job, Object, PutObjects, Resolve, Version
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.units import format_size
+from intertie.ports import NS_PER_MS, Clock
+from intertie.tree.bundle import Bundle
+from intertie.tree.reader import RefusedError, TreeReader
+
+THREADS = 8
+_MAX_PARTS = 9_000
+"""S3 allows 10,000 parts in one upload."""
+_S3_STATUS = re.compile(r"status code: (\d{3})")
+_S3_CODE = re.compile(r"<Code>(\w{1,60})</Code>")
+
+T = TypeVar("T")
+
+
+class Transfer:
+    """Runs a job. Another thread may read `done` and `total`, which are in bytes."""
+
+    def __init__(self, sources: Sources, stall_ms: int, clock: Clock) -> None:
+        self.done = self.total = 0
+        self._sources = sources
+        self._stall_ms = stall_ms
+        self._clock = clock
+        self._max_bytes = 1 << 62
+        self._lock = Lock()
+
+    def run(self, job: Job) -> Version:
+        """Return the version for `Resolve`, and otherwise an empty one. Raises IntertieError."""
+        match job:
+            case Resolve():
+                listing = self._retry(partial(self._sources.list, job.uri))
+                size = sum(file.size or 0 for file in listing.files)
+                return Version(id=listing.version, size=size, is_file=listing.is_file)
+            case Download():
+                listing = self._retry(partial(self._sources.list, job.uri))
+                if listing.version != job.version:
+                    raise changed_error()
+                self.total = sum(file.size or 0 for file in listing.files)
+                self._max_bytes = job.max_bytes
+                _each(partial(self._download, Path(job.target)), listing.files)
+            case GetObjects():
+                self.total = self._max_bytes = sum(each.size for each in job.objects)
+                _each(partial(self._download, Path(job.target)), map(self._file, job.objects))
+            case PutObjects():
+                _each(lambda each: self._retry(partial(self._put, job, each)), job.objects)
+                with suppress(exceptions.BaseError, OSError):  # The key may lack that permission.
+                    for store, key in map(self._sources.locate, job.delete):
+                        store.delete(key)
+            case _:
+                assert_never(job)
+        return Version()
+
+    def _file(self, each: Object) -> RemoteFile:
+        read = partial(self._sources.read_object, each.uri, None)
+        size = each.size if each.sha256 else None
+        return RemoteFile(each.uri.rpartition("/")[2], size, read, each.sha256)
+
+    def _download(self, target: Path, file: RemoteFile) -> None:
+        path = target / file.path
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with path.open("a+b", buffering=0) as local:
+            self._count(local.tell())
+
+            def attempt() -> None:
+                if local.tell() != file.size:
+                    for data in file.read(local.tell()):
+                        self._count(len(data))
+                        while data:
+                            data = data[local.write(data) :]
+
+            self._retry(attempt, local.tell)
+            is_intact = file.size in (None, local.tell())
+            local.seek(0)
+            if is_intact and file.sha256:
+                is_intact = hashlib.file_digest(local, "sha256").hexdigest() == file.sha256
+        if not is_intact:
+            path.unlink()
+            message = "a downloaded file does not have the expected size or SHA-256 digest."
+            raise error(Reason.DIGEST_MISMATCH, message)
+
+    def _count(self, size: int) -> None:
+        with self._lock:
+            self.done += size
+        if self.done > self._max_bytes:
+            limit = format_size(self._max_bytes)
+            raise error(Reason.CACHE_FULL, f"it is larger than the {limit} that the node has left.")
+
+    def _put(self, job: PutObjects, each: Object) -> None:
+        store, key = self._sources.locate(each.uri)
+        if job.skip_existing and each.sha256:
+            # Without the permission to list, S3 answers 403 for a missing key.
+            with suppress(FileNotFoundError, exceptions.PermissionDeniedError):
+                if store.head(key)["size"] == each.size:
+                    return
+        tree, chunks = TreeReader(Path(job.root), job.uid), iter([each.data])
+        if each.file is not None:
+            chunks = _verified(each, partial(tree.read, each.file))
+        elif each.bundle:
+            chunks = _verified(each, Bundle(tree, each.bundle).read)
+        part_bytes = max(8 * CHUNK_BYTES, each.size // _MAX_PARTS)
+        if each.size <= part_bytes:
+            store.put(key, b"".join(chunks), use_multipart=False)
+        else:
+            store.put(key, chunks, chunk_size=part_bytes, max_concurrency=2)
+
+    def _retry(self, attempt: Callable[[], T], position: Callable[[], int] = lambda: 0) -> T:
+        """Repeat a call while its server is unreachable, until `position` has stalled too long."""
+        backoff_s, reached, since_ns = 0.25, -1, 0
+        while True:
+            try:
+                return attempt()
+            except Exception as exc:
+                problem, now_ns = explain(exc), self._clock.now().boot_ns
+                if position() > reached:
+                    backoff_s, reached, since_ns = 0.25, position(), now_ns
+                is_stalled = now_ns - since_ns >= self._stall_ms * NS_PER_MS
+                if problem.reason is not Reason.UNREACHABLE or is_stalled:
+                    raise problem from exc
+            time.sleep(backoff_s)
+            backoff_s = min(2 * backoff_s, 5.0)
+
+
+def _each(work: Callable[[T], None], items: Iterable[T]) -> None:
+    """Work in threads and raise the first error. The process then exits, which ends the threads."""
+    pool, pending = ThreadPoolExecutor(THREADS), iter(items)
+    while batch := list(islice(pending, 1_000)):
+        list(pool.map(work, batch))
+
+
+def _verified(each: Object, read: Callable[[int, int], bytes]) -> Iterator[bytes]:
+    """Yield the content, and fail before the upload completes if it differs from its digest."""
+    digest = hashlib.sha256()
+    for offset in range(0, each.size, CHUNK_BYTES):
+        data = read(offset, CHUNK_BYTES)
+        if each.sha256:
+            digest.update(data)
+        yield data
+    if each.sha256 and digest.hexdigest() != each.sha256:
+        raise RefusedError("a file changed while it was read")
+
+
+def explain(exc: Exception) -> IntertieError:
+    """Translate an error of a client library. URLs are left out, because they may hold tokens."""
+    text = str(exc)
+    response = getattr(exc, "response", None)
+    if isinstance(exc, IntertieError):
+        return exc
+    if status := getattr(response, "status_code", 0):  # huggingface_hub
+        return status_error(status, f" ({type(exc).__name__})")
+    if found := _S3_STATUS.search(text):
+        code = _S3_CODE.search(text)
+        return status_error(int(found[1]), f" ({code[1]})" if code else "")
+    line = re.sub(r"\w+://\S+", "the server", text.partition("\n")[0])[:300]
+    if isinstance(exc, OSError) and exc.errno in (errno.ENOSPC, errno.EDQUOT):
+        return error(Reason.CACHE_FULL, "the node's disk is full.")
+    if isinstance(exc, exceptions.InvalidPathError):
+        return error(Reason.INVALID_FIELD, f"a name cannot be used for a file: {line}.")
+    is_permanent = isinstance(exc, ValueError | RefusedError | MemoryError | FileNotFoundError)
+    if is_permanent or "CERTIFICATE_VERIFY_FAILED" in text or "changed while it was" in text:
+        return error(Reason.INVALID_FIELD, f"{line or type(exc).__name__}.")
+    return error(Reason.UNREACHABLE, f"the server is unreachable: {line or type(exc).__name__}.")

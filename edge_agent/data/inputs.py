@@ -1,0 +1,216 @@
+"""The staging step that provides directories, remote inputs and volumes in the work directory."""
+
+import asyncio
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from edge_agent.data.jobs import SINGLE_FILE, Download, Object, PutObjects, Resolve
+from edge_agent.data.transfers import Transfers
+from edge_agent.domain.settings import Volume
+from edge_agent.staging.cache import BlobCache
+from edge_agent.staging.directories import INSIDE
+from edge_agent.staging.directory_cache import DirectoryCache
+from edge_agent.staging.files import Download as DownloadBlob
+from edge_agent.staging.files import FileStager
+from edge_agent.staging.steps import Mount, Prepared, StagingContext
+from intertie.errors import Reason, error
+from intertie.model import inputs
+from intertie.model.names import TaskName
+from intertie.model.outputs import BUNDLE_PREFIX
+from intertie.model.pool import NodeCapability
+from intertie.model.spec import DataItem, FileRef
+from intertie.model.units import format_size
+from intertie.model.uris import expand_uri
+from intertie.tree.paths import local_name
+from intertie.tree.reader import RefusedError, TreeReader
+from intertie.tree.writer import TreeWriter
+from intertie.values import changed
+
+
+class InputStep:
+    """Stages `data` and `model_weights`, except single uploaded files, which come with `run.files`.
+
+    Args:
+        cache: Keeps the directories and downloads.
+        blobs: Keeps the bundles of uploaded directories, which `download` fetches from the region.
+        download: See `blobs`.
+        transfers: Fetches remote inputs.
+        volumes: The operator's volumes by name.
+    """
+
+    def __init__(
+        self,
+        cache: DirectoryCache,
+        blobs: BlobCache,
+        download: DownloadBlob,
+        transfers: Transfers,
+        volumes: Mapping[str, Volume],
+    ) -> None:
+        self._cache = cache
+        self._blobs = blobs
+        self._download = download
+        self._transfers = transfers
+        self._volumes = volumes
+
+    async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
+        """See `StagingStep.prepare`."""
+        await self._check_destinations(run)
+        mounts = list(prepared.mounts)
+        for kind, items in (
+            ("data", run.command.data),
+            ("model_weights", run.command.model_weights),
+        ):
+            for i, item in enumerate(items):
+                field = f"{kind}[{i}]"
+                item = changed(item, uri=expand_uri(field, item.uri, run.command.execution.env))
+                if inputs.is_file_blob(item):
+                    self._blobs.tag(inputs.digest_of(item), run.command.cache_keys.get(field, ""))
+                elif item.uri.startswith(inputs.VOLUME):
+                    mounts += self._attach_volume(run, field, item)
+                elif item.uri.startswith(inputs.REMOTE):
+                    mounts += await self._place(
+                        run, field, item, await self._fetch(run, field, item)
+                    )
+                elif inputs.digest_of(item):
+                    source = await self._unpack(run, field, item)
+                    mounts += await self._place(run, field, item, source)
+        return changed(prepared, mounts=tuple(mounts))
+
+    async def _check_destinations(self, run: StagingContext) -> None:
+        """Write to each destination now, so that wrong credentials do not cost the task's work."""
+        command = run.command
+        uris = {output.uri: "outputs" for output in command.exports}
+        if command.checkpoint_uri:
+            uris[f"{command.checkpoint_uri.removesuffix('/')}/"] = "checkpoint"
+        for uri, field in uris.items():
+            run.progress(f"{field}: checking the destination")
+            prefix = expand_uri(field, uri, command.execution.env)
+            probe = f"{prefix}{'/' * (prefix.count('/') == 2)}.intertie-probe"
+            job = PutObjects(objects=(Object(uri=probe),), delete=(probe,))
+            await self._transfers.run(command, f"{field}.uri", job)
+
+    async def _fetch(self, run: StagingContext, field: str, item: DataItem) -> Path:
+        """Ask the source for its version every time, so that nothing stale or revoked is served."""
+        run.progress(f"{field}: looking up the source")
+        version = await self._transfers.run(run.command, field, Resolve(uri=item.uri))
+
+        async def build(target: Path) -> None:
+            limit = self._cache.available_bytes(target)
+            job = Download(uri=item.uri, version=version.id, target=str(target), max_bytes=limit)
+            await self._transfers.run(run.command, field, job, progress=run.progress)
+
+        identity = [item.uri, version.id or f"{run.command.task} {run.command.token}"]
+        path = await self._cache.get(
+            run, field, identity, build, size=version.size, resume=bool(version.id)
+        )
+        return path / SINGLE_FILE if version.is_file else path
+
+    async def _unpack(self, run: StagingContext, field: str, item: DataItem) -> Path:
+        digest = inputs.digest_of(item)
+
+        async def build(target: Path) -> None:
+            bundle = FileRef(path=BUNDLE_PREFIX + digest, sha256=digest, size=item.size)
+            with FileStager(self._blobs, self._download, field, run.progress) as files:
+                entries = [
+                    changed(entry, mode=0o555 if entry.mode & 0o100 else inputs.READ_ONLY)
+                    for entry in await files.expand([bundle])
+                ]
+                await files.write(target, entries, None, self._cache.available_bytes(target))
+            await asyncio.to_thread(_make_searchable, target)
+
+        return await self._cache.get(run, field, [item.uri], build, size=item.size, blob=digest)
+
+    async def _place(
+        self, run: StagingContext, field: str, item: DataItem, source: Path
+    ) -> list[Mount]:
+        if item.mode == inputs.COPY:
+            run.progress(f"{field}: copying")
+            await asyncio.to_thread(_copy, run, field, source, inputs.path_of(item))
+            return []
+        return self._attach(run, item, source)
+
+    def _attach(self, run: StagingContext, item: DataItem, source: Path) -> list[Mount]:
+        path = inputs.path_of(item)
+        _create(run, FileRef(path=path, directory=True) if source.is_dir() else _empty_file(path))
+        writable = item.mode == inputs.WRITE
+        return [
+            Mount(source=str(source), target=f"{INSIDE.work}/{local_name(path)}", writable=writable)
+        ]
+
+    def _attach_volume(self, run: StagingContext, field: str, item: DataItem) -> list[Mount]:
+        name, path = inputs.volume_of(item)
+        volume, project = self._volumes.get(name), TaskName.parse(run.command.task).project
+        if volume is None or not {"*", project} & set(volume.projects):
+            raise error(Reason.NOT_FOUND, f"{field}: the node has no volume {name} for {project}.")
+        if item.mode == inputs.WRITE and not volume.writable:
+            raise error(Reason.PERMISSION_DENIED, f"{field}.mode: the volume {name} is read-only.")
+        root = Path(volume.path).resolve(strict=True)
+        source = Path(os.path.realpath(root / path))
+        if not source.is_relative_to(root) or not os.path.exists(source):  # noqa: PTH110 - never raises
+            raise error(Reason.NOT_FOUND, f"{field}: the volume {name} has no {path!r}.")
+        if not path:
+            return self._attach(run, item, source)
+        # Another task could replace the path with a link before it is mounted. A link to it is
+        # safe, because it is followed inside the sandbox.
+        target, link = f"{INSIDE.root}/volumes/{item.name}", inputs.path_of(item)
+        destination = Path(target, source.relative_to(root))
+        relative = os.path.relpath(destination, Path(INSIDE.work, link).parent)
+        _create(run, FileRef(path=link, symlink=relative))
+        return [Mount(source=str(root), target=target, writable=item.mode == inputs.WRITE)]
+
+
+def with_volumes(capability: NodeCapability, volumes: Mapping[str, Volume]) -> NodeCapability:
+    """Advertise volumes like software, so that routing and placement require them."""
+    offered = {
+        inputs.volume_capability(name, project): "rw" if volume.writable else "ro"
+        for name, volume in volumes.items()
+        for project in volume.projects
+    }
+    return changed(capability, software={**capability.software, **offered})
+
+
+def _empty_file(path: str) -> FileRef:
+    return FileRef(path=path, sha256="0" * 64)
+
+
+def _create(run: StagingContext, entry: FileRef) -> None:
+    """Create a link or a mount point in the work directory."""
+    writer = TreeWriter(Path(run.directories.work), [entry], run.uid)
+    with writer.parents() as parents:
+        for file in writer.files:
+            writer.put(parents, file, b"")
+    writer.finish()
+
+
+def _make_searchable(root: Path) -> None:
+    for directory, _, _ in os.walk(root):
+        Path(directory).chmod(0o755)
+
+
+def _copy(run: StagingContext, field: str, source: Path, path: str) -> None:
+    """Give the run a writable copy of a cached file or directory. Blocks."""
+    try:
+        entries = TreeReader(source).scan().entries if source.is_dir() else ()
+    except RefusedError as exc:
+        raise error(Reason.TOO_LARGE, f"{field}.mode: cannot copy it: {exc}.") from None
+    sources = {f"{path}/{entry.path}": source / local_name(entry.path) for entry in entries}
+    copies = [
+        changed(
+            e,
+            path=f"{path}/{e.path}",
+            sha256="0" * 64 * e.is_file,
+            mode=e.mode | 0o200,
+            hardlink="",
+        )
+        for e in entries
+    ] or [FileRef(path=path, directory=True)]
+    if not source.is_dir():
+        sources, copies = {path: source}, [changed(_empty_file(path), size=source.stat().st_size)]
+    if (size := sum(entry.size for entry in copies)) > run.command.disk:
+        message = f"{field}.mode: a copy needs {format_size(size)}."
+        raise error(Reason.TOO_LARGE, message, remedy="Raise resources.disk.")
+    writer = TreeWriter(Path(run.directories.work), copies, run.uid)
+    for entry in writer.files:
+        writer.copy(entry, sources[entry.path])
+    writer.finish()

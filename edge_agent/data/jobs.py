@@ -1,0 +1,85 @@
+"""Messages between the agent and its transfer helper."""
+
+from intertie.errors import Reason
+from intertie.model.egress import EgressRule
+from intertie.model.spec import FileRef
+from intertie.values import Value
+
+SINGLE_FILE = "file"
+"""The name under which a URI that is one file is downloaded."""
+
+
+class Resolve(Value, frozen=True, kw_only=True, tag=True):
+    """Find the current version and the size of a URI."""
+
+    uri: str
+
+
+class Download(Value, frozen=True, kw_only=True, tag=True):
+    """Complete the copy of a URI in `target`. It fails if the URI no longer has `version`."""
+
+    uri: str
+    version: str
+    target: str
+    max_bytes: int
+
+
+class Object(Value, frozen=True, kw_only=True):
+    """An S3 object. An upload sends `data`, or `file`, or the bundle of the entries in `bundle`."""
+
+    uri: str
+    sha256: str = ""
+    size: int = 0
+    data: bytes = b""
+    file: FileRef | None = None
+    bundle: tuple[FileRef, ...] = ()
+
+
+class GetObjects(Value, frozen=True, kw_only=True, tag=True):
+    """Download objects into `target`, each under the last name of its key. `size` is a limit."""
+
+    objects: tuple[Object, ...]
+    target: str
+
+
+class PutObjects(Value, frozen=True, kw_only=True, tag=True):
+    """Upload objects from the tree at `root`. Then try to delete the URIs in `delete`."""
+
+    objects: tuple[Object, ...]
+    root: str = ""
+    uid: int | None = None
+    """The owner of the tree, as whom the helper runs."""
+    skip_existing: bool = False
+    delete: tuple[str, ...] = ()
+
+
+Job = Resolve | Download | GetObjects | PutObjects
+
+
+class Request(Value, frozen=True, kw_only=True):
+    """A job and the egress policy. The job fails after `stall_ms` of errors without progress."""
+
+    job: Job
+    stall_ms: int
+    rules: tuple[EgressRule, ...] | None
+    """None if the operator does not filter the network."""
+    host_addresses: tuple[str, ...]
+    resolved: dict[str, tuple[str, ...]]
+
+
+class Version(Value, frozen=True, kw_only=True):
+    """The result of `Resolve`. `id` is empty if the server gives no way to detect a change."""
+
+    id: str = ""
+    size: int = 0
+    is_file: bool = False
+
+
+class Report(Value, frozen=True, kw_only=True):
+    """Progress in bytes. The last report has a `result`, or a `reason` and a `message`."""
+
+    done: int = 0
+    total: int = 0
+    result: Version | None = None
+    reason: Reason | None = None
+    message: str = ""

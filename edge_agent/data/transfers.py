@@ -1,0 +1,100 @@
+"""Run jobs of the transfer helper for a run, with the run's credentials and nothing else."""
+
+import asyncio
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+
+from edge_agent.data.jobs import Download, GetObjects, Job, PutObjects, Report, Request, Version
+from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox, run_unconfined
+from edge_agent.staging.progress import transfer_text
+from edge_agent.staging.secrets import RunSecrets
+from edge_agent.staging.steps import Mount
+from edge_agent.supervisor.masking import mask_text
+from intertie.errors import Reason, error
+from intertie.model.agent_session import StartRun
+
+VARIABLES = (
+    *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),
+    *("AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"),
+    *("HF_TOKEN", "HF_ENDPOINT"),
+)
+"""The task's variables that the helper gets. Others, such as LD_PRELOAD, could take it over."""
+_COMMAND = (sys.executable, "-P", "-m", "edge_agent.data.helper")
+
+
+class Transfers:
+    """Starts the helper. `stall_ms` is how long it retries an unreachable server."""
+
+    def __init__(self, sandbox: Sandbox, secrets: RunSecrets, stall_ms: int) -> None:
+        self._sandbox = sandbox
+        self._secrets = secrets
+        self._stall_ms = stall_ms
+
+    async def run(
+        self,
+        command: StartRun,
+        field: str,
+        job: Job,
+        *,
+        progress: Callable[[str], None] = lambda _: None,
+        stall_factor: int = 1,
+    ) -> Version:
+        """Run a job and return its result.
+
+        Args:
+            command: The run, whose variables and secrets are the credentials.
+            field: The field of the spec that starts progress texts and errors.
+            job: What to do.
+            progress: Receives the progress of a download.
+            stall_factor: Multiplies the time for which an unreachable server is retried.
+
+        Raises:
+            IntertieError: A `CallerError` if another attempt would fail too.
+            OSError: The helper could not be started.
+        """
+        sandbox, last = self._sandbox, Report()
+        if sandbox.network == NO_NETWORK:
+            raise error(Reason.UNREACHABLE, f"{field}: this node's sandbox has no network.")
+        secrets = await self._secrets.get(command)
+        given = {**command.execution.env, **secrets}
+        env = {name: given[name] for name in VARIABLES if name in given}
+
+        def on_line(line: str) -> None:
+            nonlocal last
+            with suppress(msgspec.DecodeError):
+                last = msgspec.json.decode(line, type=Report)
+                if last.done:
+                    progress(transfer_text(field, last.done, last.total))
+
+        policy = sandbox.policy
+        request = Request(
+            job=job,
+            stall_ms=self._stall_ms * stall_factor,
+            rules=None if sandbox.settings.network == HOST_NETWORK else policy.rules,
+            host_addresses=tuple(map(str, policy.host_addresses)),
+            resolved=dict(policy.resolved),
+        )
+        stdin = await asyncio.to_thread(msgspec.json.encode, request)
+        if sandbox.unavailable:
+            result = await run_unconfined(_COMMAND, {**sandbox.settings.env, **env}, stdin, on_line)
+        else:
+            uid = job.uid if isinstance(job, PutObjects) else None
+            result = await sandbox.run_helper(
+                _COMMAND, mounts=_mounts(job), env=env, stdin=stdin, on_line=on_line, uid=uid
+            )
+        if last.result is not None:
+            return last.result
+        crash = f"the transfer ended with {result.code}: {result.stderr[-300:].decode('latin-1')}"
+        message = mask_text(last.message or crash, secrets.values())
+        raise error(last.reason or Reason.INTERNAL, f"{field}: {message}")
+
+
+def _mounts(job: Job) -> list[Mount]:
+    if isinstance(job, Download | GetObjects):
+        return [Mount(source=job.target, target=job.target, writable=True)]
+    if isinstance(job, PutObjects) and job.root:
+        return [Mount(source=job.root, target=job.root)]
+    return []

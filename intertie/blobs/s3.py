@@ -1,0 +1,71 @@
+"""Open S3 buckets with the usual AWS variables, and the layout of checkpoints in a bucket.
+
+    PREFIX/manifests/DIGEST    `TASK/RANK`, a newline, and the manifest with that digest
+    PREFIX/TASK/RANK/DIGEST    a file or a bundle
+
+Each rank has its own blobs, so it can delete them without asking the others.
+"""
+
+import hashlib
+import re
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from intertie.errors import Reason, error
+from intertie.model.manifest import Manifest, decode_manifest
+
+if TYPE_CHECKING:
+    from obstore.store import S3Config, S3Store
+
+_LOCATION = re.compile(rb"[\w-]{1,64}/\d{1,6}")
+
+
+def endpoint_of(env: Mapping[str, str]) -> str:
+    """Return the URL of the S3 server, or "" for Amazon's."""
+    return env.get("AWS_ENDPOINT_URL_S3") or env.get("AWS_ENDPOINT_URL", "")
+
+
+def open_bucket(bucket: str, env: Mapping[str, str]) -> "S3Store":
+    """Return a client. Without a key it is anonymous: it never uses the machine's own role. Blocks.
+
+    The key itself is read from the process's environment.
+    """
+    from obstore.store import S3Store  # noqa: PLC0415 - most processes never need it
+
+    endpoint, region = endpoint_of(env), env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION")
+    if not endpoint and not region:
+        import httpx  # noqa: PLC0415 - likewise
+
+        region = httpx.head(f"https://s3.amazonaws.com/{bucket}").headers.get("x-amz-bucket-region")
+    names = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+    if sum(bool(env.get(name)) for name in names) == 1:
+        raise error(Reason.INVALID_FIELD, f"set both {' and '.join(names)}, or neither.")
+    config: S3Config = {"region": region or "us-east-1", "skip_signature": not env.get(names[0])}
+    if endpoint:
+        config["endpoint"] = endpoint.removesuffix("/")
+    return S3Store(
+        bucket,
+        config=config,
+        # The default timeout covers the whole body of a response.
+        client_options={"allow_http": True, "timeout": "24h", "read_timeout": "60s"},
+        retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=10)},
+    )
+
+
+def index_uri(prefix: str, digest: str) -> str:
+    """Return where a manifest is stored."""
+    return f"{prefix}/manifests/{digest}"
+
+
+def encode_index(location: str, manifest: bytes) -> bytes:
+    """Return the object that holds a manifest and the location of its blobs."""
+    return location.encode() + b"\n" + manifest
+
+
+def decode_index(digest: str, data: bytes) -> tuple[str, Manifest]:
+    """Return the location and the manifest. Raises DIGEST_MISMATCH or INVALID_FIELD."""
+    location, _, manifest = data.partition(b"\n")
+    if not _LOCATION.fullmatch(location) or hashlib.sha256(manifest).hexdigest() != digest:
+        raise error(Reason.DIGEST_MISMATCH, f"The manifest {digest} in S3 is damaged.")
+    return location.decode(), decode_manifest(manifest)

@@ -1,0 +1,73 @@
+"""Parse the s3://, hf:// and https:// URIs of a task. The parsers raise ValueError."""
+
+import re
+from collections.abc import Mapping
+from urllib.parse import unquote, urlsplit
+
+from intertie.errors import invalid
+from intertie.model.texts import relative_path_error
+from intertie.values import Value
+
+_BUCKET = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{1,254}")
+_HUB = re.compile(
+    r"hf://(?:(?P<kind>model|dataset|space)s/)?"
+    r"(?P<repository>\w[\w.-]*(?:/\w[\w.-]*)?)"
+    r"(?:@(?P<revision>refs/pr/\d+|refs/convert/\w+|[^/]+))?(?:/(?P<path>.*?))?/?",
+    re.ASCII,
+)
+VARIABLE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)\}")
+_DIGEST = re.compile(r"sha256=([0-9a-f]{64})")
+
+
+class HubUri(Value, frozen=True, kw_only=True):
+    """A repository of the Hugging Face Hub. `path` is a file, a directory, a glob or empty."""
+
+    kind: str
+    repository: str
+    revision: str
+    path: str
+
+
+def expand_uri(field: str, uri: str, env: Mapping[str, str]) -> str:
+    """Replace each `${NAME}` with a variable of the run. Raises INVALID_FIELD if one is unset."""
+    for name in VARIABLE.findall(uri):
+        if name not in env:
+            raise invalid(f"{field}.uri", f"the variable {name} is not set in run.env")
+    return VARIABLE.sub(lambda found: env[found[1]], uri)
+
+
+def parse_s3(uri: str) -> tuple[str, str]:
+    """Return the bucket and the key of `s3://BUCKET/KEY`. The key has no trailing slash."""
+    bucket, _, key = uri.removeprefix("s3://").removesuffix("/").partition("/")
+    if not uri.startswith("s3://") or not _BUCKET.fullmatch(bucket):
+        raise ValueError("must have the form s3://BUCKET/PREFIX")
+    if key and (problem := relative_path_error(key)):
+        raise ValueError(f"the key {problem}")
+    return bucket, key
+
+
+def parse_hub(uri: str) -> HubUri:
+    """Parse `hf://[datasets/]OWNER/NAME[@REVISION][/PATH]`, the form of huggingface_hub."""
+    match = _HUB.fullmatch(uri)
+    if match is None:
+        raise ValueError("must have the form hf://[datasets/]OWNER/NAME[@REVISION][/PATH]")
+    if match["path"] and (problem := relative_path_error(match["path"])):
+        raise ValueError(f"the path {problem}")
+    return HubUri(
+        kind=match["kind"] or "model",
+        repository=match["repository"],
+        revision=unquote(match["revision"] or "main"),
+        path=match["path"] or "",
+    )
+
+
+def parse_https(uri: str) -> tuple[str, str]:
+    """Return the URL and the digest of `https://HOST/PATH[#sha256=DIGEST]`."""
+    url, _, fragment = uri.partition("#")
+    parts = urlsplit(url)
+    if not parts.hostname or parts.port == 0:
+        raise ValueError("must have the form https://HOST/PATH")
+    digest = _DIGEST.fullmatch(fragment)
+    if fragment and digest is None:
+        raise ValueError("the only fragment allowed is #sha256= with 64 lowercase hex digits")
+    return url, digest[1] if digest else ""

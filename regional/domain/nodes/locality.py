@@ -1,0 +1,55 @@
+"""What the nodes have cached, so that placement and routing can prefer them."""
+
+from collections import OrderedDict
+from collections.abc import Collection, Mapping
+
+from intertie.residency.cache_keys import CacheDirectory, cache_keys, largest
+from regional.domain.runs.run import RegionRun
+
+FULL_PREFERENCE_BYTES = 1 << 30
+"""A node with less than this of a run's data gets a proportionally smaller preference."""
+_MAX_AVOIDING_TASKS = 1_000
+
+
+class Locality:
+    """The cache summaries of the nodes. They are not stored, because nodes report them again."""
+
+    def __init__(self) -> None:
+        self._cached = CacheDirectory()
+        self._summary: Mapping[str, int] | None = None
+        self._avoided: OrderedDict[str, frozenset[str]] = OrderedDict()
+
+    def update(self, node_id: str, cached: Mapping[str, int]) -> None:
+        """Replace the summary of a node."""
+        if self._cached.update(node_id, cached):
+            self._summary = None
+
+    def summary(self) -> Mapping[str, int]:
+        """Return the bytes of the largest keys that any node has."""
+        if self._summary is None:
+            sizes = {key: max(nodes.values()) for key, nodes in self._cached.by_key.items()}
+            self._summary = largest(sizes)
+        return self._summary
+
+    def scores(self, run: RegionRun) -> Mapping[str, float]:
+        """Return the part of a run's cacheable bytes that each node has, from 0 to 1."""
+        if not self._cached.by_key:
+            return {}
+        held: dict[str, int] = {}
+        total = 0
+        for key in cache_keys(run.spec, run.project).values():
+            nodes = self._cached.by_key.get(key, {})
+            total += max(nodes.values(), default=0)
+            for node_id, size in nodes.items():
+                held[node_id] = held.get(node_id, 0) + size
+        return {node: size / max(total, FULL_PREFERENCE_BYTES) for node, size in held.items()}
+
+    def avoid(self, run: RegionRun) -> None:
+        """Record that a node could not stage a task, for example because its cache was full."""
+        self._avoided[run.task] = self._avoided.pop(run.task, frozenset()) | {run.node}
+        if len(self._avoided) > _MAX_AVOIDING_TASKS:
+            self._avoided.popitem(last=False)
+
+    def avoided(self, run: RegionRun) -> Collection[str]:
+        """Return the nodes that the task should use only if no other is free."""
+        return self._avoided.get(run.task, ())

@@ -1,0 +1,193 @@
+"""Inputs from directories, web servers, the Hub and volumes, on real processes."""
+
+import hashlib
+import json
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from intertie.model.spec import DataItem, Residency
+from intertie.model.states import FailureClass, TaskState
+from intertie.model.task import Task
+from tests.support.cluster import RealCluster, User, last_run, make_cluster
+from tests.support.web_server import WebServer
+
+MIB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def web(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebServer]:
+    server = WebServer(tmp_path_factory.mktemp("web"))
+    yield server
+    server.close()
+
+
+@pytest.fixture(scope="module")
+def cluster(web: WebServer) -> Iterator[RealCluster]:
+    """Two agents that may reach the web server. Only the second has volumes."""
+    cluster = make_cluster()
+    root = cluster.layout.root
+    for name in ("shared", "scratch", "private"):
+        (root / name / "part").mkdir(parents=True)
+        (root / name / "part" / "a").write_text(name)
+    (root / "scratch").chmod(0o777)
+    (root / "shared" / "escape").symlink_to("/etc")
+    certificate = root / "web.pem"
+    certificate.write_bytes(web.certificate.read_bytes())
+    for name in ("agent-1", "agent-2"):
+        cluster.change(name, "", directory_cache="8MiB")
+        cluster.change(name, "timing", transfer_stall="1s")
+        cluster.change(
+            name,
+            "sandbox",
+            allow_egress=[web.address],
+            host_paths=[str(certificate)],
+            env={"SSL_CERT_FILE": str(certificate)},
+        )
+    volumes: dict[str, Any] = {
+        "shared": {"path": str(root / "shared"), "projects": ["*"]},
+        "scratch": {"path": str(root / "scratch"), "projects": ["demo"], "writable": True},
+        "private": {"path": str(root / "private"), "projects": ["other"]},
+    }
+    cluster.change("agent-2", "volumes", **volumes)
+    try:
+        cluster.up(cluster.agents)
+        yield cluster
+    finally:
+        cluster.end()
+
+
+async def run(
+    user: User, script: str, *items: DataItem, base: Path | None = None, **fields: Any
+) -> Task:
+    return await user.wait(
+        await user.create(user.spec(script, data=items, **fields), base=base), 120
+    )
+
+
+async def output(user: User, task: Task) -> str:
+    assert task.state is TaskState.SUCCEEDED, (task.message, await user.logs(task, "stderr"))
+    return (await user.logs(task)).decode()
+
+
+def assert_failed_at_once(task: Task, text: str) -> None:
+    assert (task.state, task.failure_class) == (TaskState.FAILED, FailureClass.USER), task.message
+    assert (text in task.message, len(task.runs)) == (True, 1), task.message
+
+
+async def test_directory_is_read_only_unless_copied(user: User, tmp_path: Path) -> None:
+    (tmp_path / "corpus" / "deep").mkdir(parents=True)
+    (tmp_path / "corpus" / "deep" / "a.txt").write_text("text\n")
+    (tmp_path / "corpus" / "deep" / "a.txt").chmod(0o600)
+    (tmp_path / "corpus" / ".gitignore").write_text("*\n")
+    script = """
+        cat "$INTERTIE_DATA_CORPUS/deep/a.txt"
+        (echo more >> data/corpus/deep/a.txt) 2>/dev/null || echo read-only
+        echo more >> own/deep/a.txt && cat own/deep/a.txt data/corpus/deep/a.txt
+    """
+    items = (
+        DataItem(name="corpus", uri="file:corpus/"),
+        DataItem(name="own", uri="file:corpus", mode="copy", path="own"),
+    )
+    task = await run(user, script, *items, base=tmp_path)
+    assert await output(user, task) == "text\nread-only\ntext\nmore\ntext\n"
+
+
+async def test_download_resumes_shows_progress_and_is_never_stale(
+    user: User, web: WebServer
+) -> None:
+    web.files["/set"] = data = random.Random(0).randbytes(3 * MIB)
+    web.max_response_bytes, web.offsets = 2 * MIB, []
+    web.resumed.clear()
+    item, script = DataItem(name="set", uri=web.url("/set")), "sha256sum < data/set"
+    task = await user.submit(script, data=(item,))
+    try:
+        text = "data[0]: 2.0MiB of 3.0MiB (66%)"
+        await user.wait_until(task, lambda t: bool(t.run and t.run.message == text), text, 90)
+    finally:
+        web.max_response_bytes = 1 << 40
+        web.resumed.set()
+    first = await user.wait(task)
+    assert hashlib.sha256(data).hexdigest() in await output(user, first)
+    assert web.offsets[-1] == 2 * MIB
+
+    web.offsets = []
+    second = await run(user, script, item)
+    assert await output(user, second) == await output(user, first)
+    assert (last_run(second).node, len(web.offsets)) == (last_run(first).node, 1)
+
+    web.files["/set"] = b"new"
+    assert await output(user, await run(user, "cat data/set", item)) == "new"
+
+
+async def test_hub_repository_with_a_pattern(user: User, web: WebServer) -> None:
+    commit, names = "c" * 40, ("config.json", "model.safetensors", "model.h5")
+    info = {"id": "team/model", "sha": commit, "siblings": [{"rfilename": n} for n in names]}
+    web.files["/api/models/team/model/revision/main"] = json.dumps(info).encode()
+    web.files |= {f"/team/model/resolve/{commit}/{name}": name.encode() for name in names}
+    item = DataItem(name="base", uri="hf://team/model/*.json,*.safetensors")
+    task = await run(user, "cat data/base/*", item, env={"HF_ENDPOINT": web.url("")})
+    assert await output(user, task) == "config.jsonmodel.safetensors"
+
+
+@pytest.mark.parametrize(
+    ("path", "message"),
+    [
+        ("/redirect", "data[0]: 127.0.0.1:22 is a private address"),
+        pytest.param("/missing?token=hidden", "answered 404", marks=pytest.mark.heavy),
+        pytest.param(f"/small#sha256={'0' * 64}", "SHA-256", marks=pytest.mark.heavy),
+    ],
+)
+async def test_bad_url_fails_at_once(user: User, web: WebServer, path: str, message: str) -> None:
+    web.redirects["/redirect"], web.files["/small"] = "https://127.0.0.1:22/", b"small"
+    task = await run(user, "true", DataItem(name="x", uri=web.url(path)))
+    assert_failed_at_once(task, message)
+    assert "hidden" not in task.message
+
+
+@pytest.mark.heavy
+async def test_input_larger_than_the_cache_is_tried_on_another_node(
+    user: User, web: WebServer
+) -> None:
+    web.files["/large"] = bytes(9 * MIB)
+    task = await run(user, "true", DataItem(name="x", uri=web.url("/large")), attempts=2)
+    assert task.state is TaskState.HELD
+    assert (
+        "data[0]: needs 9.0MiB, but the node's cache has space for only 8.0MiB"
+        in last_run(task).message
+    )
+    assert {each.node for each in task.runs} == {"agent-1", "agent-2"}
+
+
+@pytest.mark.parametrize("within", [(), ("CN",)])
+async def test_volumes_decide_the_node(
+    user: User, cluster: RealCluster, within: tuple[str, ...]
+) -> None:
+    script = """
+        cat data/whole/part/a data/part/a
+        touch data/whole/new 2>/dev/null || echo ' read-only'
+        touch "data/scratch/$(basename "$INTERTIE_TASK")"
+    """
+    items = (
+        DataItem(name="whole", uri="volume:shared"),
+        DataItem(name="part", uri="volume:shared/part"),
+        DataItem(name="scratch", uri="volume:scratch", mode="write"),
+    )
+    task = await run(user, script, *items, residency=Residency(within=within))
+    assert await output(user, task) == "sharedshared read-only\n"
+    assert last_run(task).node == "agent-2"
+    assert (cluster.layout.root / "scratch" / task.id).exists()
+
+
+async def test_volume_access_is_checked(user: User) -> None:
+    task = await user.submit("true", data=(DataItem(name="x", uri="volume:private"),))
+    waiting = await user.wait_until(task, lambda t: bool(t.wait and t.wait.detail), "a reason")
+    assert waiting.wait is not None
+    assert "volume:private@demo" in waiting.wait.detail
+    escape = DataItem(name="x", uri="volume:shared/escape/passwd")
+    assert_failed_at_once(await run(user, "true", escape), "has no 'escape/passwd'")
+    written = DataItem(name="x", uri="volume:shared", mode="write")
+    assert_failed_at_once(await run(user, "true", written), "is read-only")
