@@ -339,6 +339,7 @@ class Application(BaseApplication):
             data.peers,
             lambda: commit_loop.runtime.view.values(RUN),
             data.payloads.has_file,
+            self.config.timing.checkpoint_wait,
             self._network.on_transfer,
         )
         return data

@@ -197,6 +197,14 @@ class TimingSection(Section):
         ge=0,
         description="Grace period between the stop notice and the kill.",
     )
+    checkpoint_wait: Millis = Field(
+        default=millis("5m"),
+        ge=0,
+        description=(
+            "How long a run waits for an unreachable region that has its checkpoint. It then "
+            "starts from the beginning."
+        ),
+    )
     hello_timeout: Millis = Field(
         default=millis("10s"), gt=0, description="Timeout for the first message of a session."
     )

@@ -1,5 +1,5 @@
-# The task, its code and its environment must stay in the EU. The replica in regions.toml is in
-# China, so `submit` refuses the task. To send it anyway: --set residency.allow_relay=true
+# The task, its code and its results stay in the EU, although the federation of regions.toml is in
+# China. As a user in Frankfurt: intertie --context eu-frankfurt submit eu-only.yaml --follow
 name: eu-only
 kind: generic
 run:

@@ -63,7 +63,7 @@ METADATA: Mapping[type, Sequence[str]] = {
         *("residency", "tolerance", "objective", "budget", "estimate", "priority", "payload"),
         *("indexes", "max_parallel", "depends_on"),
     ),
-    RunSpec: ("variants", "timeout", "secrets", "secret_scope", "image_pull_secret"),
+    RunSpec: ("variants", "timeout", "secrets", "secret_scope", "image_pull_secret", "network"),
     Variant: ("when", "resources"),
     DataItem: ("name", "size", "at", "data_class", "mode"),
     CheckpointSpec: ("interval", "settle", "write_time", "size"),

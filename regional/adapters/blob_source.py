@@ -35,7 +35,6 @@ FETCH_TIMEOUT_S = 3_600.0
 """Timeout for fetching one blob."""
 MAX_SOURCES = 4
 """How many sources are tried. The members of an array all name the same ones."""
-_UNOBTAINABLE = {Reason.REGION_UNREACHABLE, Reason.RESIDENCY_VIOLATION}
 
 _log = logger(__name__)
 
@@ -53,6 +52,7 @@ class BlobSource:
         peers: Fetches from other regions.
         runs: Returns the region's open runs.
         is_payload: Returns whether a blob belongs to a payload.
+        checkpoint_wait_ms: How long a run waits for the region that has its checkpoint.
         on_transfer: Receives the bytes and nanoseconds of each transfer from the federation.
     """
 
@@ -64,6 +64,7 @@ class BlobSource:
         peers: Peers,
         runs: Callable[[], Iterable[object]],
         is_payload: Callable[[str], bool],
+        checkpoint_wait_ms: int,
         on_transfer: Callable[[int, int], None] | None = None,
     ) -> None:
         self._blobs = blobs
@@ -72,6 +73,7 @@ class BlobSource:
         self._peers = peers
         self._on_transfer = on_transfer
         self._runs = runs
+        self._wait_ms = checkpoint_wait_ms
         self._is_payload = is_payload
         self._needs: dict[str, set[str]] = {}
         """The digests of the uploaded files of each staging run, and of each manifest's files."""
@@ -138,11 +140,13 @@ class BlobSource:
         return {file.sha256 for file in files}
 
     async def _copy_checkpoint(self, run: RegionRun, origin: CheckpointOrigin, sha256: str) -> None:
-        """Report a checkpoint in a lost region as missing, so that the task can start without it."""
+        """Report a checkpoint that cannot be had as missing, so that the task starts without it."""
         try:
             await self._peers.copy_checkpoint(run, origin, sha256)
         except IntertieError as exc:
-            if exc.reason not in _UNOBTAINABLE:
+            waited_ms = self._clock.now().utc_ms - run.placement.created_ms
+            is_lost = exc.reason is Reason.REGION_UNREACHABLE and waited_ms >= self._wait_ms
+            if not is_lost and exc.reason is not Reason.RESIDENCY_VIOLATION:
                 raise
             _log.info("checkpoint blob not fetched", task=run.task, error=exc.message)
             raise error(Reason.NOT_FOUND, exc.message) from None

@@ -58,6 +58,7 @@ id = "cn-south"
 jurisdiction = "CN/CN-GZ"
 place = "Gui'an New Area"
 coordinates = [26.41, 106.46]
+gateway = false
 agents = 1
 
 [[region]]

@@ -100,6 +100,11 @@ async def check_region_recovery(demo: Demo, lost: LostRegion) -> None:
     reporter = demo.reporter
     reporter.heading(f"Recovery: the training from {lost.region} resumes in another region")
     name = demo.names[TRAINING][0]
+    await demo.until_task(
+        name, lambda task: task.region not in ("", lost.region), "the task to move"
+    )
+    reporter.info(f"restarting {lost.region}, because its gateway has the checkpoint")
+    await asyncio.to_thread(demo.cluster.start_region, lost.region)
     after = await demo.running(
         name, lambda run: run.region != lost.region, "the task to restart in another region"
     )
@@ -109,7 +114,6 @@ async def check_region_recovery(demo: Demo, lost: LostRegion) -> None:
     )
     reporter.check(after.region == CORE, f"it stayed on the campus: {after.jurisdiction}")
     _check_resumed(demo, lost.before, after)
-    await asyncio.to_thread(demo.cluster.start_region, lost.region)
     await _check_old_run_ended(demo, lost, name)
 
 

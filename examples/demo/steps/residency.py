@@ -5,6 +5,7 @@ from examples.demo.verdicts import failed_checks, show_plan
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import Resources
 from intertie.model.states import TaskState
+from intertie.sdk.client import Client
 from intertie.sdk.resources import Region
 from intertie.values import changed
 
@@ -38,15 +39,16 @@ async def show_residency(demo: Demo) -> None:
     reporter = demo.reporter
     reporter.heading("Residency: where a task may run, and where its logs may be read")
     await _plan(demo)
-    await _submit_without_relay(demo)
-    west = await demo.submit("eu-only", {"residency.allow_relay": "true"})
+    west = await demo.submit("eu-only")
     east = await demo.submit("cn-only")
     task = await demo.ended(west)
     reporter.check(
         (task.state, task.region) == (TaskState.SUCCEEDED, EUROPE),
         f"eu-only ended as {task.state} in {task.region}",
     )
-    reporter.check(task.relays, f"the relay through {', '.join(task.relays)} is recorded")
+    stored_at = task.spec.payload.regions if task.spec and task.spec.payload else ()
+    reporter.check(stored_at == (EUROPE,), f"its code went to {EUROPE}, not to the federation")
+    await _read_from_frankfurt(demo, west)
     await _read_from_suzhou(demo, west)
     task = await demo.ended(east)
     reporter.check(
@@ -73,15 +75,12 @@ async def _plan(demo: Demo) -> None:
     reporter.check(not refused.chosen, f"with 1 TiB of memory: {refused.remedy}")
 
 
-async def _submit_without_relay(demo: Demo) -> None:
-    """Check that the replica in Suzhou refuses the payload of a task restricted to the EU."""
-    try:
-        await demo.submit("eu-only")
-    except IntertieError as exc:
-        refused = exc.reason is Reason.RESIDENCY_VIOLATION
-        demo.reporter.check(refused, f"refused before the upload: {exc.message}")
-    else:
-        demo.reporter.check(condition=False, text="the payload is not sent to Suzhou")
+async def _read_from_frankfurt(demo: Demo, name: str) -> None:
+    """Check that a user in Frankfurt reads the log from the region's gateway."""
+    demo.reporter.command(f"intertie --context {EUROPE} task logs eu-only")
+    async with Client.from_context(EUROPE, config=demo.cluster.layout.context_file) as client:
+        printed = b"".join([chunk async for chunk in client.logs(name)])
+    demo.reporter.check(printed, f"a user in Frankfurt read {len(printed)} bytes from the gateway")
 
 
 async def _read_from_suzhou(demo: Demo, name: str) -> None:

@@ -206,7 +206,7 @@ async def with_details(connection: Connection, task: Task, *, payload: bool) -> 
 
     async def complete(run: Run) -> Run:
         texts = [run.message, *(failure.message for failure in run.failures)]
-        if WITHHELD not in texts and not (payload and (run.outputs or run.image_digest)):
+        if WITHHELD not in "".join(texts) and not (payload and (run.outputs or run.image_digest)):
             return run
         try:
             report = await read_report(connection, task, run)
@@ -216,7 +216,7 @@ async def with_details(connection: Connection, task: Task, *, payload: bool) -> 
         messages = iter(failure.message for failure in report.failures)
         return changed(
             run,
-            message=report.message if run.message == WITHHELD else run.message,
+            message=report.message if WITHHELD in run.message else run.message,
             failures=tuple(changed(f, message=next(messages, f.message)) for f in run.failures),
             outputs=report.outputs,
             logs=report.logs,
@@ -231,8 +231,11 @@ async def with_details(connection: Connection, task: Task, *, payload: bool) -> 
             problems.add(exc.message)
     for problem in sorted(problems):
         _log.warning("cannot show all details: %s", problem)
-    last = next((run.message for run in reversed(runs) if run.message), WITHHELD)
-    return changed(task, spec=spec, runs=tuple(runs), message=task.message.replace(WITHHELD, last))
+    message = task.message
+    for before, after in zip(task.runs[::-1], runs[::-1], strict=True):
+        if WITHHELD in before.message:
+            message = message.replace(before.message, after.message)
+    return changed(task, spec=spec, runs=tuple(runs), message=message)
 
 
 async def check_repeated(

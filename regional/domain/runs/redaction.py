@@ -10,13 +10,15 @@ import re
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import WITHHELD
 from intertie.model.spec import TaskSpec
-from intertie.model.states import RunState
+from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.values import changed
 from regional.domain.runs.classify import FIXED_MESSAGES
 from regional.domain.runs.run import RegionRun
 
 _HARMLESS = re.compile(r"(rank \d+ on [\w.-]+: )*(it exited with code \d+|signal \d+ ended it)")
+_STOPPED = frozenset({Outcome.CANCELLED, Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED})
+"""Outcomes whose message is the reason of a stop request, followed by any warning about outputs."""
 
 
 def redact(update: RunUpdate, run: RegionRun) -> RunUpdate:
@@ -24,22 +26,26 @@ def redact(update: RunUpdate, run: RegionRun) -> RunUpdate:
     ref = run.spec.payload
     if ref is None:
         return update
-    stop = run.stop.reason if run.stop is not None and run.stop.caused_by_rank < 0 else ""
 
     def text(message: str) -> str:
-        is_harmless = message in ("", stop) or message in FIXED_MESSAGES
-        return message if is_harmless or _HARMLESS.fullmatch(message) else WITHHELD
+        is_harmless = not message or message in FIXED_MESSAGES or _HARMLESS.fullmatch(message)
+        return message if is_harmless else WITHHELD
 
     def keyed(signature: str) -> str:
         # The same salt in every region keeps equal failures comparable.
         status, _, digest = signature.rpartition(" ")
         return signature and f"{status} {_mac(ref.salt, digest).hex()[: len(digest)]}"
 
-    was_placed = update.state is not RunState.QUEUED or update.placements > 0
+    message = text(update.message)
+    if update.state is RunState.QUEUED and not update.placements:
+        message = update.message
+    elif update.outcome in _STOPPED and run.resources.nodes == 1:
+        reason, _, warning = update.message.partition("; ")
+        message = f"{reason}; {WITHHELD}" if warning else reason
     size = sum(file.size for file in update.outputs)
     return changed(
         update,
-        message=text(update.message) if was_placed else update.message,
+        message=message,
         image_digest=mask_image_digest(run.spec, update.image_digest),
         outputs=(StoredFile(path="", sha256="", size=size),) if update.outputs else (),
         logs=(),

@@ -16,6 +16,8 @@ EXEMPT = {
     "MeteringService/PushEntries": "likewise",
     "SecretService/LocateSecret": "changes nothing",
     "SecretService/PutCiphertext": "has no effect without SetSecret",
+    "TaskService/IssueCapability": "changes nothing; a capability for exec writes its own entry",
+    "PayloadService/StorePayload": "has no effect without CreateTask",
     "AuditService/ExchangeHeads": "writes an entry of its own",
 }
 SECRETS = ("value", "token", "csr_pem", "log_key_proof", "submitter_signature", "body", "spec")

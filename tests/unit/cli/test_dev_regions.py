@@ -96,7 +96,12 @@ def test_readers_default_to_replica_jurisdiction(tmp_path: Path) -> None:
     configs.write(layout, "federation", configs.federation(layout, layout.load()))
     written = tomllib.loads(layout.config("federation").read_text(encoding="utf-8"))
     assert written["jurisdiction"] == "DE/DE-HH"
-    assert written["readers"] == {"demo": "DE/DE-HH", "admin/dev": "FR"}
+    assert written["readers"] == {
+        "demo": "DE/DE-HH",
+        "admin/dev": "FR",
+        "demo/user-north": "DE/DE-HH",
+        "demo/user-south": "DE/DE-BY",
+    }
 
 
 def test_plan_policy_is_resolved_relative_to_plan_and_validated(tmp_path: Path) -> None:
@@ -264,7 +269,6 @@ def test_beacon_probes_go_through_delay_proxy(tmp_path: Path) -> None:
             "agents = 1\nprices = {device_hour = '-1', core_hour = '0', gib_hour = '0'}",
             "region.1.prices.device_hour: Value error, -1 is negative",
         ),
-        ("agents = 1", 'agents = 1\nreads = ["south"]', "reads: south is not another region"),
         ("agents = 1", "agents = 0", "region.1.agents: "),
         ("agents = 1", "agent = 1", "region.1.agent: "),
     ],

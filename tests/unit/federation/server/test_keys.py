@@ -14,7 +14,7 @@ class RacingIds(SeededIds):
     made = 0
 
     def token_hex(self, nbytes: int) -> str:
-        name = ("witness", "grant", "token", "principal")[self.made]
+        name = ("witness", "grant", "token", "principal", "secret")[self.made]
         self.made += 1
         write_private(self.directory / f"{name}.key", f"{self.made:064x}\n".encode())
         return super().token_hex(nbytes)
@@ -26,7 +26,7 @@ def test_concurrent_replicas_use_the_same_keys(tmp_path: Path) -> None:
     ids.directory = tmp_path
     second = load_keys(tmp_path, "intertie.example", ids)
     first = load_keys(tmp_path, "intertie.example", SeededIds(2))
-    assert ids.made == 4
+    assert ids.made == 5
     assert (second.tokens, second.principals) == (first.tokens, first.principals)
     assert second.tokens == (3).to_bytes(32)
     assert second.witness.key == first.witness.key
