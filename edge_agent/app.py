@@ -173,7 +173,11 @@ class Application:
         first_uid = settings.first_uid
         helper_uid = None if first_uid is None else first_uid + settings.uid_count - 1
         self.sandbox, support = await open_sandbox(
-            settings.sandbox, directories.sandbox, helper_uid, settings.task_path
+            settings.sandbox,
+            directories.sandbox,
+            helper_uid,
+            settings.task_path,
+            private=(settings.state_dir, settings.identity_dir),
         )
         if support.sandbox:
             directories.check_traversable()

@@ -20,6 +20,6 @@ if __name__ == "__main__":
     parent = next((path for path in sys.argv[1:] if os.access(path, os.W_OK)), None)
     with tempfile.TemporaryDirectory(prefix="intertie-", dir=parent) as directory:
         uid = _ANY_TASK_UID if os.geteuid() == 0 else None
-        probing = open_sandbox(SandboxSettings(), Path(directory, "sandbox").absolute(), uid, ())
+        probing = open_sandbox(SandboxSettings(), Path(directory, "sandbox").absolute(), uid)
         _, support = asyncio.run(probing)
     sys.stdout.buffer.write(msgspec.json.encode(msgspec.structs.asdict(support)))

@@ -90,7 +90,7 @@ class EgressPolicy:
         return f"table inet intertie {{\n{''.join(chains)}}}"
 
     def _networks(self, rule: EgressRule) -> list[IPv4Network | IPv6Network]:
-        texts = (rule.network,) if rule.network else self.resolved.get(rule.host, ())
+        texts = (rule.network,) if rule.network else self.resolved.get(rule.host or "", ())
         return [ip_network(text) for text in texts]
 
 

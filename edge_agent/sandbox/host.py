@@ -20,6 +20,7 @@ _ETC = (
     *("mime.types", "fonts", "java-*", "python3*", "R", "OpenCL", "libibverbs.d", "nccl.conf"),
 )
 """The files of /etc that programs need and that hold no secrets."""
+_PREFIX = ("pyvenv.cfg", "bin", "lib", "lib64", "include", "ssl")
 
 
 def system_files() -> tuple[list[str], dict[str, str]]:
@@ -33,24 +34,30 @@ def system_files() -> tuple[list[str], dict[str, str]]:
 def program_directories(directories: Iterable[str]) -> Iterator[str]:
     """Yield what the programs in some PATH directories need, which for Python is more than `bin`.
 
-    That is the whole virtual environment and the installation that it is based on.
+    That is the virtual environment and the installation that it is based on.
     """
     for directory in map(Path, directories):
         yield str(directory)
         program = directory / "python3"
         while program.exists():
             prefix = program.parent.parent
-            if (prefix / "pyvenv.cfg").exists():
-                yield str(prefix)
+            is_venv = (prefix / "pyvenv.cfg").exists()
+            if is_venv or any(prefix.glob("lib/python3*/os.py")):
+                # Not the whole prefix, which may be a home directory.
+                yield from (str(prefix / name) for name in _PREFIX if prefix != prefix.parent)
+            if is_venv:
                 for package in filter(Path.is_symlink, prefix.glob("lib/*/site-packages/*")):
                     target = package.resolve()
                     yield str(target.parent if target.parent.name == "site-packages" else target)
-            elif any(prefix.glob("lib/python3*/os.py")):
-                # Not the whole prefix, which may be a home directory.
-                yield from (str(prefix / name) for name in ("bin", "lib", "include", "ssl"))
             if not program.is_symlink():
                 break
             program = Path(os.path.normpath(program.parent / program.readlink()))
+
+
+def has_mounts_below(directory: str) -> bool:
+    """Return whether another file system is mounted somewhere below a directory."""
+    escaped = os.path.realpath(directory).replace(" ", "\\040")
+    return f" {escaped}/" in read_text("/proc/self/mounts")
 
 
 def load_policy(rules: tuple[EgressRule, ...]) -> EgressPolicy:

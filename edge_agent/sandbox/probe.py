@@ -29,18 +29,27 @@ class Support(Value, frozen=True, kw_only=True):
 
 
 async def open_sandbox(
-    settings: SandboxSettings, directory: Path, helper_uid: int | None, task_path: tuple[str, ...]
+    settings: SandboxSettings,
+    directory: Path,
+    helper_uid: int | None,
+    task_path: tuple[str, ...] = (),
+    private: tuple[str, ...] = (),
 ) -> tuple[Sandbox, Support]:
     """Create an agent's sandbox and restrict it to what works. The arguments are `Sandbox`'s.
 
     Raises:
         IntertieError: CONFIG_INVALID if the operator requires a sandbox and there is none.
     """
-    sandbox = await asyncio.to_thread(Sandbox, settings, directory, helper_uid, task_path)
+    sandbox = await asyncio.to_thread(Sandbox, settings, directory, helper_uid, task_path, private)
+    # A mistake in `host_paths` must fail the tasks, and not switch the sandbox off.
+    sandbox.settings = changed(settings, host_paths={})
     support = await _probe(sandbox, directory)
+    sandbox.settings = settings
     if support.sandbox and settings.mode == "required":
         message = f"sandbox.mode is `required`, but there is no sandbox: {support.sandbox}."
         raise error(Reason.CONFIG_INVALID, message, remedy="Run intertie agent doctor.")
+    if missing := [path for path in settings.host_paths if not os.access(path, os.F_OK)]:
+        _log.warning("sandbox.host_paths are not mounted until they exist", paths=missing)
     sandbox.unavailable = support.sandbox
     if support.sandbox or settings.network == HOST_NETWORK:
         sandbox.network = HOST_NETWORK
@@ -83,7 +92,7 @@ async def _probe(sandbox: Sandbox, directory: Path) -> Support:
     network = _missing("slirp4netns", "nft")
     if not network and not os.access("/dev/net/tun", os.R_OK | os.W_OK):
         network = "this user cannot open /dev/net/tun; run chmod 666 /dev/net/tun"
-    with tempfile.TemporaryDirectory(dir=directory) as image:
+    with tempfile.TemporaryDirectory(prefix="helper-", dir=directory) as image:
         Path(image).chmod(0o755)
         if not await _try(sandbox, image, network=not network):
             return Support(network=network, images=tools)

@@ -56,9 +56,10 @@ class Sandbox:
 
     Args:
         settings: The operator's settings.
-        directory: A directory of the agent. Its content is deleted.
+        directory: A directory of the agent for the files of helpers.
         helper_uid: The user of helpers on the host, or None if the agent is not root.
         task_path: The operator's directories for the PATH of tasks.
+        private: The agent's own directories. If tasks have its user, no mount may show them.
     """
 
     def __init__(
@@ -67,6 +68,7 @@ class Sandbox:
         directory: Path,
         helper_uid: int | None,
         task_path: Sequence[str] = (),
+        private: Sequence[str] = (),
     ) -> None:
         self.settings = settings
         self.helper_uid = helper_uid
@@ -78,9 +80,15 @@ class Sandbox:
         """The current egress policy. Code that connects from the agent itself must obey it."""
         self._directory = directory
         system, self._links = host.system_files()
-        self._system = read_only([*system, *host.program_directories(task_path)])
+        system += host.program_directories(task_path)
+        if str(Path(sys.executable).parent) in task_path:
+            # Tasks may import Intertie, and an editable installation is outside the environment.
+            system.append(str(Path(edge_agent.__file__).parent.with_name("intertie")))
+        self._system = read_only(system)
+        self._private = [Path(path).resolve() for path in private] if helper_uid is None else []
         self._agent_files = read_only(_agent_directories())
-        remove_tree(str(directory))
+        for leftover in directory.glob("helper-*"):
+            remove_tree(str(leftover))
         # The user of a container must be able to reach its root, wherever the state directory is.
         is_shared = helper_uid is not None and os.access("/run", os.W_OK)
         self._mount_dir = Path("/run/intertie-sandbox") if is_shared else directory / "mount"
@@ -128,6 +136,7 @@ class Sandbox:
             *(() if rootfs else self._system),
             *mounts,
         ]
+        binds += self._hide_private(binds)
         # A parent must be mounted before the mounts below it.
         config["mounts"] += sorted(binds, key=lambda each: each["destination"].count("/"))
         config["root"]["readonly"] = rootfs is None
@@ -150,6 +159,15 @@ class Sandbox:
             network=slirp,
             firewall=firewall,
         )
+
+    def _hide_private(self, mounts: Sequence[oci.Config]) -> list[oci.Config]:
+        hidden = []
+        for mount in mounts if self._private else ():
+            source = os.path.realpath(mount["source"])
+            for path in self._private:
+                if mount["type"] == "bind" and path.is_relative_to(source):
+                    hidden.append(oci.empty(str(mount["destination"] / path.relative_to(source))))
+        return hidden
 
     def host_mounts(self, *, writable: bool) -> list[oci.Config]:
         """Return the operator's `host_paths`. Unless `writable`, all of them are read-only."""
@@ -212,8 +230,8 @@ class Sandbox:
         uid = uid or self.helper_uid
         directory = tempfile.mkdtemp(prefix="helper-", dir=self._directory)
         try:
-            Path(directory, "tmp").mkdir()
-            mounts = [Mount(source=f"{directory}/tmp", target=TMP, writable=True), *mounts]
+            Path(directory, "home").mkdir()
+            mounts = [Mount(source=f"{directory}/home", target=TMP, writable=True), *mounts]
             for path in (directory, *(each.source for each in mounts if each.writable)):
                 os.chown(path, uid or -1, uid or -1)
             own = [] if rootfs else self._agent_files
@@ -253,7 +271,7 @@ def program(name: str) -> str:
 def bind(mount: Mount) -> oci.Config:
     """Describe a bind mount. Mounts below a read-only directory become read-only too."""
     config = oci.bind(mount.source, os.path.normpath(mount.target), writable=mount.writable)
-    if not mount.writable and _KERNEL >= (5, 12) and Path(mount.source).is_dir():
+    if not mount.writable and _KERNEL >= (5, 12) and host.has_mounts_below(mount.source):
         config["options"].append("rro")
     return config
 

@@ -169,7 +169,7 @@ class Cluster:
         self.layout.save(replace(description, fake_gpus=devices))
 
     def open_sandbox(self, allow_egress: Sequence[str], host_paths: Sequence[str]) -> None:
-        """Add to what tasks can reach. Stops the agents, but not their tasks, until the next `up`."""
+        """Add to what tasks can reach. Stops the agents, but not their tasks, until `up`."""
         before = self.description
         after = replace(
             before,

@@ -16,6 +16,7 @@ from intertie.devcluster.layout import PROJECT, TRUST_DOMAIN, Description, Layou
 from intertie.devcluster.plan import Plan, PricesPlan
 from intertie.devcluster.processes import interpreter
 from intertie.sdk.membership.node_setup import find_private_path
+from intertie.sdk.membership.sandbox_probe import sandbox_problems
 
 Value = str | int | float | bool | list[str] | dict[str, str]
 Table = Mapping[str, Value]
@@ -256,7 +257,7 @@ def shared_user_reason() -> str:
     """Return why tasks must run as the current user, or an empty string if they need not."""
     if os.geteuid() != 0:
         return "only root can run each task as a separate user"
-    if not sandbox.problems()["sandbox"]:
+    if not sandbox_problems()["sandbox"]:
         return ""
     if private := find_private_path(Path(interpreter()).resolve()):
         return f"other users cannot reach {interpreter()}: {private} is private"
@@ -265,7 +266,7 @@ def shared_user_reason() -> str:
 
 def isolation_warning() -> str:
     """Return what this machine cannot isolate and why, or an empty string."""
-    problems = sandbox.problems()
+    problems = sandbox_problems()
     if not problems["sandbox"]:
         effects = {"network": "Tasks use this machine's network", "images": "Images cannot run"}
         return " ".join(

@@ -1,19 +1,15 @@
 """Choose the sandbox settings of a development cluster, and pass on the user's own settings."""
 
 import configparser
-import json
 import os
 import re
-import subprocess
-import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import intertie
 from intertie.model.egress import parse_egress_rule
+from intertie.sdk.membership.sandbox_probe import sandbox_problems
 
 _PASSED = re.compile(
     r"(PIP|UV)_((EXTRA_)?INDEX(_URL)?|DEFAULT_INDEX|FIND_LINKS|NO_INDEX|(TRUSTED|INSECURE)_HOST)"
@@ -24,18 +20,6 @@ _PASSED = re.compile(
 )
 """Tokens are absent, because `submit --secret` delivers them to one task. So are cache paths."""
 _PIP_OPTIONS = ("index-url", "find-links", "trusted-host", "cert")
-
-
-@cache
-def problems(directory: Path | None = None) -> Mapping[str, str]:
-    """Return why the `sandbox`, its `network` or `images` do not work here. Empty means they do."""
-    command = [sys.executable, "-m", "edge_agent.sandbox", *([str(directory)] if directory else [])]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
-        last_line = done.stderr.strip().rpartition("\n")[2]
-        return dict.fromkeys(("sandbox", "network", "images"), f"the probe failed: {last_line}")
-    found: Mapping[str, str] = json.loads(done.stdout)
-    return found
 
 
 def settings(
@@ -51,10 +35,8 @@ def settings(
     ]
     paths = [word.removeprefix("file://") for word in values]
     paths = [path for path in paths if path.startswith("/") and Path(path).exists()]
-    # An editable installation is outside the user's Python, and tasks may import it.
-    paths.append(str(Path(intertie.__file__).parent))
     return {
-        "network": "host" if problems()["network"] else "filtered",
+        "network": "host" if sandbox_problems()["network"] else "filtered",
         "gang_host_network": True,
         "guests_without_sandbox": True,
         "allow_egress": [*sorted(set(_servers(values))), *allow_egress],

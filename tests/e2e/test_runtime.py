@@ -13,15 +13,13 @@ from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.values import changed
+from tests.support import unprivileged
 from tests.support.cluster import RealCluster, Tables, User, connect
 
-NOBODY = 65_534
 WRAPPERS = {
-    "private-tmp": "",
-    "no-mounts": "setpriv --bounding-set=-sys_admin",
-    # The capability only lets it read this checkout and its interpreter.
-    "non-root": f"setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups "
-    "--inh-caps=+dac_read_search --ambient-caps=+dac_read_search",
+    "root": (),
+    "no-sandbox": ("setpriv", "--bounding-set=-sys_admin"),
+    "non-root": unprivileged.COMMAND,
 }
 ML_PYTHON = os.environ.get("INTERTIE_TEST_ML_PYTHON", "")
 needs_torch = pytest.mark.skipif(not ML_PYTHON, reason="INTERTIE_TEST_ML_PYTHON is not set")
@@ -46,8 +44,11 @@ class RestrictedCluster(RealCluster):
         if name not in self.description.agents:
             return super()._argv(name)
         if self.mode == "non-root":
-            os.chown(self.layout.process(name), NOBODY, NOBODY)
-        return [*WRAPPERS[self.mode].split(), *super()._argv(name)]
+            for root in (self.layout.process(name), self.layout.identity(name)):
+                for path in (root, *root.iterdir()):
+                    os.chown(path, unprivileged.NOBODY, unprivileged.NOBODY)
+            self.layout.identity(name).parent.chmod(0o711)
+        return [*WRAPPERS[self.mode], *super()._argv(name)]
 
 
 @pytest.fixture(

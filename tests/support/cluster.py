@@ -142,6 +142,11 @@ class RealCluster(Cluster):
             first = FIRST_UID + number * configs.UIDS_PER_AGENT if self.per_task_users else 0
             tables[""] = {**tables[""], "uid_base": first, "task_path": ""}
             shared = [*self.description.host_paths, f"{self.layout.root}:rw"]
+            if ml_python := os.environ.get("INTERTIE_TEST_ML_PYTHON"):
+                shared += [
+                    str(Path(ml_python).parents[1]),
+                    str(Path(ml_python).resolve().parents[1]),
+                ]
             tables["sandbox"] = sandbox.settings(self.description.allow_egress, shared)
         for table, values in self.changes.get(name, {}).items():
             tables[table] = {**tables.get(table, {}), **values}

@@ -9,7 +9,7 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -80,12 +80,12 @@ class Agent:
             await self.application.stop()
             self.application = None
 
-    def spawn(self) -> "subprocess.Popen[bytes]":
-        """Start the agent as a subprocess."""
+    def spawn(self, wrapper: Sequence[str] = ()) -> "subprocess.Popen[bytes]":
+        """Start the agent as a subprocess, through `wrapper` if one is given."""
         flags = [f"--set={key}={json.dumps(value)}" for key, value in self.settings.items()]
         with (self.state.parent / f"{self.name}.log").open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "edge_agent", *flags], stdout=log, stderr=log
+                [*wrapper, sys.executable, "-m", "edge_agent", *flags], stdout=log, stderr=log
             )
         return self.process
 

@@ -17,7 +17,7 @@ import json
 import os
 import signal
 import stat
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from edge_agent.supervisor.container import rootfs
@@ -25,6 +25,7 @@ from edge_agent.supervisor.container.spec import NAME, ContainerSpec, runtime_co
 from edge_agent.supervisor.machine import linux, programs
 
 _READY_FD: Final = 3
+_CGROUPS: Final = "/sys/fs/cgroup"
 
 
 class Command(NamedTuple):
@@ -84,6 +85,22 @@ def launch(
     process = memory_file(json.dumps(process_config(spec.config, command)))
     arguments = ("exec", "--detach", "--process", f"/proc/{os.getpid()}/fd/{process}")
     return Started(_crun(spec, arguments, {}), helpers)
+
+
+def cgroup_mounts(cgroups: Iterable[str]) -> list[dict[str, object]]:
+    """Return read-only mounts of a run's cgroups, where the JVM and Go look for their limits."""
+    mounts: list[dict[str, object]] = []
+    for cgroup in cgroups:
+        hierarchy = cgroup
+        while not os.path.ismount(hierarchy):
+            hierarchy = os.path.dirname(hierarchy)
+        if hierarchy.startswith(_CGROUPS) and hierarchy != rootfs.HYBRID_CGROUPS:
+            options = ["bind", "ro", "nosuid", "nodev", "noexec"]
+            mounts.append(
+                {"type": "bind", "source": cgroup, "destination": hierarchy, "options": options}
+            )
+    parent = {"type": "tmpfs", "source": "tmpfs", "destination": _CGROUPS, "options": ["size=4k"]}
+    return [parent, *mounts] if mounts else []
 
 
 def process_config(config: Mapping[str, dict[str, object]], command: Command) -> dict[str, object]:
@@ -149,6 +166,10 @@ def _spawn(argv: Sequence[str], streams: Mapping[int, int]) -> int:
 
 def _check_command(command: Command, init: int, where: str) -> None:
     """Look for the program inside the container, because crun cannot report most exec errors."""
+    texts = (*command.argv, *(f"{name}={value}" for name, value in command.env.items()))
+    sizes = [len(os.fsencode(text)) + 1 for text in texts]
+    if max(sizes) > 32 * os.sysconf("SC_PAGE_SIZE") or sum(sizes) > os.sysconf("SC_ARG_MAX"):
+        raise ExecError(errno.E2BIG, "the arguments and environment exceed the limits of execve(2)")
     host = os.open("/", os.O_PATH)
     os.chroot(f"/proc/{init}/root")
     try:

@@ -6,7 +6,7 @@ import os
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine import linux
 
-_HYBRID_CGROUPS = "/sys/fs/cgroup/unified"
+HYBRID_CGROUPS = "/sys/fs/cgroup/unified"
 
 
 def enter_namespace(uid: int | None) -> None:
@@ -18,8 +18,8 @@ def enter_namespace(uid: int | None) -> None:
         write_file("/proc/self/uid_map", f"0 {user} 1")
         write_file("/proc/self/gid_map", f"0 {group} 1")
     linux.unshare_mounts()
-    if os.path.ismount(_HYBRID_CGROUPS):  # crun refuses hybrid cgroups, even if it manages none.
-        linux.mount("tmpfs", _HYBRID_CGROUPS, "size=4k")
+    if os.path.ismount(HYBRID_CGROUPS):  # crun refuses hybrid cgroups, even if it manages none.
+        linux.mount("tmpfs", HYBRID_CGROUPS, "size=4k")
 
 
 def build(spec: ContainerSpec, owner: int) -> None:

@@ -17,6 +17,8 @@ PIDS: Final = "pids"
 PREFIX: Final = "intertie-"
 """Name prefix of a supervisor's directory. The supervisor's ID follows."""
 _READ_BYTES: Final = 1 << 16
+_PARTIAL_BYTES: Final = 2048
+"""The kernel returns a long file in pieces of almost a page, so only a shorter read is its end."""
 _LINKS_OF_A_LEAF: Final = 2
 """Link count of a directory without subdirectories on kernfs, ext4 and tmpfs. With any other count
 the directory is listed.
@@ -52,7 +54,7 @@ class CgroupFs:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             parts = [os.read(fd, _READ_BYTES)]
-            while len(parts[-1]) == _READ_BYTES:
+            while len(parts[-1]) >= _PARTIAL_BYTES:
                 parts.append(os.read(fd, _READ_BYTES))
         finally:
             os.close(fd)

@@ -226,6 +226,7 @@ def _launch(exec_plan: ExecPlan, container: ContainerSpec, lifeline: int) -> lau
         for fd in cgroups:
             os.write(fd, b"%d" % pid)
 
+    container.config["mounts"] += launcher.cgroup_mounts(map(os.path.dirname, exec_plan.join))
     command, uid = exec_plan.command, exec_plan.uid
     return launcher.launch(container, command, uid=uid, lifeline=lifeline, join=join)
 

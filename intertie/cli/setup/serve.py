@@ -16,8 +16,8 @@ import typer
 
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_fields, print_structured
-from intertie.devcluster import sandbox
 from intertie.errors import Reason, error
+from intertie.sdk.membership.sandbox_probe import sandbox_problems
 
 federation = typer.Typer(no_args_is_help=True, help="Run a federation replica.")
 regional = typer.Typer(no_args_is_help=True, help="Run a regional scheduler.")
@@ -104,7 +104,7 @@ def doctor(
     `isolation` is the level that tasks would get from an agent of the current user. Each part of
     the sandbox that does not work is listed with its remedy.
     """
-    probes = _probe(directory) | _isolation(sandbox.problems(directory))
+    probes = _probe(directory) | _isolation(sandbox_problems(directory))
     if output in (Format.JSON, Format.YAML):
         print_structured(probes, output)
     else:

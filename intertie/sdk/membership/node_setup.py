@@ -12,6 +12,7 @@ from intertie.pki.issue import create_csr
 from intertie.sdk.membership.config_file import write_config
 from intertie.sdk.membership.identity_files import load_or_create_identity_key, write_leaf
 from intertie.sdk.membership.join_client import JoinClient
+from intertie.sdk.membership.sandbox_probe import sandbox_problems
 
 
 def default_node() -> str:
@@ -29,13 +30,18 @@ def _task_python() -> tuple[str, str]:
     """Return the `task_path` that gives tasks this Python environment, and a note for the user."""
     python = Path(sys.executable)
     private = find_private_path(python) or find_private_path(python.resolve())
-    if private and os.geteuid() == 0:
+    if private and os.geteuid() == 0 and sandbox_problems()["sandbox"]:
         return "", (
             f"warning: tasks cannot use {python} and its packages, because {private} is private. "
             "They get the system's python3; to change that, set task_path in the configuration to "
             "the bin directory of an environment that all users can read"
         )
     return str(python.parent), f"tasks use the programs in {python.parent} first (task_path)"
+
+
+def _sandbox_warning() -> list[str]:
+    problem = sandbox_problems()["sandbox"]
+    return [f"warning: without a sandbox this node takes no guests: {problem}"] if problem else []
 
 
 async def join_node(
@@ -75,6 +81,7 @@ async def join_node(
             f"node {node} joined region {enrollment.region} of {enrollment.trust_domain}",
             f"wrote its identity and configuration to {directory}",
             python_note,
+            *_sandbox_warning(),
             f"next: intertie agent serve --config {config}",
         ]
     )

@@ -1,0 +1,241 @@
+"""What a hostile task can reach from its sandbox, under a root agent and a rootless one."""
+
+import asyncio
+import os
+import pty
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from edge_agent.domain.events import RunKey
+from edge_agent.domain.settings import SandboxSettings
+from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.staging.directories import Directories, RunDirectories
+from edge_agent.staging.steps import Image, Prepared
+from intertie.model.agent_session import AgentRunUpdate, StartRun
+from intertie.values import changed
+from tests.support import unprivileged
+from tests.support.edge_agent_harness import Agent, Site
+from tests.support.processes import alive
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can choose an agent's user")
+
+
+@dataclass
+class Node:
+    """An agent process, and two ports of the host. The operator allows only the first."""
+
+    site: Site
+    agent: Agent
+    allowed_port: int
+    denied_port: int
+
+    def start(self, script: str, *, network: str = "", **changes: Any) -> StartRun:
+        command = self.site.command(script, shell=True, **changes)
+        command = changed(command, execution=changed(command.execution, network=network))
+        self.site.region.send("n1", command)
+        return command
+
+    async def run(self, script: str, **changes: Any) -> list[str]:
+        """Run a script that must succeed, and return its lines."""
+        command = self.start(script, **changes)
+        end = await self.site.region.ended(command)
+        assert end.exit_code == 0, (end.evidence, await self.site.output(command, "stderr"))
+        return (await self.site.output(command)).decode().splitlines()
+
+    async def end(self, script: str, **changes: Any) -> AgentRunUpdate:
+        return await self.site.region.ended(self.start(script, **changes))
+
+    async def stop(self, command: StartRun) -> None:
+        self.site.region.stop_run("n1", command, notice_ms=100)
+        await self.site.region.ended(command)
+
+    def directories(self, command: StartRun) -> RunDirectories:
+        return Directories(self.agent.state, None).for_run(RunKey(command.task, command.token))
+
+
+@pytest.fixture
+def ports() -> Iterator[list[int]]:
+    with ExitStack() as stack:
+        servers = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
+        yield [server.getsockname()[1] for server in servers]
+
+
+@pytest.fixture(params=["root", "rootless"])
+async def node(site: Site, ports: list[int], request: pytest.FixtureRequest) -> AsyncIterator[Node]:
+    agent = site.agent(sandbox__mode="required", sandbox__allow_egress=[f"127.0.0.1:{ports[0]}"])
+    identity = shutil.copytree(agent.settings["identity_dir"], agent.state / "identity")
+    agent.settings["identity_dir"] = str(identity)
+    if request.param == "rootless":
+        for path in (agent.state, *agent.state.rglob("*")):
+            os.chown(path, unprivileged.NOBODY, unprivileged.NOBODY)
+    agent.spawn(unprivileged.COMMAND if request.param == "rootless" else ())
+    await site.region.attached("n1")
+    yield Node(site, agent, *ports)
+    print((site.root / "n1.log").read_text())
+
+
+CONNECT = """
+can() { python3 -c "import socket; socket.create_connection(('$1', $2), 20)" 2> /dev/null; }
+"""
+ESCAPES = (
+    *("touch /usr/new", "touch /new", "cat /etc/shadow", "ls /home", "ls /var/lib"),
+    *("ls /intertie/logs/*", "mv /intertie/out /intertie/moved", "rmdir /intertie/checkpoint"),
+    *("unshare --user true", "mount -t tmpfs none /tmp", "nft flush ruleset", "ls /dev/net/tun"),
+    *(
+        "grep -as 'hunter[2]' /proc/*/cmdline /proc/*/environ",
+        "grep 'CapEff.*[1-9]' /proc/1/status",
+    ),
+)
+
+
+async def test_task_is_confined(node: Node) -> None:
+    neighbour = node.start(
+        "for d in /tmp /dev/shm; do echo hunter2 > $d/left; done; echo ready; sleep 99; true",
+        env={"TOKEN": "hunter2"},
+    )
+    await node.site.wait_output("n1", neighbour, b"ready")
+    attempts = [
+        *ESCAPES,
+        f"cat {node.agent.state}/identity/key.pem",
+        *(f"cat {directory}/left" for directory in ("/tmp", "/var/tmp", "/dev/shm")),
+        *(f"can {host} {node.denied_port}" for host in ("127.0.0.1", "169.254.200.2", "0.0.0.0")),
+        "can 169.254.169.254 80",
+        f"can 127.0.0.1 {node.allowed_port}",
+    ]
+    script = "".join(f'if {each} >&2; then echo "{each}"; fi\n' for each in attempts)
+    assert await node.run(CONNECT + script) == attempts[-1:]
+    offline = f"can 127.0.0.1 {node.allowed_port} || ls /sys/class/net; df -k /dev/shm | tail -1"
+    interfaces, shm = await node.run(CONNECT + offline, network="none", shm=8 << 20)
+    assert (interfaces, shm.split()[1]) == ("lo", "8192")
+    limit = "cat /sys/fs/cgroup/memory.max || cat /sys/fs/cgroup/memory/memory.limit_in_bytes"
+    if not node.agent.state.stat().st_uid:
+        assert await node.run(limit, memory=128 << 20) == [str(128 << 20)]
+
+    await node.stop(neighbour)
+    await node.run("touch /intertie/left || true")
+    await eventually(lambda: not any((node.agent.state / "runs").iterdir()), what="the purge")
+    assert await node.run("find /intertie /tmp /var/tmp /dev/shm -name left") == []
+
+    assert (await node.end("exit 137")).exit_code == 137
+    killed = await node.end("kill -KILL $$")
+    assert (killed.exit_code, killed.signal) == (None, signal.SIGKILL)
+    hoarder = (
+        "for fd in 3 4 5 6 7 8 9; do eval exec $fd'>f'; rm f; head -c 6M /dev/zero >&$fd; done"
+    )
+    assert "disk" in (await node.end(f"{hoarder}; sleep 99", disk=8 << 20)).evidence
+
+
+def busybox_image(directory: Path, owner: int, user: str) -> Image:
+    for name in ("bin", "etc", "app"):
+        (directory / name).mkdir(parents=True)
+    shutil.copy(shutil.which("busybox") or "busybox", directory / "bin")
+    for name in ("sh", "env", "id", "cat", "head", "sleep", "chown"):
+        (directory / "bin" / name).symlink_to("busybox")
+    (directory / "etc/passwd").write_text("app:x:1000:1000::/app:/bin/sh\n")
+    for path in (directory, *directory.rglob("*")):
+        os.lchown(path, owner, owner)
+    return Image(
+        digest="sha256:0",
+        rootfs=str(directory),
+        entrypoint=("env", "ENTERED=yes"),
+        env={"PATH": "/bin", "FROM": "image"},
+        user=user,
+        working_dir="/app",
+    )
+
+
+@pytest.mark.parametrize(
+    ("user", "name"), [("", "root"), pytest.param("app", "app", marks=pytest.mark.heavy)]
+)
+async def test_image_is_writable_for_one_run_and_is_not_root_on_the_host(
+    node: Node, user: str, name: str
+) -> None:
+    owner = node.agent.state.stat().st_uid
+    image = busybox_image(node.site.root / "image", owner, user)
+    script = (
+        "echo changed > /bin/new; echo >> /etc/passwd; echo $(id -un) $ENTERED $FROM $PWD; "
+        "head -c 6000000 /dev/zero > /intertie/out/file; until [ -e /tmp/go ]; do sleep 0.1; done; "
+        "head -c 6000000 /dev/zero > /large; sleep 99"
+    )
+    command = node.site.command(script, shell=True, disk=8 << 20)
+    directories = node.directories(command)
+    uid = owner or node.agent.settings["uid_base"]
+    for path in (directories.root, *directories.task_owned(), f"{directories.root}/logs"):
+        Path(path).mkdir()
+        os.chown(path, uid, uid)
+    Prepared(image=image).write(directories)
+    node.site.region.send("n1", command)
+    assert await node.site.wait_output("n1", command, b"\n") == f"{name} yes image /app\n".encode()
+    written = Path(directories.out, "file")
+    await eventually(written.exists, what="the task writes its output")
+    assert written.stat().st_uid == uid != 0
+    assert not Path(image.rootfs, "bin/new").exists()
+    Path(directories.scratch, "go").touch()
+    assert "disk" in (await node.site.region.ended(command)).evidence
+    await eventually(lambda: not Path(directories.root).exists(), what="the purge")
+
+
+def processes_in(namespace: str) -> list[int]:
+    links = Path("/proc").glob("[0-9]*/ns/pid")
+    return [int(link.parts[2]) for link in links if os.path.realpath(link).endswith(namespace)]
+
+
+@pytest.mark.parametrize(
+    "node", ["root", pytest.param("rootless", marks=pytest.mark.heavy)], indirect=True
+)
+async def test_container_dies_when_supervisor_and_watchdog_are_killed(node: Node) -> None:
+    command = node.start("setsid sleep 999 & readlink /proc/self/ns/pid; sleep 999")
+    namespace = (await node.site.wait_output("n1", command, b"\n")).decode().strip()
+    pids = processes_in(namespace)
+    assert len(pids) >= 3
+    supervisor = node.agent.supervisor()
+    watchdog = int(Path(f"/proc/{supervisor}/stat").read_text().rpartition(")")[2].split()[1])
+    node.agent.kill()
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for pid in (supervisor, watchdog):
+            os.kill(pid, number)
+    await eventually(lambda: not any(map(alive, pids)), what="the container dies")
+
+
+async def test_entered_process_is_confined_like_the_command(node: Node) -> None:
+    site, wrapper = node.site, unprivileged.COMMAND if node.agent.state.stat().st_uid else ()
+    facts = "id; pwd; echo $A; ulimit -n; grep -e Seccomp: -e CapEff /proc/self/status; "
+    facts += "cat /proc/self/cgroup; readlink /proc/self/ns/*; echo end"
+    command = site.command(f"{facts}; sleep 99", shell=True, env={"A": "b"})
+    site.region.send("n1", command)
+    expected = await site.wait_output("n1", command, b"end\n")
+    sandbox, directories = (
+        Sandbox(SandboxSettings(), site.root / "s", None),
+        node.directories(command),
+    )
+
+    async def enter(script: str, terminal: int | None = None) -> tuple[int, bytes]:
+        argv = sandbox.enter_command(
+            directories.sandbox, ["sh", "-c", script], tty=terminal is not None
+        )
+        stdin, stdout = terminal or subprocess.PIPE, terminal or subprocess.PIPE
+        process = await asyncio.create_subprocess_exec(*wrapper, *argv, stdin=stdin, stdout=stdout)
+        printed, _ = await process.communicate()
+        return await process.wait(), printed
+
+    assert await enter(f"{facts}; exit 7") == (7, expected)
+    controller, terminal = pty.openpty()
+    os.fchown(terminal, node.agent.state.stat().st_uid, -1)
+    with os.fdopen(controller), os.fdopen(terminal):
+        assert (await enter("test -t 0 && : > /dev/tty", terminal))[0] == 0
+    sleeper = asyncio.create_task(enter("touch entered; sleep 999"))
+    await eventually(Path(directories.work, "entered").exists, what="the process runs")
+    site.region.stop_run("n1", command, notice_ms=100)
+    await site.region.ended(command)
+    assert (await sleeper)[0] > 128
+    assert (await enter("true"))[0] == 125

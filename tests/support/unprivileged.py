@@ -1,0 +1,45 @@
+"""Run a command as `nobody`, on a machine that looks like an ordinary one. Needs root.
+
+    python -P tests/support/unprivileged.py COMMAND...
+
+In a private mount namespace, /dev/net/tun gets its usual mode, and the interpreter and the checkout
+become reachable even if they are below root's home directory.
+"""
+
+import os
+import stat
+import subprocess
+import sys
+from pathlib import Path
+
+from edge_agent.supervisor.machine import linux
+
+NOBODY = 65_534
+CHECKOUT = Path(__file__).parents[2]
+COMMAND = (sys.executable, "-P", __file__)
+
+
+def _expose(paths: list[Path]) -> None:
+    opened = {path: os.open(path, os.O_PATH) for path in paths}
+    closed = {up for path in paths for up in path.parents if not up.stat().st_mode & stat.S_IXOTH}
+    for directory in sorted(closed, reverse=True):
+        linux.mount("tmpfs", str(directory), "mode=755")
+    for path, fd in opened.items():
+        if closed & set(path.parents):
+            path.mkdir(parents=True, exist_ok=True)
+            command = ["mount", "--no-canonicalize", "--bind", f"/proc/self/fd/{fd}", str(path)]
+            subprocess.run(command, pass_fds=(fd,), check=True)
+
+
+if __name__ == "__main__":
+    linux.unshare_mounts()
+    os.umask(0)
+    tun = Path("/dev/net/tun").stat().st_rdev
+    linux.mount("tmpfs", "/dev/net", "mode=755")
+    os.mknod("/dev/net/tun", stat.S_IFCHR | 0o666, tun)
+    os.umask(0o022)
+    _expose([Path(sys.base_prefix), CHECKOUT])
+    os.setgroups([])
+    os.setgid(NOBODY)
+    os.setuid(NOBODY)
+    os.execv(sys.argv[1], sys.argv[1:])
