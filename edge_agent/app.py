@@ -26,10 +26,12 @@ from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.settings import Settings
 from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
+from edge_agent.drivers.devices import numa_cpus
 from edge_agent.drivers.process import ProcessDriver, TaskSettings
 from edge_agent.drivers.stats import StatsReader
 from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.drivers.supervisor_session import SupervisorSession
+from edge_agent.drivers.watchdog import MemoryWatchdog
 from edge_agent.fingerprint.machine_id import machine_id
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
 from edge_agent.sandbox.host import SYSTEM_PATH
@@ -109,6 +111,7 @@ class Application:
         self._dispatcher: EffectDispatcher | None = None
         self._process: SupervisorProcess | None = None
         self._trees: TreePool | None = None
+        self._watchdog: asyncio.Task[None] | None = None
         self._refresh: asyncio.Task[None] | None = None
         self._compaction: asyncio.Task[None] | None = None
         self.sandbox: Sandbox | None = None
@@ -144,6 +147,7 @@ class Application:
 
     async def stop(self) -> None:
         """Disconnect and close the journal. Tasks keep running. Idempotent."""
+        await cancel_and_wait(self._watchdog)
         for part in (
             self._renewal,
             self.session,
@@ -207,6 +211,9 @@ class Application:
         known_runs = {run.key for run in self._runs()} | self.supervisor.listed_runs
         await asyncio.to_thread(self._trees.discard_unknown, known_runs)
         self.session.start()
+        devices, post = self._capability.devices, self._commit_loop.post
+        watchdog = MemoryWatchdog(devices, self._running_commands, self.supervisor, post)
+        self._watchdog = asyncio.create_task(watchdog.run())
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(settings.metrics_port)
         self._register_gauges()
@@ -321,6 +328,7 @@ class Application:
             pids=settings.pids,
             grace_ms=settings.grace_ms,
             devices={device.index: device for device in capability.devices},
+            numa_cpus=numa_cpus(),
         )
 
     def _before_reload(self) -> None:
@@ -387,6 +395,13 @@ class Application:
     def _newest(self, task: str, n: int) -> NodeRun | None:
         runs = [run for run in self._runs() if run.key.task == task and run.n == n]
         return max(runs, key=lambda each: each.key.token, default=None)
+
+    def _running_commands(self) -> list[StartRun]:
+        assert self._commit_loop is not None, "not started"
+        view = self._commit_loop.runtime.view
+        running = (run for run in self._runs() if run.is_live and run.started_ns)
+        commands = (view.get(COMMAND, str(run.key)) for run in running)
+        return [command for command in commands if isinstance(command, StartRun)]
 
     def _find_run(self, task: str, n: int) -> tuple[NodeRun, StartRun] | None:
         assert self._commit_loop is not None, "not started"

@@ -6,7 +6,13 @@ older run. The node also checks the task's residency constraints itself, althoug
 and the region have already done so.
 """
 
-from edge_agent.domain.events import ImageResolved, RunKey, Staged, StagingFailed
+from edge_agent.domain.events import (
+    DeviceMemoryExceeded,
+    ImageResolved,
+    RunKey,
+    Staged,
+    StagingFailed,
+)
 from edge_agent.domain.lease import Lease
 from edge_agent.domain.lifecycle import RunLifecycle
 from edge_agent.domain.orphans import OrphanRuns
@@ -110,6 +116,12 @@ class CommandHandler:
         run = self._lifecycle.finish_staging(event.key)
         if run is not None:
             self._lifecycle.end_unstarted(run, {event.evidence: event.message})
+
+    def on_device_memory_exceeded(self, event: DeviceMemoryExceeded) -> None:
+        """Kill a run without notice, because it is taking memory from the device's other runs."""
+        if (run := self._store.runs.get(event.key)) is not None:
+            reason, limit = event.message, "device_memory"
+            self._stop(run, Stop(outcome=Outcome.FAILED, reason=reason, notice_ms=0, limit=limit))
 
     def on_stop(self, command: StopRun) -> None:
         """Stop a run. A run that is being collected is reported when the collection finishes."""

@@ -11,6 +11,7 @@ from edge_agent.domain.checkpointing import CheckpointScheduler
 from edge_agent.domain.commands import CommandHandler
 from edge_agent.domain.events import (
     Collected,
+    DeviceMemoryExceeded,
     Effect,
     Event,
     HeartbeatSent,
@@ -155,6 +156,8 @@ class AgentCore:
                 self._processes.on_stop_target_missing(event.key)
             case UsageMeasured():
                 self._processes.on_usage(event)
+            case DeviceMemoryExceeded():
+                self._commands.on_device_memory_exceeded(event)
             case Staged():
                 self._commands.on_staged(event)
             case StagingProgress():

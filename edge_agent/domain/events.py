@@ -173,6 +173,13 @@ class StagingFailed(Value, frozen=True, kw_only=True):
     evidence: str = "staging"
 
 
+class DeviceMemoryExceeded(Value, frozen=True, kw_only=True):
+    """The run uses more memory of its device than its share allows."""
+
+    key: RunKey
+    message: str
+
+
 class SavedCheckpoint(Value, frozen=True, kw_only=True):
     """A complete checkpoint in the region's blob store. The task finished it at `written_ns`."""
 
@@ -216,6 +223,7 @@ Event = (
     | StartRejected
     | StopTargetMissing
     | UsageMeasured
+    | DeviceMemoryExceeded
     | Staged
     | StagingProgress
     | ImageResolved

@@ -106,6 +106,8 @@ class RunLifecycle:
         evidence = dict(process_end.evidence)
         if run.stop is not None and run.stop.outcome is Outcome.SUPERSEDED:
             evidence["superseded"] = "1"
+        if run.stop is not None and run.stop.limit:
+            evidence[run.stop.limit] = run.stop.reason
         if not run.started_ns:
             self.end_unstarted(run, evidence, process_end.message)
             return

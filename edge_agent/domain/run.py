@@ -65,6 +65,8 @@ class Stop(Value, frozen=True, kw_only=True):
     outcome: Outcome
     reason: str
     notice_ms: int
+    limit: str = ""
+    """The name of the evidence, if the agent stops the run because it exceeded a limit."""
 
     @property
     def evidence(self) -> Mapping[str, str]:

@@ -6,6 +6,7 @@ that `run.env` overrides, or is rejected at submission (`intertie.model.validate
 
 from collections.abc import Callable, Mapping, Sequence
 
+from edge_agent.drivers.devices import share_variables
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import resolve
 from edge_agent.software.variables import expand_variables
@@ -109,6 +110,7 @@ def task_environment(
             name: value.replace(f"{INSIDE.root}/", f"{directories.root}/")
             for name, value in prepared.env.items()
         },
+        **share_variables(command, devices),
         "MASTER_ADDR": master,
         "MASTER_PORT": master_port,
         "PET_NNODES": str(command.nodes),

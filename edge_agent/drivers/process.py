@@ -1,7 +1,7 @@
 """The process driver: run a task's command under the supervisor, in a sandbox if there is one."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from edge_agent.domain.events import (
@@ -24,6 +24,7 @@ from edge_agent.drivers.container import (
     link_mounts,
     working_directory,
 )
+from edge_agent.drivers.devices import nearby_cpus
 from edge_agent.drivers.environment import (
     expanded_environment,
     rendezvous_port,
@@ -67,6 +68,7 @@ class TaskSettings:
     grace_ms: int
     devices: Mapping[int, Device]
     """The node's accelerators by index."""
+    numa_cpus: Mapping[int, frozenset[int]] = field(default_factory=dict)
 
 
 class ProcessDriver(TaskDriver):
@@ -186,6 +188,7 @@ class ProcessDriver(TaskDriver):
             grace_ms=settings.grace_ms,
             control_dir=directories.control,
             disk_dirs=(directories.root, *([container.writable_layer] if container else [])),
+            cpus=nearby_cpus(command, settings.devices, settings.numa_cpus),
             container=container,
             tmp_link=None if container else directories.scratch,
         )

@@ -151,6 +151,8 @@ class EventLoop:
         key = read_key(body)
         if key not in table.runs:
             raise ProtocolError(protocol.NOT_FOUND, "no such run under this token", "run")
+        if op == "processes":
+            return {"pids": self._children.pids(key)}
         return {
             "run": table.runs[key].view(table.boot_id).to_body(),
             "usage": self._children.usage(key)._asdict(),

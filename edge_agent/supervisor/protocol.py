@@ -23,7 +23,7 @@ MAX_REQUEST_BYTES: Final = 1 << 20
 MAX_MESSAGE_BYTES: Final = 8 << 20
 """Maximum size of a frame from the supervisor. It fits the `list` reply for a full table."""
 
-OPS: Final = ("hello", "start", "extend", "stop", "list", "status", "purge", "usage")
+OPS: Final = ("hello", "start", "extend", "stop", "list", "status", "purge", "usage", "processes")
 NOTES: Final = ("started", "ended", "unkillable")
 
 MALFORMED: Final = "MALFORMED"

@@ -12,7 +12,7 @@ from edge_agent.supervisor.spec import (
     read_token,
 )
 
-READS = ("hello", "list", "status", "usage")
+READS = ("hello", "list", "status", "usage", "processes")
 """Operations that only read committed state. All others change the table."""
 
 

@@ -74,6 +74,8 @@ class StartSpec(NamedTuple):
     """Directory that gets a short symbolic link, which becomes the default TMPDIR."""
     masked: tuple[str, ...] = ()
     """Values that are replaced by `***` before the output is written to the logs."""
+    cpus: tuple[int, ...] = ()
+    """The CPUs that the process starts with as its affinity. Empty means all."""
 
     def to_body(self) -> Body:
         """Convert to request fields."""
@@ -82,6 +84,7 @@ class StartSpec(NamedTuple):
             "container": self.container._asdict() if self.container else None,
             "token": list(self.token),
             "argv": list(self.argv),
+            "cpus": list(self.cpus),
             "disk_dirs": list(self.disk_dirs),
             "limits": self.limits._asdict(),
         }
@@ -202,6 +205,13 @@ def _masked(body: Body) -> tuple[str, ...]:
     return tuple(value)
 
 
+def _cpus(body: Body) -> tuple[int, ...]:
+    value = body.get("cpus", [])
+    if not isinstance(value, list):
+        raise _invalid("cpus", "expected a list of CPU numbers")
+    return tuple(read_int({"cpus": item}, "cpus", maximum=65_535) for item in value)
+
+
 def _limits(body: Body) -> Limits:
     value = body.get("limits") or {}
     if not isinstance(value, dict):
@@ -254,6 +264,7 @@ def read_start(body: Body) -> StartSpec:
         disk_dirs=_paths(body, "disk_dirs"),
         notice_signal=notice_signal,
         masked=_masked(body),
+        cpus=_cpus(body),
         container=_container(body),
         tmp_link=_path(body, "tmp_link") if body.get("tmp_link") is not None else None,
     )

@@ -240,8 +240,8 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
 def _topology(position: int) -> Table:
     """Return a simulated place in the network: two agents per rack, and two racks per block."""
     return {
-        "rack": f"rack-{position // 2 + 1}",
-        "block": f"block-{position // 4 + 1}",
+        "rack": f"r{position // 2 + 1}",
+        "block": f"b{position // 4 + 1}",
         "fabric": "simulated",
         "network_bandwidth": 400,
         "storage_bandwidth": 10,

@@ -300,6 +300,13 @@ class Children:
         usage = child_run.group.usage() if child_run.group else self._usage_by_proc(child_run)
         return usage._replace(disk_bytes=child_run.meter.used_bytes if child_run.meter else None)
 
+    def pids(self, key: Key) -> list[int]:
+        """Return the PIDs of a run's live processes."""
+        child_run = self._runs.get(key)
+        if child_run is None:
+            return []
+        return [proc.pid for proc in members.members(child_run.identity, self._others(child_run))]
+
     def _usage_by_proc(self, child_run: RunProcess) -> Usage:
         procs = members.members(child_run.identity, self._others(child_run))
         return Usage(

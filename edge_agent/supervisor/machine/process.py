@@ -66,6 +66,7 @@ class ExecPlan(NamedTuple):
     clear_groups: bool
     umask: int
     command: launcher.Command
+    cpus: tuple[int, ...] = ()
 
 
 def build_exec_plan(plan: Plan) -> ExecPlan:
@@ -86,6 +87,7 @@ def build_exec_plan(plan: Plan) -> ExecPlan:
         # Files in a shared /tmp must not be readable by the users of other runs.
         umask=0o077 if spec.uid is not None else 0o022,
         command=launcher.Command(spec.argv, environment, spec.cwd),
+        cpus=spec.cpus,
     )
 
 
@@ -198,6 +200,8 @@ def _set_up(exec_plan: ExecPlan, stdout: int, stderr: int, stage: list[str]) -> 
     _write("/proc/self/oom_score_adj", _OOM_SCORE)
     for which, bounds in exec_plan.limits:
         resource.setrlimit(which, bounds)
+    if exec_plan.cpus and os.sched_getaffinity(0).issuperset(exec_plan.cpus):
+        os.sched_setaffinity(0, exec_plan.cpus)
     stage[0] = "user"
     if exec_plan.uid is not None:
         for pipe in (stdout, stderr):

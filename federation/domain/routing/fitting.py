@@ -197,7 +197,7 @@ def format_domains(request: ResourceRequest, classes: Sequence[NodeClass]) -> st
     for level in dict.fromkeys(levels or [""] * request.rdma):
         size, name = largest_domain(request, classes, level)
         if size:
-            text += f"; the largest {level or 'fabric'} is {name} with {format_count(size, 'node')}"
+            text += f"; the largest domain is {name} with {format_count(size, 'node')}"
         else:
             text += f"; no node has {_domain_noun(level, request)}"
     return text

@@ -225,7 +225,7 @@ class SchedulingClasses:
             spec.tolerance.deadline,
             spec.run.timeout,
             attempts,
-            spec.gang.nodes if spec.gang is not None else 1,
+            spec.gang,
         )
         if self._last is not None and key == self._last[0]:
             return self._last[1]  # Consecutive tasks are usually equal; this avoids a hash.

@@ -54,6 +54,9 @@ def classify(
     for name, cause in _EVIDENCE_CAUSES.items():
         if evidence.get(name):
             return cause
+    if evidence.get("device_memory"):
+        # Unlike OOM_DEVICE, this would repeat on every node and says nothing about this one.
+        return Cause(Outcome.FAILED, FailureClass.USER, "task", evidence["device_memory"])
     if evidence.get("deadline"):
         return _lease_expiry_cause(federation_was_down)
     if evidence.get("residency"):

@@ -20,6 +20,8 @@ HALF_LIFE = 4_096
 _MAX_REQUESTS = 1_024
 _REBUILD_EVERY = 256
 _MAX_CACHED = 50_000
+_PRIOR = {ResourceRequest(cpu=1, memory=1, disk=1, devices=1): 8.0 * WHOLE}
+"""Demand that a new region assumes, so that its first few shares leave whole devices free."""
 
 _Size = tuple[int, int, int, int]
 """CPU, memory, number of devices, and thousandths of each device."""
@@ -39,7 +41,7 @@ class TaskMix:
     def __init__(self) -> None:
         self.version = 0
         self._seen = 0
-        self._demand: dict[ResourceRequest, float] = {}
+        self._demand: dict[ResourceRequest, float] = dict(_PRIOR)
         self._supply = Counter[NodeType]()
         self._typical: dict[NodeType, _Typical] = {}
         self._scarcity: dict[NodeType, float] = {}
@@ -50,7 +52,7 @@ class TaskMix:
         for kind, free in node.devices.items():
             is_new = kind not in self._supply
             self._supply[kind] += sign * free.millis
-            if is_new and self._demand:
+            if is_new and self._seen:
                 self._rebuild()
 
     def observe(self, request: ResourceRequest) -> None:

@@ -63,6 +63,7 @@ class FakeGpu:
     mig: tuple[int, int] | None = (0, 0)
     mig_devices: Sequence[FakeMig] = ()
     xids: Sequence[int] | None = ()
+    processes: Mapping[int, int] = field(default_factory=dict)
     lost_after: int | None = None
     errors: Mapping[str, int] = field(default_factory=dict)
 
@@ -82,6 +83,7 @@ class FakeGpu:
             "rows": self.remapped_rows,
             "mig": self.mig,
             "xids": self.xids,
+            "processes": [number for item in self.processes.items() for number in item],
             "lost_after": self.lost_after,
         }
         for number, link in enumerate(self.links):

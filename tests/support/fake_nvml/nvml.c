@@ -320,6 +320,31 @@ nvmlReturn_t nvmlDeviceGetUtilizationRates(nvmlDevice_t device, nvmlUtilization_
     return answer;
 }
 
+/* ---- processes = pid bytes pid bytes ... ---- */
+
+typedef struct {
+    unsigned int pid;
+    unsigned long long usedGpuMemory;
+    unsigned int gpuInstanceId, computeInstanceId;
+} nvmlProcessInfo_t;
+
+nvmlReturn_t nvmlDeviceGetComputeRunningProcesses_v3(nvmlDevice_t device, unsigned int *count,
+                                                     nvmlProcessInfo_t *out)
+{
+    char value[TEXT], *rest = value;
+    unsigned int found = 0, room = *count, pid;
+    nvmlReturn_t answer = device_text(device, __func__, "processes", value);
+    if (answer != SUCCESS)
+        return answer;
+    for (; (pid = (unsigned int)strtoul(rest, &rest, 10)) != 0; found++) {
+        unsigned long long bytes = strtoull(rest, &rest, 10);
+        if (found < room)
+            out[found] = (nvmlProcessInfo_t){pid, bytes, 0, 0};
+    }
+    *count = found;
+    return found > room ? INSUFFICIENT_SIZE : SUCCESS;
+}
+
 /* ---- health: ecc = enabled corrected uncorrected uncorrected-lifetime; rows = c u pending failed ---- */
 
 nvmlReturn_t nvmlDeviceGetEccMode(nvmlDevice_t device, int *current, int *pending)

@@ -177,3 +177,16 @@ def test_link_class_depends_on_peer(
 def test_deployment_is_advertised() -> None:
     vm = replace(PROBES, deployment=Found(Deployment.VM, "dmi"))
     assert node_capability(vm).deployment == "vm"
+
+
+def test_bridged_gpus_form_islands() -> None:
+    def gpu(index: int, peer: int | None) -> NvidiaDevice:
+        links = (NvLinkGroup(LinkPeer.GPU, f"0000:{peer}A", 12, 4),) if peer is not None else ()
+        placed = replace(GPU, index=index, bus_id=f"0000:{index}a", pcie_root=f"p{index // 2}")
+        return replace(placed, nvlinks=Found(links, "nvml"))
+
+    probes = with_devices(gpu(0, 2), gpu(1, 3), gpu(2, 0), gpu(3, 1), gpu(4, None))
+    found = [
+        (d.link_group, d.link_bandwidth, d.pcie_group) for d in node_capability(probes).devices
+    ]
+    assert found == [(0, 600, 0), (1, 600, 0), (0, 600, 1), (1, 600, 1), (-1, 0, 2)]

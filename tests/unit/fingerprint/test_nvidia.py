@@ -334,3 +334,18 @@ def test_missing_library_is_reported(tmp_path: Path) -> None:
 )
 def test_compute_capability_maps_to_architecture(capability: tuple[int, int], name: str) -> None:
     assert architecture(capability) == name
+
+
+def test_gpus_below_one_switch_have_the_same_root_port(
+    run_with_nvml: RunWithNvml, nvml_state: Path, tmp_path: Path
+) -> None:
+    links = tmp_path / "sys/bus/pci/devices"
+    links.mkdir(parents=True)
+    for port, bus in (("0000:15:08.0", BUS_A[4:]), ("0000:15:10.0", BUS_B[4:])):
+        path = tmp_path / "sys/devices/pci0000:13/0000:13:01.0/0000:14:00.0" / port / bus
+        path.mkdir(parents=True)
+        (links / bus).symlink_to(path)
+    write_state(nvml_state, [gpu_a(), gpu_b()])
+    code = f"import pathlib; {INVENTORY[:-1]}pathlib.Path({str(tmp_path)!r}))"
+    roots = [device["pcie_root"] for device in run_with_nvml(code)["value"]["devices"]]
+    assert roots == ["pci0000:13/0000:13:01.0"] * 2
