@@ -14,6 +14,7 @@ import pytest
 
 from intertie.clock import SystemIds
 from tests.support.cluster import RealCluster, User, connect, make_cluster
+from tests.support.process_log import create_process_log
 
 
 @pytest.fixture(scope="session")
@@ -75,10 +76,7 @@ def ids() -> SystemIds:
 @pytest.fixture
 def liveness_file(cluster: RealCluster) -> Path:
     """Return a file in which tasks record when their processes are alive."""
-    path = cluster.layout.root / "lives"
-    path.write_bytes(b"")
-    path.chmod(0o666)
-    return path
+    return create_process_log(cluster.layout.root)
 
 
 @pytest.fixture(scope="session")

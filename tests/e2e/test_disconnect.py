@@ -114,9 +114,9 @@ async def test_frozen_agent_stops_move_runs_but_not_stay_runs(
     for node in cluster.description.agents:
         cluster.freeze(node)
     await eventually(lambda: not user.processes(move), AGENT_LEASE_S, what="the deadline kill")
-    (pid,) = {life.pid for life in read_lifetimes(liveness_file)[0] if life.task == str(stay.name)}
+    before = user.processes(stay)
     await let_pass(AGENT_LEASE_S, "the agents are frozen for longer than a lease")
-    assert pid in user.processes(stay), "a stay run is not stopped when its agent is unreachable"
+    assert before & user.processes(stay), "a stay run outlives the connection to its agent"
     for node in cluster.description.agents:
         cluster.thaw(node)
     resumed = await user.wait_until(move, runs_elsewhere_than(move_run), "the move run again")
@@ -148,8 +148,10 @@ async def test_runs_of_a_killed_supervisor_restart_with_a_new_token(
 ) -> None:
     task = await training(user, liveness_file, move=False)
     before = await checkpointed(user, task)
+    pids = user.processes(task)
+    assert pids
     cluster.crash_supervisor(before.node)
-    await eventually(lambda: read_lifetimes(liveness_file)[0][0].pid not in user.processes(task), 5)
+    await eventually(lambda: not pids & user.processes(task), 5)
     after = await user.wait_until(task, runs_elsewhere_than(before), "a new token")
     assert last_run(after).resumed_step >= saved_step(before)
     await finish(user, cluster, [task], liveness_file)
@@ -163,10 +165,10 @@ async def test_partition_from_the_federation_stops_only_move_runs_until_it_heals
     stay_run, move_run = await checkpointed(user, stay), await checkpointed(user, move)
     cluster.freeze("federation")
     await eventually(lambda: not user.processes(move), REGION_LEASE_S, what="the deadline kill")
-    (pid,) = {life.pid for life in read_lifetimes(liveness_file)[0] if life.task == str(stay.name)}
+    before = user.processes(stay)
     await let_pass(REGION_LEASE_S / 2, "the partition lasts longer than the lease of the region")
     assert not user.processes(move)
-    assert pid in user.processes(stay)
+    assert before & user.processes(stay)
     cluster.thaw("federation")
     resumed = await user.wait_until(move, runs_elsewhere_than(move_run), "the move run again")
     assert last_run(resumed).resumed_step >= saved_step(move_run)

@@ -32,10 +32,10 @@ async def test_task_cannot_access_other_runs_identities_or_stores(
     user: User, cluster: RealCluster
 ) -> None:
     other = await user.submit(SECRET)
-    printed = await user.wait_for_log(other, b"\n")
-    work = printed.decode().strip()
-    run = work.rpartition("/")[0]
-    layout = cluster.layout
+    await user.wait_for_log(other, b"\n")
+    layout = cluster.layout  # The tests' clusters show their whole directory to tasks.
+    (run,) = map(str, layout.root.glob(f"**/runs/{other.id}-*"))
+    work = f"{run}/work"
     targets = [
         run,
         work,
@@ -61,7 +61,7 @@ async def test_task_cannot_access_other_runs_identities_or_stores(
 
 
 async def test_a_task_sees_no_credentials_in_its_environment(user: User) -> None:
-    ended = await user.wait(await user.submit("env; cat /proc/$PPID/environ"))
+    ended = await user.wait(await user.submit("env; cat /proc/*/environ"))
     printed = (await user.logs(ended)).decode()
     assert "INTERTIE_TASK=" in printed
     for word in ("identity", "key.pem", "INTERTIE_AGENT", "BEGIN "):

@@ -22,6 +22,7 @@ from intertie.model.task import Run, Task
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
 from intertie.values import changed
+from tests.support.processes import task_pids
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
@@ -160,17 +161,6 @@ def count_metric(port: int, label: str) -> float:
     return sum(float(line.split()[-1]) for line in lines if f'"{label}"' in line)
 
 
-def processes_of(task: Task) -> set[int]:
-    """Return the pids of a task's live processes, found by their environment."""
-    mark = f"INTERTIE_TASK={task.name}\0".encode()
-    found = set()
-    for path in Path("/proc").glob("[0-9]*/environ"):
-        with contextlib.suppress(OSError):
-            if mark in path.read_bytes():
-                found.add(int(path.parent.name))
-    return found
-
-
 @dataclass
 class User:
     """A project user who submits shell tasks and waits for their results."""
@@ -250,7 +240,7 @@ class User:
 
     def processes(self, task: Task) -> set[int]:
         """Return the pids of the task's live processes."""
-        return processes_of(task)
+        return task_pids(str(task.name))
 
     async def logs(self, task: Task, stream: str = "stdout", **options: Any) -> bytes:
         chunks = self.client.logs(str(task.name), stream=stream, **options)

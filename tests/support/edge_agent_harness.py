@@ -28,6 +28,7 @@ from intertie.model.agent_session import StartRun
 from intertie.model.names import task_id
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import FileRef
+from intertie.model.states import RunState
 from tests.support.fakes.region_server import ScriptedRegion, start_command
 from tests.support.pki import FederationPki
 from tests.support.processes import alive
@@ -225,6 +226,12 @@ class Site:
         pieces = [file for file in end.logs if file.path == stream]
         parts = [await self.region.blobs.get(file.sha256, 1 << 30) for file in reversed(pieces)]
         return b"".join(parts)
+
+    async def host_pid(self, command: StartRun) -> int:
+        """Wait until a run is running, and return the host's PID of its main process."""
+        pid = (await self.region.reported(command, RunState.RUNNING)).pid
+        assert pid > 2, "the update has the host's PID"
+        return pid
 
     async def wait_output(self, node: str, command: StartRun, text: bytes) -> bytes:
         """Wait until a live run has printed `text`, and return its output."""

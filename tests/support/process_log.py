@@ -1,9 +1,9 @@
 """Detects duplicate runs (I2a) from a log that the task processes write themselves.
 
 Each process repeatedly appends its PID and the boot clock to a shared file. At startup it also
-checks, by PID and start time, whether an earlier process of the same task is still running. This
-detects an overlap even if one of the processes is killed. The log does not depend on any Intertie
-component.
+takes a lock on a file of its task, which fails if an earlier process is still running. This detects
+an overlap across PID namespaces, even if one of the processes is killed. The log does not depend on
+any Intertie component.
 """
 
 from collections.abc import Iterable
@@ -13,31 +13,36 @@ from pathlib import Path
 LOG_SCRIPT = r"""
 log_event() {
     read -r up rest < /proc/uptime
-    echo "$1 $INTERTIE_TASK $2 $3 $up $INTERTIE_WORK_DIR" >> "$PROCESS_LOG"
+    echo "$1 $INTERTIE_TASK $2 $3 $up $own_directory" >> "$PROCESS_LOG"
 }
-read_start_time() {
-    read -r stat 2>/dev/null < "/proc/$1/stat" || return 1
-    set -- $stat
-    [ "$3" != Z ] && [ "$3" != X ] && start_time=${22}
-}
-read_start_time $$; own_start=$start_time
+own_start=$(cut -d ' ' -f 22 /proc/$$/stat)
+own_directory=$(sed -n 's|^[^/]*\([^ ]*\) /intertie .*|\1/work|p' /proc/self/mountinfo)
+own_directory=${own_directory:-$INTERTIE_WORK_DIR}
+umask 0; exec 9>> "$PROCESS_LOG.locks/${INTERTIE_TASK##*/}"; umask 022
+flock --nonblock 9 || log_event duplicate $$ $own_start
 log_event alive $$ $own_start
-sort -u -k2,4 "$PROCESS_LOG" | while read -r event task pid since rest; do
-    [ "$task" = "$INTERTIE_TASK" ] && [ "$pid" != $$ ] || continue
-    read_start_time "$pid" && [ "$start_time" = "$since" ] && log_event duplicate "$pid" "$since"
-done
 """
 """Prefix for a task's shell script, which can then call `log_event alive $$ $own_start`.
 
-The variable PROCESS_LOG must contain the absolute path of a file that every user can append to.
+The variable PROCESS_LOG must contain the result of `create_process_log`.
 """
+
+
+def create_process_log(directory: Path) -> Path:
+    """Create an empty log that every user can append to, and return its path."""
+    path, locks = directory / "lives", directory / "lives.locks"
+    path.write_bytes(b"")
+    path.chmod(0o666)
+    locks.mkdir(exist_ok=True)
+    locks.chmod(0o777)
+    return path
 
 
 @dataclass(frozen=True, slots=True)
 class Lifetime:
     """The first and last time at which a process is known to have been running.
 
-    `directory` is its work directory, whose path contains the node and the token.
+    `directory` is its work directory on the host, whose path contains the node and the token.
     """
 
     task: str

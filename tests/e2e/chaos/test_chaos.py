@@ -41,7 +41,7 @@ from tests.support.chaos.guarantees import check_guarantees
 from tests.support.chaos_cluster import ChaosCluster
 from tests.support.cluster import User
 from tests.support.commit_log.history import Decoders, in_order, process_events, read_commits
-from tests.support.process_log import LOG_SCRIPT, read_lifetimes
+from tests.support.process_log import LOG_SCRIPT, create_process_log, read_lifetimes
 from tests.support.waiting import eventually, let_pass
 
 SEED = int(os.environ.get("INTERTIE_TEST_SEED", "20261201"))
@@ -352,9 +352,7 @@ async def test_guarantees_hold_under_kills_freezes_and_partitions(
     chaos_cluster: ChaosCluster, client: Client, billing_client: Client, tmp_path: Path
 ) -> None:
     rng = random.Random(SEED)
-    liveness_file = chaos_cluster.cluster.layout.root / "lives"
-    liveness_file.touch(mode=0o666)
-    liveness_file.chmod(0o666)
+    liveness_file = create_process_log(chaos_cluster.cluster.layout.root)
     user = User(client)
     work = Workload(user, liveness_file, random.Random(rng.random()))
     chaos, checker = (

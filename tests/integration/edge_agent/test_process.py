@@ -64,9 +64,9 @@ async def test_terminated_agent_leaves_tasks_running(site: Site) -> None:
     agent = site.agent()
     agent.spawn()
     await site.region.attached("n1")
-    command = site.command("echo $$; sleep 60", shell=True)
+    command = site.command("sleep 60", shell=True)
     site.region.send("n1", command)
-    pid = int(await site.wait_output("n1", command, b"\n"))
+    pid = await site.host_pid(command)
     agent.supervisor()
     agent.child.send_signal(signal.SIGTERM)
     assert await asyncio.to_thread(agent.child.wait, 20) == 0
@@ -81,7 +81,7 @@ async def test_hello_contains_fingerprint(site: Site) -> None:
     capability = site.region.hellos[-1].capability
     assert (capability.cpu, capability.memory) == (1_000, 64 << 20)
     assert capability.architecture == os.uname().machine
-    assert capability.isolation == ("user" if os.geteuid() == 0 else "none")
+    assert capability.isolation == "sandbox"
 
 
 async def test_agent_rejects_region_with_wrong_identity(site: Site) -> None:
@@ -115,9 +115,9 @@ async def test_full_disk_blocks_new_runs_and_recovers(small_disk: Path, site: Si
     agent = site.agent()
     await agent.up()
     await site.region.attached("n1")
-    before = site.command("echo $$; sleep 3", shell=True)
+    before = site.command("sleep 3", shell=True)
     site.region.send("n1", before)
-    pid = int(await site.wait_output("n1", before, b"\n"))
+    pid = await site.host_pid(before)
     ballast = small_disk / "ballast"
     with pytest.raises(OSError, match="No space"):
         _fill(ballast)

@@ -246,12 +246,10 @@ async def test_restarted_region_keeps_runs_and_usage(pool: Pool, node: Agent) ->
 async def test_agent_with_lost_journal_reports_run_without_restarting_it(
     pool: Pool, node: Agent, tmp_path: Path, ends: str
 ) -> None:
-    go = node.state.parent / "go"
-    script = (
-        f'echo begun; while [ ! -e {go} ]; do sleep 0.05; done; echo 4 > "$INTERTIE_OUTPUT_DIR/a"'
-    )
+    script = 'echo begun; while [ ! -e go ]; do sleep 0.05; done; echo 4 > "$INTERTIE_OUTPUT_DIR/a"'
     task = await pool.submit(script, ("a",))
     token = (await pool.state(task, "RUNNING")).token
+    go = next((node.state / "runs").iterdir()) / "work" / "go"
     await pool.down()
     if ends == "meanwhile":
         go.touch()

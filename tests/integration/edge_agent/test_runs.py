@@ -1,13 +1,11 @@
 """Runs with real processes, from the start command to the final update."""
 
-from pathlib import Path
-
 import pytest
 
 from intertie.failure.signature import digest_of_tail
-from intertie.model.agent_session import StartRun
 from intertie.model.states import Outcome, RunState
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.processes import task_pids
 from tests.support.waiting import eventually
 
 MIB = 1 << 20
@@ -118,7 +116,7 @@ async def test_thousand_children_are_killed_with_task(site: Site, agent: Agent) 
     end = await site.region.ended(command, within_s=60)
     assert end.exit_code == 0
     assert int(end.evidence["leftovers"]) >= 900
-    assert not _processes_of(agent, command)
+    assert not task_pids(command.task)
 
 
 async def test_daemonized_process_is_killed_with_task(site: Site, agent: Agent) -> None:
@@ -135,7 +133,7 @@ async def test_daemonized_process_is_killed_with_task(site: Site, agent: Agent) 
     site.region.send("n1", command)
     end = await site.region.ended(command)
     assert end.exit_code == 0
-    assert not _processes_of(agent, command)
+    assert not task_pids(command.task)
 
 
 @pytest.mark.parametrize("directory", ["WORK_DIR", "OUTPUT_DIR", "CHECKPOINT_DIR", "SCRATCH"])
@@ -239,12 +237,11 @@ async def test_task_environment_excludes_agent_variables(
     site.region.send("n1", command)
     printed = (await site.output(command)).decode()
     values = dict(line.split("=", 1) for line in printed.splitlines())
-    root = agent.directory(command)
     assert values["INTERTIE_TASK"] == command.task
-    assert values["INTERTIE_WORK_DIR"] == values["HOME"] == str(root / "work")
-    assert values["INTERTIE_OUTPUT_DIR"] == str(root / "out")
-    assert values["INTERTIE_CHECKPOINT_DIR"] == str(root / "checkpoint")
-    assert values["INTERTIE_SCRATCH"] == str(root / "scratch")
+    assert values["INTERTIE_WORK_DIR"] == values["HOME"] == "/intertie/work"
+    assert values["INTERTIE_OUTPUT_DIR"] == "/intertie/out"
+    assert values["INTERTIE_CHECKPOINT_DIR"] == "/intertie/checkpoint"
+    assert values["INTERTIE_SCRATCH"] == "/intertie/scratch"
     assert values["PATH"].startswith("/opt/tools/bin:")
     assert values["CUDA_VISIBLE_DEVICES"] == ""
     assert values["MINE"] == "1"
@@ -280,18 +277,3 @@ async def test_oversized_environment_reports_e2big(site: Site, agent: Agent) -> 
     site.region.send("n1", command)
     end = await site.region.ended(command)
     assert end.evidence["errno"] == "E2BIG"
-
-
-def _processes_of(agent: Agent, command: StartRun) -> list[str]:
-    """Return the PIDs whose working directory is, or was, inside the run's directory."""
-    directory = str(agent.directory(command))
-    values = []
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            try:
-                cwd = str((entry / "cwd").readlink())
-            except OSError:
-                continue
-            if cwd.startswith(directory):
-                values.append(entry.name)
-    return values

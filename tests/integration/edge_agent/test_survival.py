@@ -8,7 +8,7 @@ from typing import Any
 from intertie.model.agent_session import StartRun
 from intertie.model.states import Outcome, RunState
 from tests.support.edge_agent_harness import Agent, Site
-from tests.support.processes import alive
+from tests.support.processes import alive, task_pids
 from tests.support.waiting import consistently, eventually, let_pass
 
 COUNT = "i=0; while :; do i=$((i+1)); echo $i; sleep 0.1; done"
@@ -23,9 +23,9 @@ async def spawned(site: Site, **settings: Any) -> Agent:
 
 async def test_run_survives_agent_crash(site: Site) -> None:
     agent = await spawned(site)
-    command = site.command(f"echo $$; {COUNT}", shell=True)
+    command = site.command(COUNT, shell=True)
     site.region.send("n1", command)
-    pid = int((await site.wait_output("n1", command, b"\n1\n")).split()[0])
+    pid = await site.host_pid(command)
     agent.kill()
     await site.region.detached("n1")
     assert alive(pid)
@@ -47,16 +47,16 @@ async def test_run_survives_agent_crash(site: Site) -> None:
 
 async def test_run_ended_during_agent_downtime_is_reported(site: Site) -> None:
     agent = await spawned(site)
-    command = site.command("echo $$; sleep 1; exit 5", shell=True)
+    command = site.command("echo begun; sleep 1; exit 5", shell=True)
     site.region.send("n1", command)
-    pid = int(await site.wait_output("n1", command, b"\n"))
+    pid = await site.host_pid(command)
     agent.kill()
     await eventually(lambda: not alive(pid))
     agent.spawn()
     end = await site.region.ended(command)
     assert end.exit_code == 5
     assert 1_000 <= end.boot_ms < 10_000
-    assert b"%d\n" % pid == await site.output(command)
+    assert b"begun\n" == await site.output(command)
 
 
 async def test_repeated_agent_crashes_lose_no_run(site: Site) -> None:
@@ -84,10 +84,11 @@ async def test_repeated_agent_crashes_lose_no_run(site: Site) -> None:
 
 
 async def test_supervisor_crash_kills_runs_and_reports_them_lost(site: Site, agent: Agent) -> None:
-    command = site.command(f"(setsid sleep 300 & echo $!); echo $$; {COUNT}", shell=True)
+    command = site.command(f"(setsid sleep 300 &); {COUNT}", shell=True)
     site.region.send("n1", command)
-    printed = await site.wait_output("n1", command, b"\n1\n")
-    pids = [int(word) for word in printed.split()[:2]]
+    await site.wait_output("n1", command, b"\n2\n")
+    pids = task_pids(command.task)
+    assert len(pids) >= 2
     first = site.region.hellos[-1].supervisor_incarnation
     os.kill(agent.supervisor(), signal.SIGKILL)
     end = await site.region.ended(command)
@@ -104,9 +105,9 @@ async def test_supervisor_crash_kills_runs_and_reports_them_lost(site: Site, age
 
 async def test_agent_and_supervisor_crash_reports_runs_lost(site: Site) -> None:
     agent = await spawned(site)
-    command = site.command(f"echo $$; {COUNT}", shell=True)
+    command = site.command(COUNT, shell=True)
     site.region.send("n1", command)
-    pid = int((await site.wait_output("n1", command, b"\n1\n")).split()[0])
+    pid = await site.host_pid(command)
     supervisor = agent.supervisor()
     agent.kill()
     os.kill(supervisor, signal.SIGKILL)
@@ -164,14 +165,11 @@ async def test_pending_end_is_reported_after_agent_restart(
 
 async def test_lease_expiry_stops_move_run_but_not_stay_run(site: Site, agent: Agent) -> None:
     site.region.lease_ms = 4_500
-    move = site.command(f"echo $$; {COUNT}", shell=True, is_move=True, lease_ms=4_500)
-    stay = site.command(f"echo $$; {COUNT}", shell=True)
+    move = site.command(COUNT, shell=True, is_move=True, lease_ms=4_500)
+    stay = site.command(COUNT, shell=True)
     for command in (move, stay):
         site.region.send("n1", command)
-    moving, staying = [
-        int((await site.wait_output("n1", command, b"\n2\n")).split()[0])
-        for command in (move, stay)
-    ]
+    moving, staying = [await site.host_pid(command) for command in (move, stay)]
     await let_pass(2.0, "longer than one lease lasts, while heartbeats renew it")
     assert alive(moving)
     await site.region.down()
@@ -188,9 +186,9 @@ async def test_lease_expiry_stops_move_run_but_not_stay_run(site: Site, agent: A
 async def test_lease_expiry_stops_move_run_while_agent_is_frozen(site: Site) -> None:
     site.region.lease_ms = 4_500
     agent = await spawned(site)
-    command = site.command(f"echo $$; {COUNT}", shell=True, is_move=True, lease_ms=4_500)
+    command = site.command(COUNT, shell=True, is_move=True, lease_ms=4_500)
     site.region.send("n1", command)
-    pid = int((await site.wait_output("n1", command, b"\n1\n")).split()[0])
+    pid = await site.host_pid(command)
     os.kill(agent.child.pid, signal.SIGSTOP)
     await eventually(lambda: not alive(pid), what="the supervisor stops the move run")
     os.kill(agent.child.pid, signal.SIGCONT)
@@ -211,9 +209,9 @@ async def test_move_run_waits_for_heartbeat_ack(site: Site) -> None:
 
 
 async def test_newer_token_supersedes_older_run(site: Site, agent: Agent) -> None:
-    old = site.command(f"echo $$; {COUNT}", shell=True)
+    old = site.command(COUNT, shell=True)
     site.region.send("n1", old)
-    pid = int((await site.wait_output("n1", old, b"\n1\n")).split()[0])
+    pid = await site.host_pid(old)
     new = site.command("echo new", task=old.task, shell=True, sub=2)
     site.region.send("n1", new)
     end = await site.region.ended(old)

@@ -5,7 +5,13 @@ import subprocess
 from pathlib import Path
 from subprocess import PIPE
 
-from tests.support.process_log import LOG_SCRIPT, Lifetime, overlaps, read_lifetimes
+from tests.support.process_log import (
+    LOG_SCRIPT,
+    Lifetime,
+    create_process_log,
+    overlaps,
+    read_lifetimes,
+)
 
 
 def argv(log: Path, task: str, then: str) -> list[str]:
@@ -15,7 +21,7 @@ def argv(log: Path, task: str, then: str) -> list[str]:
 
 
 def test_process_reports_a_running_process_of_the_same_task(tmp_path: Path) -> None:
-    log = tmp_path / "processes.log"
+    log = create_process_log(tmp_path)
     with subprocess.Popen(
         argv(log, "t1", "echo ready; read -r end"), stdin=PIPE, stdout=PIPE
     ) as first:
@@ -25,7 +31,7 @@ def test_process_reports_a_running_process_of_the_same_task(tmp_path: Path) -> N
         subprocess.run(argv(log, "t2", ""), check=True)
         first.kill()
     lifetimes, duplicates = read_lifetimes(log)
-    assert [line.split()[:3] for line in duplicates] == [["duplicate", "t1", str(first.pid)]]
+    assert [line.split()[:2] for line in duplicates] == [["duplicate", "t1"]]
     assert sorted(each.task for each in lifetimes) == ["t1", "t1", "t2"]
     subprocess.run(argv(log, "t1", ""), check=True)
     assert len(read_lifetimes(log)[1]) == 1, "the first one is dead now"
