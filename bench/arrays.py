@@ -27,7 +27,7 @@ SETTLE_S = 2.0
 IDS = SystemIds()
 
 
-async def submit_ms(stub: Any, project: str, array: int = 0) -> float:  # noqa: ANN401 - a gRPC stub
+async def submit_ms(stub: Any, project: str, array: int = 0) -> float:
     """Submit a task or an array, and return the time until it is acknowledged."""
     spec = TaskSpec(name="sweep", array=array, run=RunSpec(command=("python", "train.py")))
     request = pb.CreateTaskRequest(

@@ -15,6 +15,7 @@ from pathlib import Path
 from edge_agent.adapters.dispatcher import EffectDispatcher
 from edge_agent.adapters.region.connection import Connection
 from edge_agent.adapters.region.debug import DebugSessions
+from edge_agent.adapters.region.inputs import list_input_files
 from edge_agent.adapters.region.logs import LogReads
 from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import Backoff, RegionSession
@@ -266,7 +267,14 @@ class Application:
         secrets = RunSecrets(partial(fetch_secrets, connection))
         transfers = Transfers(self.sandbox, secrets, settings.transfer_stall_ms)
         checkpoints = Checkpoints(directories, blobs, transfers, self._clock)
-        inputs = InputStep(self.directory_cache, cache, blobs.download, transfers, settings.volumes)
+        inputs = InputStep(
+            self.directory_cache,
+            cache,
+            blobs.download,
+            transfers,
+            settings.volumes,
+            partial(list_input_files, connection),
+        )
         steps = [inputs, *self._steps(task_settings)]
         stats = StatsReader(
             settings.node, self.supervisor, directories, capability.devices, self._clock

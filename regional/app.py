@@ -199,6 +199,7 @@ class Application(BaseApplication):
             config, commit_loop, self.nodes, stubs, data, shared, auditing.trail, self._clock
         )
         self._access.add_to(self._server)
+        data.add_inputs_to(self._server, self._access.ranks)
         self.port = self._server.listen(config.listen)
         await self._add_enrollment(store, keys, identity)
         await self._server.start()

@@ -1,5 +1,6 @@
 """Create the components that move task data: payloads, results and blobs from other regions."""
 
+from intertie.api.agent.v1.input_service_pb2_grpc import add_InputServiceServicer_to_server
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServicer_to_server
 from intertie.api.regional.v1.payload_service_pb2_grpc import add_PayloadServiceServicer_to_server
@@ -18,6 +19,8 @@ from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.server.gateway.payloads import GatewayBlobServicer, PayloadServicer
 from regional.server.gateway.results import ResultServicer
+from regional.server.secrets import Ranks
+from regional.server.task_inputs import InputServicer
 
 
 class DataPlane:
@@ -33,6 +36,7 @@ class DataPlane:
         read_from_node: ReadFromNode,
         clock: Clock,
     ) -> None:
+        self._region = config.region
         self._blobs = blobs
         self._egress = Egress(commit_loop, config.jurisdiction, clock)
         self.peers = Peers(channels, config.trust_domain, stubs.tasks, blobs, clock)
@@ -41,6 +45,11 @@ class DataPlane:
         self.reader = RunReader(
             commit_loop.store, blobs, read_from_node, self._egress, CheckpointIndex(blobs, clock)
         )
+
+    def add_inputs_to(self, server: Server, ranks: Ranks) -> None:
+        """Add the service for `task:` inputs to the server that nodes call."""
+        inputs = InputServicer(self._region, ranks, self.reader, self.peers, self._blobs)
+        add_InputServiceServicer_to_server(inputs, server)
 
     def add_to(self, gateway: Server) -> None:
         """Add the services for payloads and results to a gateway before it starts."""

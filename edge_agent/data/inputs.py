@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
 from edge_agent.data.jobs import SINGLE_FILE, Download, Object, PutObjects, Resolve
@@ -16,6 +16,7 @@ from edge_agent.staging.files import FileStager
 from edge_agent.staging.steps import Mount, Prepared, StagingContext
 from intertie.errors import Reason, error
 from intertie.model import inputs
+from intertie.model.dependencies import INPUT_ROOT, TASK
 from intertie.model.names import TaskName
 from intertie.model.outputs import BUNDLE_PREFIX
 from intertie.model.pool import NodeCapability
@@ -27,6 +28,8 @@ from intertie.tree.reader import RefusedError, TreeReader
 from intertie.tree.writer import TreeWriter
 from intertie.values import changed
 
+ListFiles = Callable[[StagingContext, str, str], Awaitable[tuple[list[FileRef], list[FileRef]]]]
+
 
 class InputStep:
     """Stages `data` and `model_weights`, except single uploaded files, which come with `run.files`.
@@ -37,6 +40,7 @@ class InputStep:
         download: See `blobs`.
         transfers: Fetches remote inputs.
         volumes: The operator's volumes by name.
+        list_files: Returns the entries and bundles of a `task:` input, given its field and URI.
     """
 
     def __init__(
@@ -46,12 +50,14 @@ class InputStep:
         download: DownloadBlob,
         transfers: Transfers,
         volumes: Mapping[str, Volume],
+        list_files: ListFiles,
     ) -> None:
         self._cache = cache
         self._blobs = blobs
         self._download = download
         self._transfers = transfers
         self._volumes = volumes
+        self._list_files = list_files
 
     async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
         """See `StagingStep.prepare`."""
@@ -72,6 +78,9 @@ class InputStep:
                     mounts += await self._place(
                         run, field, item, await self._fetch(run, field, item)
                     )
+                elif item.uri.startswith(TASK):
+                    source = await self._task_output(run, field, item)
+                    mounts += await self._place(run, field, item, source)
                 elif inputs.digest_of(item):
                     source = await self._unpack(run, field, item)
                     mounts += await self._place(run, field, item, source)
@@ -112,14 +121,29 @@ class InputStep:
         async def build(target: Path) -> None:
             bundle = FileRef(path=BUNDLE_PREFIX + digest, sha256=digest, size=item.size)
             with FileStager(self._blobs, self._download, field, run.progress) as files:
-                entries = [
-                    changed(entry, mode=0o555 if entry.mode & 0o100 else inputs.READ_ONLY)
-                    for entry in await files.expand([bundle])
-                ]
-                await files.write(target, entries, None, self._cache.available_bytes(target))
-            await asyncio.to_thread(_make_searchable, target)
+                await self._write(files, target, await files.expand([bundle]))
 
         return await self._cache.get(run, field, [item.uri], build, size=item.size, blob=digest)
+
+    async def _task_output(self, run: StagingContext, field: str, item: DataItem) -> Path:
+        """The outputs of a task that has succeeded never change, so the URI identifies them."""
+
+        async def build(target: Path) -> None:
+            entries, bundles = await self._list_files(run, field, item.uri)
+            with FileStager(self._blobs, self._download, field, run.progress) as files:
+                for bundle in bundles:
+                    await files.expand([bundle])
+                await self._write(files, target, entries)
+            if (target / INPUT_ROOT).is_symlink():
+                raise error(Reason.INVALID_FIELD, f"{field}: the input is a symbolic link.")
+
+        return await self._cache.get(run, field, [item.uri], build, size=item.size) / INPUT_ROOT
+
+    async def _write(self, files: FileStager, target: Path, entries: Sequence[FileRef]) -> None:
+        """Write entries into the cache, readable by every run's user."""
+        entries = [changed(e, mode=0o555 if e.mode & 0o100 else inputs.READ_ONLY) for e in entries]
+        await files.write(target, entries, None, self._cache.available_bytes(target))
+        await asyncio.to_thread(_make_searchable, target)
 
     async def _place(
         self, run: StagingContext, field: str, item: DataItem, source: Path

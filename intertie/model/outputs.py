@@ -6,6 +6,8 @@ single output, a bundle (`intertie.tree.bundle`). Clients expand it.
 
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
+from itertools import accumulate
+from typing import Protocol, TypeVar
 
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
@@ -57,3 +59,59 @@ def bundle_layout(entries: Iterable[FileRef], start: int) -> list[tuple[int, Fil
         layout.append((start, entry))
         start += entry.size
     return layout
+
+
+class _RunOutput(Protocol):
+    """An entry of the outputs of one run and rank."""
+
+    @property
+    def path(self) -> str: ...
+    @property
+    def sha256(self) -> str: ...
+    @property
+    def symlink(self) -> str: ...
+    @property
+    def directory(self) -> bool: ...
+    @property
+    def run(self) -> int: ...
+    @property
+    def rank(self) -> int: ...
+
+
+E = TypeVar("E", bound=_RunOutput)
+
+
+def merge_outputs(outputs: Sequence[E]) -> dict[str, E]:
+    """Combine runs and ranks into one tree, and return its entries by their new paths.
+
+    A newer run replaces what an older one left at a path. Within a run the lowest rank keeps the
+    path, and a different file of rank N moves to `rank-N/`.
+    """
+    tree: dict[str, E] = {}
+    directories: dict[str, E] = {}
+
+    def parents(path: str) -> list[str]:
+        return list(accumulate(path.split("/")[:-1], "{}/{}".format))
+
+    def obstacle(path: str) -> E | None:
+        above = (tree[parent] for parent in parents(path) if parent in tree)
+        file_above = next((entry for entry in above if not entry.directory), None)
+        return tree.get(path) or directories.get(path) or file_above
+
+    for output in sorted(outputs, key=lambda output: (-output.run, output.rank)):
+        path = output.path
+        if other := obstacle(path):
+            is_same = other is tree.get(path) and (other.sha256, other.symlink) == (
+                output.sha256,
+                output.symlink,
+            )
+            if is_same or other.run > output.run or (output.directory and path in directories):
+                continue
+            path = f"rank-{output.rank}/{path}"
+            while obstacle(path):
+                path = f"_{path}"
+        tree[path] = output
+        for parent in parents(path):
+            directories.setdefault(parent, output)
+            tree.pop(parent, None)  # it is no longer an empty directory
+    return tree

@@ -180,7 +180,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
 
 
 class Producer(Value, frozen=True, kw_only=True):
-    """An upstream task (by ID) that has succeeded, and the place and size (bytes) of its outputs."""
+    """The ID of an upstream task that has succeeded, and where its `size` bytes of outputs are."""
 
     task: str
     regions: tuple[str, ...] = ()

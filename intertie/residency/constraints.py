@@ -6,6 +6,7 @@ They contain only the parts of a spec that affect a decision, so similar tasks c
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
+from intertie.model.dependencies import TASK
 from intertie.model.inputs import FEDERATION, digest_of
 from intertie.model.spec import DataItem, Residency, TaskSpec, TransferBasis
 from intertie.values import Value
@@ -17,7 +18,7 @@ class Source(Value, frozen=True):
     """An input with a data class.
 
     It can be transferred from `places`. `copies` are locations that already have it and need no
-    transfer.
+    transfer. The output of a task that has not run yet has no place.
     """
 
     name: str
@@ -72,7 +73,8 @@ def build_constraints(
     sources = tuple(
         _source(item, data_class, known, stores)
         for item in items
-        if (item.at or digest_of(item)) and (data_class := item.data_class or residency.data_class)
+        if (item.at or digest_of(item) or item.uri.startswith(TASK))
+        and (data_class := item.data_class or residency.data_class)
     )
     return _cached_constraints(residency, sources)
 

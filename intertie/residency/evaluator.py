@@ -68,7 +68,7 @@ class CompiledPolicy:
         if not bounds.allowed:
             return bounds
         moved: list[ResidencyDecision] = []
-        for source in constraints.sources:
+        for source in filter(lambda source: source.places, constraints.sources):
             decision = self._check_input(source, constraints.basis, path, on)
             if not decision.allowed:
                 return decision

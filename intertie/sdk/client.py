@@ -381,7 +381,7 @@ class Client(ServiceClient):
         return await find_task(self, text)
 
     def list_members(self, array: Task, *, created_only: bool = False) -> AsyncIterator[Task]:
-        """Yield the members of an array by index. `created_only` omits those that are yet to come."""
+        """Yield the members of an array by index. `created_only` omits future members."""
         assert array.members is not None, "the task is not an array"
         limit = array.members.created if created_only else None
         return self.list_tasks(f'group = "{array.id}"', limit=limit)

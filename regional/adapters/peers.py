@@ -6,7 +6,7 @@ region that runs that task, and the other region checks residency before it send
 
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
-from typing import Any
+from typing import Any, cast
 
 import grpc.aio
 
@@ -81,6 +81,11 @@ class Peers:
         async for chunk in self._read(run, target, "ReadTaskCheckpoint", request):
             size = chunk.offset + len(chunk.data)
         await self._copy(run, target, "ReadTaskCheckpoint", request, sha256, size)
+
+    async def producers(self, run: RegionRun, name: str, token: str) -> pb.ListProducersResponse:
+        """Return one page of the runs that hold the outputs of the upstream task `name`."""
+        request = pb.ListProducersRequest(name=name, consumer=run.task, page_token=token)
+        return cast(pb.ListProducersResponse, await self._call("ListProducers", request))
 
     async def outputs(self, run: RegionRun, origin: CheckpointOrigin) -> tuple[StoredFile, ...]:
         """List the outputs of the run `origin` of an upstream task, for all its ranks."""

@@ -110,6 +110,13 @@ class RunReader:
             if not chunk.data:
                 await asyncio.sleep(PAUSE_S)
 
+    async def outputs(self, task: str, n: int) -> tuple[StoredFile, ...]:
+        """Return the outputs of all ranks of a run, for use within the region. Raises NOT_FOUND."""
+        request = ReadBytes(
+            id=0, task=task, run=n, rank=0, stream=REPORT, path="", offset=0, limit=0, wait_ms=0
+        )
+        return build_update(await self._ranks(await self._find_run(request), request)).outputs
+
     async def _read(self, request: ReadBytes) -> ByteChunk:
         if request.checkpoint_blob and request.limit < 1:
             await self._load_checkpoint(await self._find_run(request), request)

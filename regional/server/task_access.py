@@ -42,10 +42,10 @@ class TaskAccess:
         self._commit_loop = commit_loop
         ciphertexts = Ciphertexts(config.state_dir / "secrets")
         source = SecretSource(config.region, ciphertexts, stubs.secrets, data.peers.gateways)
-        self._secrets = SecretServicer(self._ranks, source, ciphertexts)
+        self._secrets = SecretServicer(self.ranks, source, ciphertexts)
         egress = Egress(commit_loop, config.jurisdiction, clock)
         tunnels = Tunnels(nodes.send_now, Reason.NODE_UNREACHABLE)
-        self._debug = DebugServicer(self._ranks, self._lending, egress, tunnels, trail)
+        self._debug = DebugServicer(self.ranks, self._lending, egress, tunnels, trail)
         self.dial_backs = DialBacks(stubs.debug, self._debug.serve)
         self.deleter = Deleter(
             config.region,
@@ -66,7 +66,8 @@ class TaskAccess:
         """End the debug sessions that the federation relays."""
         await self.dial_backs.stop()
 
-    def _ranks(self, task: str, n: int) -> Iterable[RegionRun]:
+    def ranks(self, task: str, n: int) -> Iterable[RegionRun]:
+        """Return the ranks of an open run."""
         runs = self._commit_loop.runtime.view.values(RUN)
         return (
             r for r in runs if isinstance(r, RegionRun) and (r.task, r.token.epoch.n) == (task, n)

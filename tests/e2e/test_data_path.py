@@ -282,3 +282,34 @@ async def test_a_third_region_fetches_the_payload_after_one_copy_is_lost(
     assert (task.state, task.region) == (TaskState.SUCCEEDED, "hamburg")
     assert await user.logs(task) == marks["data"].encode()
     assert leaked(cluster, marks) == set()
+
+
+async def test_outputs_reach_the_next_task_in_another_region_and_keep_their_residency(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    marks = canaries("pipeline")
+    directory = marks["output-name"]
+    # So many files are stored as one bundle.
+    produce = f"cd $INTERTIE_OUTPUT_DIR; mkdir {directory}; for i in $(seq 500); do "
+    produce += f"echo $WORD > {directory}/$i; done; echo $WORD > other"
+    tasks: list[dict[str, object]] = [
+        {
+            "name": "produce",
+            "matrix": {"WORD": [marks["output"], marks["env"]]},
+            "run": {"shell": True, "command": produce},
+            "residency": {"within": EU.within},
+            "placement": {"only": ["berlin"]},
+        },
+        {
+            "name": "consume",
+            "run": {"shell": True, "command": f"cat data/d/*/*/* | uniq -c # {marks['command']}"},
+            "data": [{"name": "d", "uri": f"task:produce/{directory}"}],
+            "placement": {"never": ["berlin"], "prefer": ["china"]},
+        },
+    ]
+    small = {"resources": {"cpu": 0.2, "memory": "64MiB", "disk": "64MiB"}}
+    (tmp_path / "p.yaml").write_text("\n---\n".join(json.dumps(task | small) for task in tasks))
+    printed = await cli(cluster, "berlin", "submit", tmp_path / "p.yaml", "--follow")
+    assert f"500 {marks['output']}\nconsume |     500 {marks['env']}" in printed
+    assert f"WORD={marks['env']}" in await cli(cluster, "berlin", "task", "list", "produce")
+    assert not leaked(cluster, marks)

@@ -4,8 +4,11 @@ import json
 from pathlib import Path
 
 from intertie.errors import Exit
-from tests.support.cluster import RealCluster
+from intertie.model.spec import DataItem
+from intertie.model.states import TaskState
+from tests.support.cluster import RealCluster, User
 
+EXAMPLE = Path(__file__).parents[2] / "examples" / "pipeline"
 SMALL = "resources: {cpu: 0.1, memory: 64MiB, disk: 16MiB}"
 
 
@@ -67,3 +70,30 @@ def test_a_selector_cancels_a_huge_array_and_the_task_that_waits_for_it(
         "TASK_STATE_CANCELLED"
     ] * 2
     assert cluster.cli("task", "wait", "huge[999999]").returncode == Exit.TASK_CANCELLED
+
+
+def test_the_example_preprocesses_sweeps_and_evaluates(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    done = cluster.cli("submit", EXAMPLE / "pipeline.yaml", "--wait", "-q")
+    assert done.returncode == 0, done.stderr + cluster.cli("task", "list").stdout
+    cluster.cli("task", "outputs", done.stdout.split()[-1], "--download", tmp_path)
+    check_report((tmp_path / "report.json").read_bytes())
+
+
+def check_report(data: bytes) -> None:
+    report = json.loads(data)
+    assert (report["models"], report["best"]["order"]) == (6, 3)
+    assert report["test_loss"] < 3, "guessing costs 4.75 bits per character"
+
+
+async def test_a_missing_output_fails_the_task_and_lists_what_exists(user: User) -> None:
+    producer = await user.submit("touch $INTERTIE_OUTPUT_DIR/empty", name="producer")
+    missing, present = [
+        await user.submit('test -f "$INTERTIE_DATA_D"', data=(DataItem(name="d", uri=uri),))
+        for uri in (f"task:{producer.id}/model", f"task:{producer.id}/empty")
+    ]
+    failed = await user.wait(missing)
+    assert failed.state is TaskState.FAILED
+    assert "data[0]: producer has no output 'model'; it has: empty" in failed.message
+    assert (await user.wait(present)).state is TaskState.SUCCEEDED

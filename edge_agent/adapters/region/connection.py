@@ -7,6 +7,7 @@ from typing import TypeVar
 import grpc.aio
 
 from edge_agent.staging.blobs import RegionBlobs
+from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceStub
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
@@ -47,6 +48,10 @@ class Connection:
     def secret_stub(self) -> SecretServiceStub:
         """Return the secret stub on the current channel."""
         return self._stub(SecretServiceStub)
+
+    def input_stub(self) -> InputServiceStub:
+        """Return the stub for `task:` inputs on the current channel."""
+        return self._stub(InputServiceStub)
 
     def debug_stub(self) -> DebugServiceStub:
         """Return the debug stub on the current channel."""

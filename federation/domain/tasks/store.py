@@ -56,7 +56,6 @@ class TaskStore:
 
     def add(self, task: Task, actor: str | None = None) -> None:
         """Store a new task."""
-        effects = self._effects
         self.load(task)
         self._write(task)
         self.record_event(None, task, "SUBMITTED", actor=actor)

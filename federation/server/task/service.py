@@ -11,6 +11,7 @@ from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.deletion import TaskDeletion
 from federation.server.task.files import FileReader
 from federation.server.task.lists import TaskLister
+from federation.server.task.producers import list_producers
 from federation.server.task.reader import TaskReader, parse_project
 from federation.server.task.recovery import ManualRecovery
 from federation.server.task.submit import Submissions, check_spec_project
@@ -98,6 +99,11 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self._submissions.check_areas(spec)
         gateways, may_relay = await self._ingress.destinations(parse_project(request.parent), spec)
         return pb.CheckResidencyResponse(gateways=gateways, relay_allowed=may_relay)
+
+    async def ListProducers(
+        self, request: pb.ListProducersRequest, context: Context
+    ) -> pb.ListProducersResponse:
+        return await list_producers(self._tasks, request, caller())
 
     async def CheckPayloads(
         self, request: pb.CheckPayloadsRequest, context: Context

@@ -1,6 +1,6 @@
 """`intertie task logs` and `intertie task outputs`."""
 
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -75,26 +75,14 @@ def logs(
         if follow or not tail:
             await _copy(read_chunks(offset=offset, follow=follow), write)
 
-    async def member_log(client: Client, member: Task) -> AsyncGenerator[LogChunk, None]:
-        if follow:
-            async for chunk in client.follow_logs(str(member.name), streams):
-                yield chunk if len(streams) > 1 else changed(chunk, stream="stdout")
-        for stream in streams if not follow and member.run and member.run.node else ():
-            read_chunks = partial(client.log_chunks, str(member.name), stream=stream, rank=rank)
-            target = stream if len(streams) > 1 else "stdout"
-            if tail:
-                yield LogChunk(0, target, 0, (await last_lines(read_chunks, tail))[0])
-                continue
-            async for chunk in read_chunks():
-                yield changed(chunk, stream=target)
-
     async def read() -> None:
         async with open_client(ctx, project) as client:
             task = await resolve(client, task_id)
             name = str(task.name)
             if task.members is not None:
                 reject_options(ctx, "--run", *["--tail", "--rank"] * follow, why="for an array")
-                await print_logs(client, [task], partial(member_log, client), follow=follow)
+                member_log = partial(_member_log, client, streams, rank, tail, follow)
+                await print_logs(client, [task], member_log, follow=follow)
             elif follow and not number and not tail and not rank:
                 await _copy(client.follow_logs(name, streams), write)
             elif follow:
@@ -104,6 +92,23 @@ def logs(
                     await copy(client, name, stream)
 
     run(read(), lambda: "interrupted; the task continues")
+
+
+async def _member_log(
+    client: Client, streams: Sequence[str], rank: int, tail: int, follow: bool, member: Task
+) -> AsyncGenerator[LogChunk, None]:
+    name, has_logs = str(member.name), member.run is not None and bool(member.run.node)
+    if follow:
+        async for chunk in client.follow_logs(name, streams):
+            yield chunk if len(streams) > 1 else changed(chunk, stream="stdout")
+    for stream in streams if has_logs and not follow else ():
+        read_chunks = partial(client.log_chunks, name, stream=stream, rank=rank)
+        target = stream if len(streams) > 1 else "stdout"
+        if tail:
+            yield LogChunk(0, target, 0, (await last_lines(read_chunks, tail))[0])
+        else:
+            async for chunk in read_chunks():
+                yield changed(chunk, stream=target)
 
 
 async def _copy(chunks: AsyncGenerator[LogChunk, None], write: Callable[[LogChunk], None]) -> None:

@@ -30,6 +30,7 @@ from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.calls.watch import is_settled
 from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of
+from intertie.values import changed
 
 
 class _Commands(LazyGroup):
@@ -98,8 +99,8 @@ def list_(
 
     async def call() -> tuple[list[Task], int]:
         async with open_client(ctx, project) as client:
-            if array:
-                parent = await resolve(client, array)
+            parent = await resolve(client, array) if array else None
+            if parent is not None:
                 if parent.members is None:
                     raise invalid("ARRAY", f"{array} is not an array", remedy="Use task show.")
                 parts.append(f'group = "{parent.id}"')
@@ -107,6 +108,9 @@ def list_(
             items = [
                 t async for t in client.list_tasks(full_filter, limit=None if list_all else limit)
             ]
+            if parent is not None and parent.spec is not None and parent.spec.payload:
+                spec = (await client.with_details(parent)).spec  # Regions store the matrix.
+                items = [changed(member, spec=spec) for member in items]
             return items, await client.count_tasks(full_filter) if len(items) == limit else len(
                 items
             )

@@ -3,6 +3,7 @@
 import re
 
 from intertie.model import inputs
+from intertie.model.dependencies import TASK
 from intertie.model.inputs import BLOB, LOCAL, digest_of, items_of, path_of, variable_of
 from intertie.model.names import REGION
 from intertie.model.spec import DataItem, TaskSpec
@@ -15,7 +16,7 @@ _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,62}")
 _CLASS = re.compile(r"[a-z][a-z0-9_-]{0,62}")
 _PARSERS = {inputs.S3: parse_s3, inputs.HUB: parse_hub, inputs.HTTPS: parse_https}
 _MAX_URI_CHARS = 4_096
-_URI_REMEDY = "Use file:PATH, s3://, hf://, https:// or volume:NAME (docs/data.md)."
+_URI_REMEDY = "Use file:PATH, s3://, hf://, https://, volume:NAME or task:NAME (docs/data.md)."
 
 
 def check_data(spec: TaskSpec, violations: Violations, *, packed: bool) -> None:
@@ -96,6 +97,8 @@ def _uri_error(uri: str) -> str:
         return problem
     if uri.startswith(LOCAL):
         return f"{uri[:120]!r} is a local file; the client must upload it before submitting"
+    if uri.startswith(TASK):
+        return ""  # See `check_dependencies`.
     if uri.startswith(inputs.REMOTE):
         return _remote_error(uri)
     if uri.startswith(inputs.VOLUME):

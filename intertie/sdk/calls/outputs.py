@@ -3,14 +3,13 @@
 import logging
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from itertools import accumulate
 from pathlib import Path
 
 from msgspec.structs import asdict
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.model.outputs import BUNDLE_PREFIX, is_declared
+from intertie.model.outputs import BUNDLE_PREFIX, is_declared, merge_outputs
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
@@ -36,7 +35,8 @@ async def list_outputs(connection: Connection, task: Task) -> list[TaskOutput]:
     if undeclared:
         names = abbreviated([repr(path) for path in sorted(undeclared)])
         _log.warning("ignored files that the region reports but `outputs` does not name: %s", names)
-    return _merge([output for output in outputs if output.path not in undeclared])
+    tree = merge_outputs([output for output in outputs if output.path not in undeclared])
+    return [changed(tree[path], path=path) for path in sorted(tree)]
 
 
 async def download_outputs(
@@ -92,43 +92,6 @@ async def _expand(connection: Connection, task: Task, bundle: TaskOutput) -> lis
     stream = _stream(connection, task, bundle.run, bundle.stored_path, bundle.rank, 0)
     entries, offsets = await read_bundle_header(stream)
     return [changed(bundle, **asdict(e), stored_offset=offsets.get(e.sha256, 0)) for e in entries]
-
-
-def _merge(outputs: Sequence[TaskOutput]) -> list[TaskOutput]:
-    """Combine runs and ranks into one tree.
-
-    A newer run replaces what an older one left at a path. Within a run the lowest rank keeps the
-    path, and a different file of rank N moves to `rank-N/`.
-    """
-    tree: dict[str, TaskOutput] = {}
-    directories: dict[str, TaskOutput] = {}
-
-    def parents(path: str) -> list[str]:
-        return list(accumulate(path.split("/")[:-1], "{}/{}".format))
-
-    def obstacle(path: str) -> TaskOutput | None:
-        above = (tree[parent] for parent in parents(path) if parent in tree)
-        file_above = next((entry for entry in above if not entry.directory), None)
-        return tree.get(path) or directories.get(path) or file_above
-
-    for output in sorted(outputs, key=lambda output: (-output.run, output.rank)):
-        path = output.path
-        if other := obstacle(path):
-            is_same = (other.path, other.sha256, other.symlink) == (
-                path,
-                output.sha256,
-                output.symlink,
-            )
-            if is_same or other.run > output.run or (output.directory and path in directories):
-                continue
-            path = f"rank-{output.rank}/{path}"
-            while obstacle(path):
-                path = f"_{path}"
-        tree[path] = changed(output, path=path)
-        for parent in parents(path):
-            directories.setdefault(parent, output)
-            tree.pop(parent, None)  # it is no longer an empty directory
-    return [tree[path] for path in sorted(tree)]
 
 
 async def _stream(

@@ -95,7 +95,7 @@ def _in_order(specs: Sequence[TaskSpec]) -> list[TaskSpec]:
             remedy = "Give each task of a pipeline its own name."
             raise invalid("name", f"task {number} of the pipeline {problem}", remedy=remedy)
         by_name[spec.name] = spec
-    sorter = TopologicalSorter[str]({name: () for name in by_name})
+    sorter = TopologicalSorter[str](dict.fromkeys(by_name, ()))
     for name, spec in by_name.items():
         upstream = (split_member(text)[0] for text in upstreams_of(spec))
         sorter.add(name, *(other for other in upstream if other in by_name))
@@ -118,7 +118,7 @@ async def _find_upstream(client: TaskSource, field: str, text: str, names: Seque
         if text in names:
             problem = f"dependency cycle: {text} needs itself. {exc.message}"
         else:
-            problem = exc.message.rstrip(".") + f"{suggestion(text, names)}."
+            problem = exc.message.rstrip(".") + f"{suggestion(text, tuple(names))}."
         raise error(exc.reason, f"{field}: {problem}", remedy=exc.remedy) from None
 
 
@@ -136,7 +136,8 @@ def _check_paths(spec: TaskSpec, upstream: Mapping[str, TaskSpec]) -> None:
     """Reject an input that the `outputs` of its producer rule out."""
     for field, item in items_of(spec):
         name, path = split_task_uri(item.uri)
-        declared = [output.path for output in upstream[name].outputs] if path else []
+        is_fixed = path and "${" not in path
+        declared = [output.path for output in upstream[name].outputs] if is_fixed else []
         if all(declared) and not is_declared(declared, path, or_parent=True):
             raise invalid(
                 f"{field}.uri",

@@ -46,6 +46,46 @@ class CheckResidencyResponse(_message.Message):
     relay_allowed: bool
     def __init__(self, gateways: _Optional[_Iterable[str]] = ..., relay_allowed: bool = ...) -> None: ...
 
+class ListProducersRequest(_message.Message):
+    __slots__ = ("name", "consumer", "page_token")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    consumer: str
+    page_token: str
+    def __init__(self, name: _Optional[str] = ..., consumer: _Optional[str] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class ListProducersResponse(_message.Message):
+    __slots__ = ("producers", "array_size", "next_page_token")
+    PRODUCERS_FIELD_NUMBER: _ClassVar[int]
+    ARRAY_SIZE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    producers: _containers.RepeatedCompositeFieldContainer[ProducerRuns]
+    array_size: int
+    next_page_token: str
+    def __init__(self, producers: _Optional[_Iterable[_Union[ProducerRuns, _Mapping]]] = ..., array_size: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class ProducerRuns(_message.Message):
+    __slots__ = ("task", "display_name", "index", "runs")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    DISPLAY_NAME_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    display_name: str
+    index: int
+    runs: _containers.RepeatedCompositeFieldContainer[RunLocation]
+    def __init__(self, task: _Optional[str] = ..., display_name: _Optional[str] = ..., index: _Optional[int] = ..., runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ...) -> None: ...
+
+class RunLocation(_message.Message):
+    __slots__ = ("n", "region")
+    N_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    n: int
+    region: str
+    def __init__(self, n: _Optional[int] = ..., region: _Optional[str] = ...) -> None: ...
+
 class CheckPayloadsRequest(_message.Message):
     __slots__ = ("sha256",)
     SHA256_FIELD_NUMBER: _ClassVar[int]

@@ -142,6 +142,11 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsResponse.FromString,
                 _registered_method=True)
+        self.ListProducers = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/ListProducers',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersResponse.FromString,
+                _registered_method=True)
 
 
 class TaskServiceServicer(object):
@@ -302,6 +307,14 @@ class TaskServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListProducers(self, request, context):
+        """Lists the runs that hold the outputs of an upstream task, or of the members of an upstream
+        array. Callers: the region that runs the task that reads them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TaskServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -409,6 +422,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.CheckPayloads,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsResponse.SerializeToString,
+            ),
+            'ListProducers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProducers,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -979,6 +997,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/CheckPayloads',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListProducers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/ListProducers',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListProducersResponse.FromString,
             options,
             channel_credentials,
             insecure,

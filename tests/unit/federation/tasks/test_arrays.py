@@ -23,6 +23,11 @@ def place(harness: CoreHarness) -> list[Task]:
     return [sent.task for sent in harness.place()]
 
 
+def place_one(harness: CoreHarness) -> Task:
+    (task,) = place(harness)
+    return task
+
+
 def fail(harness: CoreHarness, task: Task, exit_code: int = 1) -> None:
     harness.end(task, Outcome.FAILED, FailureClass.USER, exit_code=exit_code)
 
@@ -70,12 +75,12 @@ def test_a_retry_runs_only_the_failed_members_within_max_parallel(harness: CoreH
     assert present(harness.wait_of(third)).reason is WaitReason.ARRAY_LIMIT
     harness.end(first)
     fail(harness, second)
-    harness.end(*place(harness))
+    harness.end(place_one(harness))
     assert harness.state(array) is TaskState.FAILED
 
     harness.retry(second)
     harness.check_invariants()
-    harness.end(*place(harness))
+    harness.end(place_one(harness))
     assert summary(harness, array) == "4 members: 4 succeeded"
     assert harness.state(array) is TaskState.SUCCEEDED
 
@@ -129,7 +134,7 @@ def test_a_pipeline_fails_with_its_upstream_task_and_continues_after_a_retry(
     sweep = harness.submit(make_spec(name="sweep", array=2, depends_on=(prepare.id,)))
     evaluate = harness.submit(make_spec(depends_on=(sweep.id,)))
     assert present(harness.wait_of(sweep)).detail == "waits for prepare (PENDING)"
-    fail(harness, *place(harness))
+    fail(harness, place_one(harness))
     for task in map(harness.task, (sweep, evaluate)):
         assert (task.state, task.failure_class) == (TaskState.FAILED, FailureClass.UPSTREAM)
         assert f"intertie task retry {prepare.id}" in task.message
@@ -139,7 +144,7 @@ def test_a_pipeline_fails_with_its_upstream_task_and_continues_after_a_retry(
         harness.retry(task)
     harness.restart()
     harness.connect()
-    harness.end(*place(harness))
+    harness.end(place_one(harness))
     first, second = place(harness)
     assert [producer.regions for producer in first.producers] == [("eu",)]
     harness.end(first)

@@ -1,0 +1,47 @@
+"""Ask the region for the files of a `task:` input."""
+
+import asyncio
+
+import grpc.aio
+
+from edge_agent.adapters.region.connection import Connection
+from edge_agent.staging.steps import StagingContext
+from intertie.api.agent.v1.input_service_pb2 import ListInputFilesRequest
+from intertie.errors import CallerError, error
+from intertie.model.spec import FileRef
+from intertie.model.units import format_size
+from intertie.wire.tasks import FILE_REF
+
+RETRY_S = 2.0
+MAX_RETRIES = 300
+"""The run holds its resources while it waits for an unreachable region, so it gives up in time."""
+
+
+async def list_input_files(
+    connection: Connection, run: StagingContext, field: str, uri: str
+) -> tuple[list[FileRef], list[FileRef]]:
+    """Return the entries of an input, and the bundles that hold some of their content.
+
+    Raises:
+        IntertieError: The output does not exist, may not come here, or stays unreachable.
+    """
+    request = ListInputFilesRequest(task=run.command.task, run=run.command.run, uri=uri)
+    retries = 0
+    while True:
+        files: list[FileRef] = []
+        bundles: list[FileRef] = []
+        run.progress(f"{field}: fetching the outputs of the upstream task")
+        try:
+            async for part in connection.input_stub().ListInputFiles(request):
+                files += map(FILE_REF.from_pb, part.files)
+                bundles += map(FILE_REF.from_pb, part.bundles)
+                if part.ready_bytes:
+                    run.progress(f"{field}: {format_size(part.ready_bytes)} are in the region")
+            return files, bundles
+        except grpc.aio.AioRpcError as failure:
+            exc = connection.to_error(failure)
+        retries += 1
+        if (isinstance(exc, CallerError) and not exc.retry_after_ms) or retries > MAX_RETRIES:
+            raise error(exc.reason, f"{field}: {exc.message}", remedy=exc.remedy)
+        run.progress(f"{field}: waiting for the outputs of the upstream task ({exc.reason})")
+        await asyncio.sleep(RETRY_S)

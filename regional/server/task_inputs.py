@@ -1,0 +1,160 @@
+"""Serve `task:` inputs to nodes: find an upstream task's outputs and copy them into this region."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from typing import Any
+from weakref import WeakValueDictionary
+
+from intertie.api.agent.v1 import input_service_pb2 as pb
+from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceServicer
+from intertie.api.federation.v1.task_service_pb2 import ProducerRuns
+from intertie.blobs.store import BlobStore
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri
+from intertie.model.manifest import MAX_BYTES, MAX_FILES
+from intertie.model.outputs import merge_outputs
+from intertie.model.spec import FileRef
+from intertie.model.task import CheckpointOrigin, StoredFile
+from intertie.transport.call import Context, caller
+from intertie.tree.bundle import decode_header, is_bundle
+from intertie.wire.tasks import FILE_REF
+from regional.adapters.peers import Peers
+from regional.adapters.run_reader import RunReader
+from regional.domain.runs.run import RegionRun
+from regional.server.secrets import Ranks
+
+FILES_PER_MESSAGE = 200
+
+
+class _Output(FileRef, frozen=True, kw_only=True):
+    """An entry of a producer's outputs. `stored` is its blob, or the bundle that contains it."""
+
+    run: int
+    rank: int
+    origin: CheckpointOrigin
+    stored: StoredFile
+
+
+class InputServicer(InputServiceServicer):
+    """Implements InputService.
+
+    Args:
+        region: This region's ID.
+        ranks: Finds the run that needs an input.
+        reader: Lists the outputs of this region's runs.
+        peers: Asks the federation, and copies from other regions.
+        blobs: The region's blob store, from which the node then downloads the files.
+    """
+
+    def __init__(
+        self, region: str, ranks: Ranks, reader: RunReader, peers: Peers, blobs: BlobStore
+    ) -> None:
+        self._region = region
+        self._ranks = ranks
+        self._reader = reader
+        self._peers = peers
+        self._blobs = blobs
+        self._copying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def ListInputFiles(
+        self, request: pb.ListInputFilesRequest, context: Context
+    ) -> AsyncIterator[pb.ListInputFilesResponse]:
+        node = caller().name
+        run = next((r for r in self._ranks(request.task, request.run) if r.node == node), None)
+        if run is None:
+            raise error(Reason.NOT_FOUND, f"Node {node} holds no such run.")
+        upstream, path = split_task_uri(request.uri)
+        count = ready_bytes = 0
+        async for producer, is_array in self._producers(run, upstream):
+            root = f"{INPUT_ROOT}/{producer.index}/{path}".rstrip("/") if is_array else INPUT_ROOT
+            name = producer.display_name or producer.task
+            entries = select_output(await self._outputs(run, producer), path, root, name)
+            if (count := count + len(entries)) > MAX_FILES:
+                message = f"The input has more than {MAX_FILES} files."
+                raise error(Reason.TOO_LARGE, message, remedy="Select fewer with task:NAME/PATH.")
+            blobs = {e.stored.sha256: e for e in entries if isinstance(e, _Output) and e.is_file}
+            for entry in blobs.values():
+                await self._copy(run, name, entry.origin, entry.stored)
+                ready_bytes += entry.stored.size
+                yield pb.ListInputFilesResponse(ready_bytes=ready_bytes)
+            bundles = filter(is_bundle, (_file_ref(entry.stored) for entry in blobs.values()))
+            yield pb.ListInputFilesResponse(bundles=map(FILE_REF.to_pb, bundles))
+            for start in range(0, len(entries), FILES_PER_MESSAGE):
+                part = map(_file_ref, entries[start : start + FILES_PER_MESSAGE])
+                yield pb.ListInputFilesResponse(files=map(FILE_REF.to_pb, part))
+
+    async def _producers(
+        self, run: RegionRun, upstream: str
+    ) -> AsyncIterator[tuple[ProducerRuns, bool]]:
+        """Yield the upstream task, or each of its members, and whether it is an array."""
+        name, token, count = f"projects/{run.project}/tasks/{upstream}", "", 0
+        while True:
+            try:
+                page = await self._peers.producers(run, name, token)
+            except IntertieError as exc:
+                raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
+            for producer in page.producers:
+                yield producer, page.array_size > 0
+            count += len(page.producers)
+            if not (token := page.next_page_token):
+                break
+        if count < page.array_size:
+            raise _deleted(f"{page.array_size - count} members of {name}")
+
+    async def _outputs(self, run: RegionRun, producer: ProducerRuns) -> dict[str, _Output]:
+        """Return the same tree as `intertie task outputs`, by path."""
+        name, outputs = producer.display_name or producer.task, []
+        for location in producer.runs:
+            origin = CheckpointOrigin(task=producer.task, run=location.n, region=location.region)
+            for stored in await self._list(run, name, origin):
+                entries: Sequence[FileRef] = [_file_ref(stored)]
+                if is_bundle(entries[0]):
+                    await self._copy(run, name, origin, stored)
+                    entries = await self._bundled(stored.sha256)
+                outputs += [
+                    _Output(
+                        **_fields(e), run=origin.run, rank=stored.rank, origin=origin, stored=stored
+                    )
+                    for e in entries
+                ]
+        return merge_outputs(outputs)
+
+    async def _list(
+        self, run: RegionRun, name: str, origin: CheckpointOrigin
+    ) -> Sequence[StoredFile]:
+        try:
+            if origin.region == self._region:
+                return await self._reader.outputs(origin.task, origin.run)
+            return await self._peers.outputs(run, origin)
+        except IntertieError as exc:
+            raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
+
+    async def _copy(
+        self, run: RegionRun, name: str, origin: CheckpointOrigin, file: StoredFile
+    ) -> None:
+        async with self._copying.setdefault(file.sha256, asyncio.Lock()):
+            if (await self._blobs.stat([file.sha256]))[0].exists:
+                return
+            if not file.size:
+                await self._blobs.put(b"")
+            elif origin.region == self._region:
+                raise _deleted(name)
+            else:
+                await self._peers.copy_output(run, origin, file)
+
+    async def _bundled(self, sha256: str) -> Sequence[FileRef]:
+        data = b"".join([chunk async for chunk in self._blobs.read(sha256, 0, MAX_BYTES)])
+        return (await asyncio.to_thread(decode_header, data.partition(b"\n")[0]))[0]
+
+
+def _fields(entry: FileRef | StoredFile) -> dict[str, Any]:
+    return {name: getattr(entry, name) for name in FileRef.__struct_fields__}
+
+
+def _file_ref(entry: FileRef | StoredFile) -> FileRef:
+    return FileRef(**_fields(entry))
+
+
+def _deleted(name: str) -> IntertieError:
+    message = f"The outputs of {name} have expired or were deleted."
+    return error(Reason.NOT_FOUND, message, remedy="Submit the upstream task and this task again.")

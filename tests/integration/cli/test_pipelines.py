@@ -1,0 +1,92 @@
+"""Pipelines through the CLI and a real federation: bad input, failures and recovery."""
+
+import json
+
+import pytest
+
+from federation.server.task import recovery
+from intertie.errors import Exit
+from intertie.model.arrays import member_id
+from intertie.model.states import FailureClass, Outcome
+from tests.support.cli_harness import CliHarness
+
+OTHER = "projects/other/tasks/00-01890000-0000-7000-8000-000000000000"
+
+
+def write(harness: CliHarness, *tasks: dict[str, object]) -> str:
+    path = harness.path / "pipeline.yaml"
+    path.write_text("\n---\n".join(json.dumps({"run": {"command": ["x"]}} | t) for t in tasks))
+    return str(path)
+
+
+def fail(harness: CliHarness, name: str, failure: FailureClass = FailureClass.USER) -> None:
+    harness.wait_for_run(name)
+    harness.background.run(harness.attached_region.end(name, Outcome.FAILED, failure=failure))
+
+
+@pytest.mark.parametrize(
+    ("second", "problem"),
+    [
+        ({"depends_on": ["c"]}, "dependency cycle"),
+        ({"depends_on": ["b"]}, "dependency cycle: b needs b"),
+        ({"depends_on": ["nobody"]}, "b: depends_on[0]: No task in project demo has the name"),
+        ({"depends_on": [OTHER]}, "belongs to another project"),
+        ({"depends_on": ["a[2]"]}, "a has no member 2"),
+        ({"data": [{"name": "d", "uri": "task:a/modle"}]}, "a does not keep 'modle'"),
+        ({"name": "a"}, "repeats the name 'a'"),
+        ({"residency": {"within": ["atlantis"]}}, "atlantis"),
+    ],
+)
+def test_an_invalid_pipeline_submits_nothing(
+    harness: CliHarness, second: dict[str, object], problem: str
+) -> None:
+    before = harness.ok("task", "list", "-o", "name")
+    first = {"name": "a", "array": 2, "outputs": [{"path": "model"}]}
+    file = write(harness, first, {"name": "b"} | second, {"name": "c", "depends_on": ["b"]})
+    result = harness.cli("submit", file)
+    assert result.exit_code != 0
+    assert problem in " ".join(result.stderr.split())
+    assert harness.ok("task", "list", "-o", "name") == before
+
+
+def test_retrying_a_failed_task_continues_its_own_run_of_the_pipeline(
+    harness: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recovery, "_MEMBERS_PER_COMMIT", 2)
+    file = write(
+        harness,
+        {"name": "last", "depends_on": ["middle"]},
+        {"name": "middle", "depends_on": ["first"]},
+        {"name": "first", "array": 3},
+    )
+    assert "== last; starts after middle" in harness.ok("plan", file)
+    first, middle, last = harness.ok("submit", file, "-q").split()
+    others = harness.ok("submit", file, "-q").split()
+    members = [member_id(first, index) for index in range(3)]
+    for member in members:
+        fail(harness, member)
+    assert "task retry " + first.rpartition("/")[2] in harness.wait_until_final(last)["message"]
+    refused = harness.cli("submit", write(harness, {"depends_on": [first]}))
+    assert "the upstream task first is FAILED" in refused.stderr
+
+    harness.ok("task", "retry", first)
+    assert "waits for middle (PENDING)" in harness.ok("task", "explain", last)
+    for member in members:
+        harness.wait_for_run(member, 2)
+        harness.end(member)
+    harness.end(middle)
+    harness.end(last)
+    harness.ok("task", "wait", first, middle, last)
+    assert "waits for first" in harness.ok("task", "explain", others[1])
+    harness.ok("task", "cancel", others[2], others[1])
+
+
+def test_waiting_for_a_pipeline_ends_when_its_upstream_task_is_held(harness: CliHarness) -> None:
+    tolerance = {"max_attempts": 1}
+    file = write(
+        harness, {"name": "up", "tolerance": tolerance}, {"name": "z", "depends_on": ["up"]}
+    )
+    up, _ = harness.ok("submit", file, "-q", "--set", "labels.case=held").split()
+    fail(harness, up, FailureClass.ENVIRONMENT)
+    assert harness.cli("task", "wait", "-l", "case=held").exit_code == Exit.TASK_HELD
+    assert harness.cli("task", "wait", "-l", "case=held,case!=held").exit_code == Exit.NOT_FOUND
