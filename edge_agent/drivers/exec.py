@@ -4,10 +4,12 @@ import asyncio
 import fcntl
 import os
 import signal
+import stat
 import struct
 import termios
+import tty
 from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from edge_agent.supervisor.masking import Masker
@@ -20,6 +22,8 @@ _ECHO_DELAY_S = 0.05
 """How long a terminal's output is held back while it may be the beginning of a secret."""
 _HANGUP_S = 2.0
 _END_OF_INPUT = b"\x04"
+_PTS_MAJORS = range(136, 144)
+"""Device numbers of pseudo-terminal slaves (Linux, admin-guide/devices.txt)."""
 
 
 class ExecProcess:
@@ -31,6 +35,7 @@ class ExecProcess:
         self._stdin: int | None
         if size is not None:
             master, slave = os.openpty()
+            tty.setraw(slave)  # Only the terminal inside the sandbox interprets input.
             self._stdin, self._outputs = os.dup(master), {master: STDOUT}
             self._theirs = (slave, slave, slave)
             self.resize(*size)
@@ -54,10 +59,20 @@ class ExecProcess:
 
     def resize(self, rows: int, columns: int) -> None:
         """Set the size of the terminal, if there is one."""
-        if self._is_terminal:
-            size = struct.pack("HHHH", min(rows, 0xFFFF), min(columns, 0xFFFF), 0, 0)
-            fcntl.ioctl(next(iter(self._outputs)), termios.TIOCSWINSZ, size)
-            self._signal(signal.SIGWINCH)
+        if not self._is_terminal:
+            return
+        size = struct.pack("HHHH", min(rows, 0xFFFF), min(columns, 0xFFFF), 0, 0)
+        fcntl.ioctl(next(iter(self._outputs)), termios.TIOCSWINSZ, size)
+        # crun copies the size to the terminal inside only once, when the command starts.
+        for path in (f"/proc/{pid}/fd/{n}" for pid in self._commands() for n in range(3)):
+            with suppress(OSError), ExitStack() as stack:
+                handle = os.open(path, os.O_PATH)  # The task decides what this is, so look first.
+                stack.callback(os.close, handle)
+                status = os.fstat(handle)
+                if stat.S_ISCHR(status.st_mode) and os.major(status.st_rdev) in _PTS_MAJORS:
+                    fd = os.open(f"/proc/self/fd/{handle}", os.O_NOCTTY | os.O_NONBLOCK)
+                    stack.callback(os.close, fd)
+                    fcntl.ioctl(fd, termios.TIOCSWINSZ, size)
 
     async def write(self, data: bytes) -> None:
         """Write input, waiting while the command does not read. Empty data ends the input."""
@@ -117,12 +132,18 @@ class ExecProcess:
 
     def _kill(self) -> None:
         """Kill the command too, because the container runtime cannot forward SIGKILL."""
+        for pid in self._commands():
+            with suppress(OSError):
+                os.killpg(os.getpgid(pid), signal.SIGKILL)
+        self._signal(signal.SIGKILL)
+
+    def _commands(self) -> list[int]:
+        """Return the host PIDs of the container runtime's children."""
         if self._process is not None and self._process.returncode is None:
             pid = self._process.pid
             with suppress(OSError):
-                for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-                    os.killpg(os.getpgid(int(child)), signal.SIGKILL)
-            self._signal(signal.SIGKILL)
+                return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split()))
+        return []
 
     def _signal(self, number: int) -> None:
         if self._process is not None and self._process.returncode is None:

@@ -5,9 +5,10 @@ from intertie.values import Value
 
 
 class DialBack(Value, frozen=True, kw_only=True):
-    """Asks a region or an agent to call DebugService.DialBack with this ID."""
+    """Asks a peer to call DebugService.DialBack with this ID, or to cancel that call."""
 
     tunnel: int
+    cancel: bool = False
 
 
 class DeviceStats(Value, frozen=True, kw_only=True):

@@ -77,22 +77,26 @@ class Tunnels:
     async def open(self, peer: str, start: DebugStart, requests: Requests) -> Responses:
         """Forward a session to a peer, and yield its responses. Raises the peer's error."""
         id_, tunnel = next(self._ids), _Tunnel(start, requests)
-        self._waiting[peer, id_] = tunnel
+        self._waiting[peer, id_], is_complete = tunnel, False
         try:
             if self._send(peer, DialBack(tunnel=id_)):
                 await asyncio.wait([tunnel.from_peer], timeout=TIMEOUT_S)
             if not tunnel.from_peer.done():
                 raise error(self._unreachable, f"{peer} is unreachable.", remedy="Try again.")
             async for message in tunnel.from_peer.result():
+                kind = message.response.WhichOneof("message")
+                is_complete = message.HasField("error") or kind in ("exit_code", "stats")
                 if message.HasField("error"):
                     raise error_of(message.error)
                 yield message.response
-                if message.response.WhichOneof("message") in ("exit_code", "stats"):
+                if is_complete:
                     return
             raise error(self._unreachable, f"The connection to {peer} was lost.")
         finally:
             self._waiting.pop((peer, id_), None)
             tunnel.closed.set()
+            if not is_complete:  # The end of the call would wait behind input that nobody reads.
+                self._send(peer, DialBack(tunnel=id_, cancel=True))
 
     async def accept(
         self, peer: str, from_peer: AsyncIterator[DialBackRequest], context: Context
@@ -110,8 +114,9 @@ class Tunnels:
 
 
 async def _forward(tunnel: _Tunnel, context: Context) -> None:
-    async for request in tunnel.requests:
-        await context.write(request)
+    with suppress(grpc.aio.BaseError):  # One of the two calls has ended.
+        async for request in tunnel.requests:
+            await context.write(request)
     await tunnel.closed.wait()
 
 
@@ -121,13 +126,17 @@ class DialBacks:
     def __init__(self, stub: Callable[[], DebugServiceStub], handler: Handler) -> None:
         self._stub = stub
         self._handler = handler
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], int] = {}
 
     def dial(self, message: DialBack) -> None:
-        """Serve a tunnel in the background."""
+        """Serve a tunnel in the background, or cancel it."""
+        if message.cancel:
+            for task in (task for task, id_ in self._tasks.items() if id_ == message.tunnel):
+                task.cancel()
+            return
         task = asyncio.create_task(self._serve(message.tunnel), name="debug session")
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks[task] = message.tunnel
+        task.add_done_callback(self._tasks.pop)
 
     async def stop(self) -> None:
         """End all sessions."""

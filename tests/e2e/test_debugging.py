@@ -106,10 +106,12 @@ async def test_exec_ends_with_its_client_and_obeys_the_lending_policy(
 ) -> None:
     task = await start_sleeper(user)
     before = user.processes(task)
-    command = ["sh", "-c", "trap '' HUP; echo started; sleep 600"]
-    async with aclosing(user.client.exec(str(task.name), command)) as outputs:
-        assert (await anext(outputs)).stdout == b"started\n"
-        assert user.processes(task) > before
+    # One command never reads its input, and nobody reads the output of the other.
+    for script in ("trap '' HUP; sleep 1; echo started; sleep 600", "yes started"):
+        outputs = user.client.exec(str(task.name), ["sh", "-c", script], stdin=bytes(64 << 20))
+        async with aclosing(outputs):
+            assert (await anext(outputs)).stdout.startswith(b"started\n")
+            assert user.processes(task) > before
 
     async def has_ended() -> bool:
         return user.processes(task) == before

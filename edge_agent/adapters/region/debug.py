@@ -89,8 +89,10 @@ class DebugSessions:
                     yield DebugResponse(stdout=data) if is_stdout else DebugResponse(stderr=data)
             yield DebugResponse(exit_code=await process.wait())
         finally:
-            await cancel_and_wait(feeding)
-            await process.close()
+            try:
+                await cancel_and_wait(feeding)
+            finally:  # The session can be cancelled while it is already ending.
+                await process.close()
 
 
 async def _feed(process: ExecProcess, requests: Requests) -> None:

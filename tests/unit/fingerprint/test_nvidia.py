@@ -235,6 +235,20 @@ def test_samples_follow_requested_order(run_with_nvml: RunWithNvml, nvml_state: 
     assert second["temperature_c"] == 41
 
 
+def test_top_gets_samples_from_a_subprocess(run_with_nvml: RunWithNvml, nvml_state: Path) -> None:
+    write_state(nvml_state, [gpu_a()])
+    measured, unknown, other = run_with_nvml("""
+import asyncio
+from edge_agent.fingerprint.runner import sample_devices
+from intertie.model.pool import Device
+names = [("GPU-a", "nvidia"), ("GPU-b", "nvidia"), ("npu", "ascend")]
+devices = [Device(index=i, uuid=u, vendor=v, model="M") for i, (u, v) in enumerate(names)]
+result = asyncio.run(sample_devices(devices))
+""")
+    assert (measured["utilization_percent"], measured["memory_bytes"]) == (37, 1 << 30)
+    assert (unknown["error"], other["error"]) == ("Not Found", "M cannot be measured")
+
+
 def test_sample_of_lost_or_unknown_device_is_failure(
     run_with_nvml: RunWithNvml, nvml_state: Path
 ) -> None:

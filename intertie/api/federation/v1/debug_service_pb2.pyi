@@ -106,10 +106,12 @@ class DeviceStats(_message.Message):
     def __init__(self, index: _Optional[int] = ..., model: _Optional[str] = ..., utilization_percent: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_total_bytes: _Optional[int] = ..., temperature_c: _Optional[int] = ..., power_mw: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class DialBack(_message.Message):
-    __slots__ = ("tunnel",)
+    __slots__ = ("tunnel", "cancel")
     TUNNEL_FIELD_NUMBER: _ClassVar[int]
+    CANCEL_FIELD_NUMBER: _ClassVar[int]
     tunnel: int
-    def __init__(self, tunnel: _Optional[int] = ...) -> None: ...
+    cancel: bool
+    def __init__(self, tunnel: _Optional[int] = ..., cancel: bool = ...) -> None: ...
 
 class DialBackRequest(_message.Message):
     __slots__ = ("tunnel", "response", "error")
