@@ -2,7 +2,9 @@
 
 The image and the Python environment are already cached. The baseline is `podman run` of the same
 image from podman's local storage. A second region without a sandbox shows what the sandbox costs.
-All cases take turns, and each figure is a median. This needs root, podman and docker-registry.
+All cases take turns, and each figure is a median. It needs root and
+the Debian packages podman, runc and docker-registry. (crun does not run under podman with hybrid
+cgroups.)
 """
 
 import asyncio
@@ -21,7 +23,7 @@ from intertie.model.states import TaskState
 from intertie.sdk.client import Client
 from tests.support.cluster import SMALL
 from tests.support.registry import busybox_layer, python_layer, write_wheel
-from tests.support.software_cluster import SoftwareCluster, software_cluster
+from tests.support.software_cluster import Settings, SoftwareCluster, software_cluster
 
 ROUNDS = 15
 COMMAND = ("python3", "-I", "-S", "-c", "import time; print(time.time())")
@@ -30,7 +32,7 @@ SANDBOXED, PLAIN = "sandboxed", "plain"
 
 def wall_clock() -> float:
     """Return the only clock that a container and this process share."""
-    return time.clock_gettime(time.CLOCK_REALTIME)
+    return time.time()  # noqa: TID251 - a benchmark does not use the product's clock
 
 
 def podman(root: Path, *arguments: str) -> str:
@@ -109,7 +111,7 @@ async def measure(site: SoftwareCluster, image: str, digest: str, out: Report) -
 def main() -> None:
     """Start the registry and the federation, and measure."""
     out = report("startup", __doc__)
-    off = {"sandbox": {"mode": "off", "guests_without_sandbox": True}}
+    off: Settings = {"sandbox": {"mode": "off", "guests_without_sandbox": True}}
     with software_cluster({SANDBOXED: 1, PLAIN: 1}, by_region={PLAIN: off}) as site:
         root, image = site.cluster.layout.root, f"{site.registry.address}/python"
         digest = site.registry.push("python", busybox_layer(), python_layer())

@@ -228,7 +228,7 @@ class ImageSection(Section):
     auth_file: str = Field(
         default="",
         pattern="^(/.*)?$",
-        description="Absolute path of registry credentials, as `skopeo login --authfile` writes it.",
+        description="Absolute path of a file that `skopeo login --authfile` wrote.",
     )
     auth_projects: list[str] = Field(
         default=[], description="Projects whose pulls use `auth_file`. Empty means all."

@@ -32,6 +32,7 @@ from intertie.values import changed
 
 QUERY_TIMEOUT_S = 60
 STALL_S = 300
+MAX_STRINGS = 250
 RETRY_DELAYS_S = (1, 3)
 
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -133,7 +134,9 @@ class ImageStep:
             shared=scope != "project",
             resume=True,
         )
-        process = msgspec.json.decode((entry / "process.json").read_bytes(), type=_Process)
+        process: _Process = msgspec.json.decode(
+            (entry / "process.json").read_bytes(), type=_Process
+        )
         unpacked = Image(
             digest=image.digest,
             rootfs=str(entry / "files" / "rootfs"),
@@ -234,7 +237,7 @@ def registry_error(image: ImageReference, output: str) -> IntertieError:
         if re.search(pattern, detail.replace(f"/{image.path}", "")):
             return error(reason, message, remedy=remedy)
     remedy = "If the registry has a private address, the operator must allow it in allow_egress."
-    return error(Reason.UNREACHABLE, message, remedy=remedy)
+    return error(Reason.UNREACHABLE, message, remedy=remedy if "refused" in detail else "")
 
 
 def _auths_of_secret(secret: str, registry: str) -> Mapping[str, object]:
@@ -258,11 +261,17 @@ def _with_auth(entry: Mapping[str, str]) -> Mapping[str, str]:
 
 def _process_of(configuration: bytes) -> _Process:
     try:
-        image = msgspec.json.decode(configuration, type=_Configuration)
+        image: _Configuration = msgspec.json.decode(configuration, type=_Configuration)
     except msgspec.DecodeError as exc:
         raise invalid("run.image", f"has an invalid configuration: {exc}") from None
     found, needed = f"{image.os}/{image.architecture}", f"linux/{node_architecture()}"
     if found != needed:
         description = f"is for {found[:40]}, but the node is {needed}."
         raise invalid("run.image", description, remedy=_WRONG_ARCHITECTURE)
-    return image.config or _Process()
+    process = image.config or _Process()
+    env = process.env or ()
+    texts = (*env, *(process.entrypoint or ()), *(process.cmd or ()), process.working_dir)
+    # The supervisor would refuse these, and that would count against the node.
+    if len(texts) > MAX_STRINGS or "\0" in "".join(texts) or any(e[:1] in "=" for e in env):
+        raise invalid("run.image", "has invalid or too many variables or arguments")
+    return process

@@ -134,7 +134,7 @@ class PythonStep:
 
     def _copy_inputs(self, build: _Build, directory: Path) -> None:
         source = directory / "source"
-        for path in (source, directory / "tmp"):
+        for path in (source, directory / "home"):
             path.mkdir(parents=True)
         for name in build.plan.files:
             (source / name).parent.mkdir(parents=True, exist_ok=True)
@@ -223,8 +223,8 @@ class PythonStep:
             **self._sandbox.settings.env,
             **self._sources(build.plan)[1],
             **build.variables,
-            "HOME": f"{_BUILD}/tmp",
-            "TMPDIR": f"{_BUILD}/tmp",
+            "HOME": f"{_BUILD}/home",
+            "TMPDIR": f"{_BUILD}/home",
             "NO_COLOR": "1",
             "UV_CACHE_DIR": f"{_BUILD}/cache",  # On the same mount, so that uv can use hard links.
             "UV_NO_WRAP": "1",

@@ -47,6 +47,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
     last_seen: LastSeenRun | None = None
+    image_digests: Mapping[int, str] = field(default_factory=dict)
     queue: QueueInfo = QueueInfo()
     session: int = 0
 
@@ -77,7 +78,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             relays=task.relays,
             deadline_ms=self.deadline_ms,
             last_seen=self.last_seen,
-            image_digests={r.variant: r.image_digest for r in task.runs[::-1] if r.image_digest},
+            image_digests=self.image_digests,
             queue=self.queue,
         )
 

@@ -1,5 +1,7 @@
 """Tasks, runs, task events and plans, as the federation stores and returns them."""
 
+from collections.abc import Mapping
+
 from intertie.model.decision import Decision
 from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.money import Money
@@ -14,7 +16,7 @@ from intertie.model.states import (
     WaitReason,
 )
 from intertie.model.token import Epoch, Token
-from intertie.values import Value
+from intertie.values import Value, field
 
 FIRST_EPOCH = Epoch(1, 0)
 """The epoch of a task that was never assigned, in the first generation of a store."""
@@ -159,6 +161,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     The first `created` members exist as tasks, and so do those with an index in `skipped`, which
     were cancelled before their turn. `pending` includes the members that are still to be created.
     `regions` and `output_bytes` describe the outputs of the members that succeeded.
+    `image_digests` has the first digest that a member reported for each variant.
     """
 
     size: int
@@ -172,6 +175,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     cancelled: int = 0
     regions: tuple[str, ...] = ()
     output_bytes: int = 0
+    image_digests: Mapping[int, str] = field(default_factory=dict)
 
     @property
     def uncreated(self) -> int:

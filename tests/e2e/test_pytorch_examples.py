@@ -75,7 +75,7 @@ def torch_files() -> dict[str, Path]:
     (site,) = (TOOLS / "ml").glob("lib/python*/site-packages")
     names = "torch|torchgen|functorch|sympy|mpmath|networkx|jinja2|markupsafe|filelock|fsspec"
     wanted = re.compile(rf"({names}|setuptools|typing_extensions)([-./]|$)", re.IGNORECASE)
-    unused = re.compile(r"torch/(include|test|bin/test)")
+    unused = re.compile(r"torch/(include/|test/|bin/test)")
     paths = (str(path.relative_to(site)) for path in site.rglob("*") if path.is_file())
     return {
         f"usr/lib/python3/dist-packages/{path}": site / path

@@ -21,7 +21,7 @@ from tests.support.registry import (
     python_layer,
     write_wheel,
 )
-from tests.support.software_cluster import SoftwareCluster, software_cluster
+from tests.support.software_cluster import Settings, SoftwareCluster, software_cluster
 
 HOOK = """
 import json, sys
@@ -65,7 +65,7 @@ def site() -> Iterator[SoftwareCluster]:
     with tempfile.TemporaryDirectory(prefix="it-") as cdi:
         Path(cdi).chmod(0o755)
         write_cdi_file(Path(cdi))
-        settings = {"": {"fake_gpus": "H100:2"}, "images": {"cdi_directories": [cdi]}}
+        settings: Settings = {"": {"fake_gpus": "H100:2"}, "images": {"cdi_directories": [cdi]}}
         with software_cluster({"west": 2, "east": 1}, settings) as site:
             site.registry.push("busybox", busybox_layer())
             yield site
@@ -83,10 +83,10 @@ async def submit(user: User, text: str, base: Path = Path()) -> Task:
     return await user.create(parse_spec(text.encode()), base=base)
 
 
-async def output(user: User, task: Task, **options: int) -> str:
+async def output(user: User, task: Task, rank: int = 0) -> str:
     ended = await user.wait(task, 180)
     assert ended.state is TaskState.SUCCEEDED, (ended.message, await user.logs(task, "stderr"))
-    return (await user.logs(task, **options)).decode()
+    return (await user.logs(task, rank=rank)).decode()
 
 
 async def test_the_entrypoint_environment_and_user_of_an_image(
@@ -175,7 +175,7 @@ async def test_a_python_environment_on_a_variants_image(site: SoftwareCluster, u
     write_wheel(site.wheels, "beta")
     site.registry.push("python", busybox_layer(), python_layer())
     variant = f"{{when: {{}}, image: '{site.registry.address}/python'}}"
-    text = f"run: {{variants: [{variant}], python: [beta], shell: true, command: 'busybox true; beta'}}"
+    text = f"run: {{variants: [{variant}], python: [beta], command: [busybox, env, beta]}}"
     assert await output(user, await submit(user, text)) == "beta 1.0\n"
 
 

@@ -136,7 +136,7 @@ class Registry:
             base_url=f"http://{self.address}/v2/",
             auth=(user, password),
             timeout=120,
-            verify=False,  # noqa: S501 - there is no TLS, and loading the CAs takes time
+            verify=False,  # There is no TLS, and loading the CAs takes time
             trust_env=False,
         )
 

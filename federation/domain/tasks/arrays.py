@@ -99,9 +99,18 @@ class Arrays:
                     after.id, _Members(after.members, exit_code=after.exit_code)
                 )
                 self._dirty[after.id] = None
-        elif after.group and (before is None or before.state is not after.state):
-            self._track(self._arrays[after.group], after)
-            self._dirty[after.group] = None
+        elif after.group:
+            self._pin_image(after)
+            if before is None or before.state is not after.state:
+                self._track(self._arrays[after.group], after)
+                self._dirty[after.group] = None
+
+    def _pin_image(self, member: Task) -> None:
+        run, members = member.run, self._arrays.get(member.group)
+        if run and members and run.image_digest and run.variant not in members.status.image_digests:
+            digests = {**members.status.image_digests, run.variant: run.image_digest}
+            members.status = changed(members.status, image_digests=digests)
+            self._dirty[member.group] = None
 
     def _track(self, members: _Members, member: Task) -> None:
         previous = members.live.get(member.id)

@@ -176,10 +176,17 @@ class Assigner:
                 places=self._router.places_of(task),
                 deadline_ms=remaining_ms(task, now.utc_ms),
                 last_seen=last_seen,
+                image_digests=self._image_digests(task),
                 queue=self._projects.queue_info(task, self._router.classes.work_ms(task)),
                 session=self._fleet.session_of(task.region),
             )
         )
+
+    def _image_digests(self, task: Task) -> dict[int, str]:
+        """Return the digests of the task's earlier runs, or else of its array, by variant."""
+        array = self._tasks.live.get(task.group)
+        shared = array.members.image_digests if array and array.members else {}
+        return {**shared, **{r.variant: r.image_digest for r in task.runs[::-1] if r.image_digest}}
 
 
 def store_grant(effects: EffectBuffer, task_id: str, grant: bytes) -> None:

@@ -311,13 +311,14 @@ async def test_a_local_package_is_built_in_the_sandbox(node: Node) -> None:
     write_wheel(node.wheels, "own")
     backend = BACKEND.format(state=str(node.directories.journal))
     work = {
-        "pyproject.toml": '[build-system]\nrequires=[]\nbuild-backend="backend"\nbackend-path=["."]',
+        "pyproject.toml": 'build-system={requires=[],build-backend="backend",backend-path=["."]}',
         "backend.py": backend.replace('"own-', '"/intertie/tools/wheels/own-'),
     }
     prepared = await node.stage(work=work, python=PythonSpec(requirements=("-e .",)))
     assert await node.shell(prepared, "own") == "own 1.0\n"
 
 
+@pytest.mark.heavy
 async def test_an_environment_reuses_the_packages_of_its_image(
     node: Node, registry: Registry
 ) -> None:

@@ -83,7 +83,14 @@ class Task(_message.Message):
     def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., spec_ref: _Optional[str] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ...) -> None: ...
 
 class ArrayStatus(_message.Message):
-    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes")
+    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests")
+    class ImageDigestsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: str
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
     SIZE_FIELD_NUMBER: _ClassVar[int]
     CREATED_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
@@ -95,6 +102,7 @@ class ArrayStatus(_message.Message):
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     OUTPUT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    IMAGE_DIGESTS_FIELD_NUMBER: _ClassVar[int]
     size: int
     created: int
     skipped: _containers.RepeatedScalarFieldContainer[int]
@@ -106,7 +114,8 @@ class ArrayStatus(_message.Message):
     cancelled: int
     regions: _containers.RepeatedScalarFieldContainer[str]
     output_bytes: int
-    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ...) -> None: ...
+    image_digests: _containers.ScalarMap[int, str]
+    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[int, str]] = ...) -> None: ...
 
 class Producer(_message.Message):
     __slots__ = ("task", "regions", "size_bytes")

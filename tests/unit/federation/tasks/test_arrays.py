@@ -2,6 +2,7 @@
 
 import pytest
 
+from federation.domain.effects import SendAssignment
 from federation.domain.tasks.arrays import MAX_HELD, MIN_WINDOW
 from intertie.model.arrays import format_summary, member_id, new_member
 from intertie.model.spec import Tolerance
@@ -170,3 +171,13 @@ def test_only_listed_exit_codes_are_retried_up_to_max_attempts(harness: CoreHarn
     assert [sent.task.id for sent in harness.place_after_backoff()] == [listed.id]
     fail(harness, listed, 75)
     assert (harness.state(listed), harness.task(listed).exit_code) == (TaskState.FAILED, 75)
+
+
+def test_later_members_use_the_image_digest_of_the_first(harness: CoreHarness) -> None:
+    digest = "sha256:" + "1" * 64
+    harness.submit(make_spec(array=2, max_parallel=1))
+    (first,) = place(harness)
+    harness.end(first, image_digest=digest)
+    harness.restart()
+    harness.connect()
+    assert list(one(harness.place(), SendAssignment).image_digests.values()) == [digest]
