@@ -113,7 +113,7 @@ def _payload_defaults(cls: type[Any]) -> Mapping[str, object]:
 
 
 def _strip(value: T) -> T:
-    cls = type(value)
+    cls: type = type(value)
     if isinstance(value, tuple):
         return tuple(map(_strip, value))  # type: ignore[return-value] # T is a tuple
     if cls not in METADATA:
@@ -126,7 +126,7 @@ def _strip(value: T) -> T:
 
 
 def _merge(metadata: T, complete: object) -> T:
-    cls = type(metadata)
+    cls: type = type(metadata)
     if isinstance(metadata, tuple) and isinstance(complete, tuple):
         pairs = zip(metadata, chain(complete, repeat(None)), strict=False)
         return tuple(_merge(*pair) for pair in pairs)  # type: ignore[return-value] # T is a tuple

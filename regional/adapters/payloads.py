@@ -190,7 +190,7 @@ class PayloadStore:
         await self._keep_files(project, sha256)
 
     async def delete(self, project: str, sha256: str) -> set[str]:
-        """Delete a payload. Return its files that no other payload uses; the caller deletes them."""
+        """Delete a payload. Return its files that no other payload uses, for deletion."""
         found = await self.get(project, sha256)
         await self._unlink(project, sha256)
         unused = set(found[1] if found else ())

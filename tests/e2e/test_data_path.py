@@ -8,24 +8,30 @@ import asyncio
 import base64
 import hashlib
 import json
+import os
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from intertie.api.federation.v1.task_service_pb2 import ReadTaskLogsRequest
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemIds
 from intertie.devcluster.plan import Plan
 from intertie.errors import IntertieError, Reason
-from intertie.model.gateway import WITHHELD
+from intertie.model.gateway import WITHHELD, Scope
 from intertie.model.retry import RetryLimits
-from intertie.model.spec import DataItem, Parameter, PayloadRef, Placement, Residency
+from intertie.model.spec import DataItem, Parameter, PayloadRef, Placement, Residency, TaskSpec
 from intertie.model.states import TaskState
 from intertie.residency.payload import without_payload
 from intertie.sdk.client import Client
 from intertie.sdk.specfile import load_spec
 from intertie.values import changed
 from tests.support.cluster import RealCluster, User, make_cluster, separate_regions
+from tests.support.waiting import eventually
 
 EU = Residency(within=("DE", "FR"))
 PLACES = {"china": "CN", "berlin": "DE/DE-BE", "paris": "FR", "hamburg": "DE/DE-HH"}
@@ -34,11 +40,12 @@ OUTSIDE = ("federation", "etcd", "china", "china-1")
 KINDS = (
     *("command", "env", "workdir", "workdir-name", "data", "data-name", "log", "stderr"),
     *("checkpoint", "checkpoint-name", "output", "output-name", "error"),
+    *("secret", "setup", "image", "uri"),
 )
 SCRIPT = """
 : {command}
 cat {workdir-name} "$INTERTIE_DATA_CORPUS"; echo " $SETTING"
-echo {log}; echo {stderr} >&2
+[ -n "$TOKEN" ] && echo {log}; echo {stderr} >&2
 printf {checkpoint} > "$INTERTIE_CHECKPOINT_DIR/{checkpoint-name}"
 printf {output} > "$INTERTIE_OUTPUT_DIR/{output-name}"
 """
@@ -83,6 +90,7 @@ def write_task(directory: Path, marks: Mapping[str, str], **fields: Any) -> Path
     task = {
         "run": {
             "command": ["/bin/sh", "-c", SCRIPT.format_map(marks)],
+            "setup": f": {marks['setup']}",
             "workdir": "code",
             "env": {"SETTING": marks["env"]},
         },
@@ -126,8 +134,11 @@ def leaked(cluster: RealCluster, marks: Mapping[str, str]) -> set[str]:
     return found([*received(cluster, OUTSIDE), *stored], marks)
 
 
-async def cli(cluster: RealCluster, context: str, *arguments: str | Path, code: int = 0) -> str:
-    done = await asyncio.to_thread(cluster.cli, "--context", context, *arguments)
+async def cli(
+    cluster: RealCluster, context: str, *arguments: str | Path, code: int = 0, secret: str = ""
+) -> str:
+    env = {"TOKEN": secret}
+    done = await asyncio.to_thread(cluster.cli, "--context", context, *arguments, env=env)
     assert done.returncode == code, done.stdout + done.stderr
     return done.stdout + done.stderr
 
@@ -140,7 +151,17 @@ async def use_task(
         spec = load_spec(file)
         assert not (await client.plan_task(spec, base=file.parent)).refusal
         await client.validate_task(spec, base=file.parent)
-        printed = await cli(cluster, context, "submit", file, "--follow", code=10)
+        printed = await cli(
+            cluster,
+            context,
+            "submit",
+            file,
+            "--follow",
+            "--secret",
+            "TOKEN",
+            code=10,
+            secret=marks["secret"],
+        )
         assert found_in(printed, marks) >= {"workdir", "data", "env", "log", "stderr", "error"}
         task = await anext(client.list_tasks())
         name, out = str(task.name), file.parent / "out"
@@ -157,7 +178,21 @@ async def use_task(
         )
         assert (await user.wait(resumed)).state is TaskState.SUCCEEDED
         assert await user.logs(resumed) == marks["checkpoint"].encode()
+        await fail_to_stage(user, spec, marks)
         return name
+
+
+async def fail_to_stage(user: User, like: TaskSpec, marks: Mapping[str, str]) -> None:
+    """Submit tasks whose URI or image cannot be fetched, and read why."""
+    base = user.spec("true", attempts=1, residency=like.residency, placement=like.placement)
+    download = changed(base, data=(DataItem(name="x", uri=f"https://127.0.0.1/{marks['uri']}"),))
+    image = changed(base, run=changed(base.run, image=f"127.0.0.1:1/{marks['image']}"))
+    for quoted, spec in (("127.0.0.1:443", download), (marks["image"], image)):
+        task = await user.create(spec)
+        if (await user.client.plan_task(spec)).chosen:  # The machine may have no sandbox.
+            assert quoted in (await user.client.with_details(await user.wait(task))).message
+        else:
+            await user.client.cancel_task(str(task.name))
 
 
 def found_in(text: str, marks: Mapping[str, str]) -> set[str]:
@@ -188,7 +223,7 @@ async def test_no_canary_of_an_eu_task_reaches_china(
             assert raised.value.reason is Reason.RESIDENCY_VIOLATION
 
     assert leaked(cluster, marks) == set()
-    assert found(received(cluster, ["berlin"]), marks) == set(KINDS)
+    assert found(received(cluster, ["berlin", "berlin-1"]), marks) >= set(KINDS) - {"secret"}
     assert found(received(cluster, ["paris"]), marks) == {"checkpoint", "checkpoint-name"}
 
 
@@ -239,6 +274,19 @@ async def test_arrays_batches_and_repeated_requests_keep_the_payload_in_the_eu(
     assert leaked(cluster, marks) == set()
 
 
+def test_a_region_cannot_read_the_directory_of_another(cluster: RealCluster) -> None:
+    done = subprocess.run(
+        [sys.executable, "-m", "regional", "--config", cluster.layout.config("berlin")],
+        cwd=cluster.layout.process("paris"),
+        env={**os.environ, **cluster.processes.environment, "INTERTIE_TAP": ""},
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert "may not access another region" in done.stderr
+
+
 async def test_a_region_without_a_gateway_needs_the_relay(user: User) -> None:
     only_china = Placement(only=("china",))
     with pytest.raises(IntertieError, match="No eligible region has a gateway"):
@@ -254,6 +302,28 @@ async def test_a_task_whose_payload_was_never_uploaded_fails(user: User) -> None
     task = await user.wait(await user.create(spec))
     assert task.state is TaskState.FAILED
     assert "no longer stored at berlin or paris" in task.message
+
+
+async def test_a_banned_user_cannot_use_a_capability(cluster: RealCluster) -> None:
+    async with Client.from_context("paris", config=cluster.layout.context_file) as client:
+        user = User(client)
+        task = await user.wait(await user.submit("echo x", placement=Placement(only=("paris",))))
+        gateway = client.connection.gateway("paris", Scope.TASK, str(task.name))
+        request = ReadTaskLogsRequest(name=str(task.name), run=1)
+
+        async def is_refused() -> bool:
+            try:
+                return not [
+                    _ async for _ in gateway.stream(TaskServiceStub, "ReadTaskLogs", request)
+                ]
+            except IntertieError as exc:
+                return exc.reason is Reason.BANNED
+
+        assert not await is_refused()
+        subject = str(client.connection.identity.current.identity)
+        await cli(cluster, "dev-admin", "identity", "revoke", subject, "--reason", "a test")
+        await eventually(is_refused, what="the ban")
+    assert "BANNED" in (cluster.layout.process("paris") / "log.jsonl").read_text()
 
 
 @pytest.mark.heavy

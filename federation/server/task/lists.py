@@ -176,7 +176,7 @@ class TaskLister:
             raise error(
                 Reason.WRONG_STATE,
                 f"Only the regions that ran {name} know its outputs.",
-                remedy="Read the log stream `report` of its runs at their gateways, as the SDK does.",
+                remedy="Read the log stream `report` of its runs at their gateways.",
             )
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)

@@ -140,11 +140,11 @@ class PayloadSender:
                 break
         if errors and not done and not destinations.relay_allowed:
             raise next(iter(errors.values()))
-        for region, exc in errors.items():
+        for region, failure in errors.items():
             if len(done) < PAYLOAD_COPIES:
                 where = done[0] if done else "the federation"
-                _log.warning("only %s stores the payload; %s: %s", where, region, exc.message)
-            if is_unavailable(exc) and region in destinations.gateways:
+                _log.warning("only %s stores the payload; %s: %s", where, region, failure.message)
+            if is_unavailable(failure) and region in destinations.gateways:
                 destinations.gateways.remove(region)  # The rest of a batch skips it.
         return done
 

@@ -1,11 +1,13 @@
 """Instrument services that have this directory on their PYTHONPATH.
 
 Python imports this module at start. It records every commit of the service, and offsets its wall
-clock by the milliseconds in `NAME.clock`, where NAME is the service's directory name.
+clock by the milliseconds in `NAME.clock`, where NAME is the service's directory name. As in
+`../regions`, a service cannot read the directories of other regions.
 """
 
 import contextlib
 import os
+import runpy
 import sys
 from pathlib import Path
 
@@ -36,6 +38,7 @@ def install(module: str, name: str) -> None:
     """Patch the service that `python -m module` is about to run."""
     if module not in {"federation", "regional", "edge_agent"}:
         return
+    runpy.run_path(str(Path(__file__).parents[1] / "regions" / "sitecustomize.py"))
     shift_clock(Path(DIRECTORY, f"{name}.clock"))
     if module == "edge_agent":
         return

@@ -7,6 +7,7 @@ If INTERTIE_TAP names a directory, each service also appends every gRPC message,
 every error that it receives, after TLS, to a file there.
 """
 
+import errno
 import json
 import os
 import sys
@@ -27,7 +28,9 @@ def deny_other_regions(root: Path, name: str) -> None:
         if event in _FILE_EVENTS and isinstance(arguments[0], str | bytes | os.PathLike):
             path = os.path.abspath(os.fsdecode(arguments[0]))  # noqa: PTH100 - no I/O in a hook
             if f"{path}/".startswith(denied):
-                raise PermissionError(f"{name} may not access another region's {path}")
+                raise PermissionError(
+                    errno.EACCES, f"{name} may not access another region's {path}"
+                )
 
     sys.addaudithook(check)
 

@@ -56,9 +56,9 @@ SPEC = TaskSpec(
     ),
     data=(
         DataItem(name="a", uri="sha256:" + "ca" * 32, size=1, path="canary-a"),
-        DataItem(name="b", uri="task:upstream/canary"),
+        DataItem(name="b", uri="s3://canary/canary/"),
     ),
-    checkpoint=CheckpointSpec(),
+    checkpoint=CheckpointSpec(uri="s3://canary/canary/"),
     outputs=(OutputSpec(path="canary"),),
     payload=PayloadRef(salt="canary"),
 )
@@ -110,3 +110,8 @@ def test_metadata_has_no_content_and_is_routed_like_the_task() -> None:
 def test_a_payload_cannot_need_more_than_its_metadata_declares() -> None:
     plain = changed(SPEC, run=RunSpec(command=("true",)))
     assert with_payload(without_payload(plain), SPEC) is None
+
+
+def test_an_upstream_task_is_metadata_but_the_path_of_its_output_is_not() -> None:
+    spec = changed(SPEC, data=(DataItem(name="a", uri="task:upstream/canary"),))
+    assert without_payload(spec).data[0].uri == "task:upstream"

@@ -1,4 +1,4 @@
-"""Uploads at a gateway belong to their project, are limited, and expire unless a task claims them."""
+"""Uploads at a gateway belong to a project, are limited, and expire unless a task claims them."""
 
 import hashlib
 from collections.abc import Sequence
