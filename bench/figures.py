@@ -13,6 +13,7 @@ import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
+from bench import placement
 from bench.studies import stale
 from bench.week.__main__ import UNITS, results, table
 from bench.week.world import MissingDataError, load
@@ -76,6 +77,26 @@ def week() -> None:
     _save("week", figure)
 
 
+def packing() -> None:
+    """Plot the GPUs that each placement policy fails to allocate on the openb trace."""
+    if not placement.PODS.is_file():
+        message = f"traces/{placement.PODS.name}: not in ../shared/data"
+        raise MissingDataError(message)
+    nodes, pods = placement.read_nodes(placement.NODES), placement.read_pods(placement.PODS)
+    lists = {"any model": pods, "a third name models": placement.with_named_models(pods, nodes)}
+    curves = {name: placement.mean_curves(nodes, each, seeds=3) for name, each in lists.items()}
+    _table("placement", {p: {n: curves[n][p][-1] for n in lists} for p in placement.POLICIES})
+    figure, parts = _plot(2)
+    for axes, (name, by_policy) in zip(parts, curves.items(), strict=True):
+        for policy, curve in by_policy.items():
+            lost = [max(0.0, asked - 100 * got) for asked, got in enumerate(curve, start=1)]
+            axes.plot(range(1, 101), lost, label=f"{policy}: {curve[-1]:.1%} allocated")
+        axes.set(title=name, xlim=(60, 100), ylim=(0, 16), xlabel="GPUs requested (% of capacity)")
+        axes.set(ylabel="requested but not allocated (%)")
+        axes.legend()
+    _save("placement", figure)
+
+
 def _plot(parts: int) -> tuple[Figure, Sequence[Axes]]:
     figure = Figure(figsize=(3.2 * parts + 2.2, 3.2), layout="constrained")
     return figure, [figure.add_subplot(1, parts, number + 1) for number in range(parts)]
@@ -99,7 +120,11 @@ def _table(name: str, rows: Rows) -> None:
         print(f"| {router} | " + " | ".join(f"{row[column]:.4g}" for column in columns) + " |")
 
 
-FIGURES: dict[str, Callable[[], None]] = {"stale": old_summaries, "week": week}
+FIGURES: dict[str, Callable[[], None]] = {
+    "stale": old_summaries,
+    "week": week,
+    "placement": packing,
+}
 
 if __name__ == "__main__":
     sys.exit(main(sys.argv[1:]))

@@ -278,7 +278,7 @@ def _report_cost(report: Report, nodes: Sequence[NodeCapability], pods: Sequence
         )
     report.add(Figure("cost_5000_vs_100", mean[5_000] / mean[100], "times", "version 0.1: 31"))
     per_node = {count: attach_s / count for count, (_, attach_s) in results.items()}
-    report.add(Figure("attach_5000", results[5_000][1], "CPU s", "a quadratic attach took 17"))
+    report.add(Figure("attach_5000", results[5_000][1], "CPU s", "version 0.1: 17"))
     report.add(Figure("attach_5000_vs_1213", per_node[5_000] / per_node[1_213], "times per node"))
 
 

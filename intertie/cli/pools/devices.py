@@ -1,7 +1,9 @@
 """`intertie pool devices`: each accelerator of the pool, where it is and who uses it."""
 
 from collections.abc import Iterable
+from typing import Any
 
+import msgspec
 import typer
 
 from intertie.cli.clients import fetch_all, open_pool
@@ -11,7 +13,6 @@ from intertie.cli.pools.views import natural_order
 from intertie.cli.printing import Column, View
 from intertie.model.pool import WHOLE, Device, Location
 from intertie.model.states import Reachability
-from intertie.sdk.protojson import json_of
 from intertie.sdk.resources import DeviceUser, Node
 from intertie.values import Value
 
@@ -77,6 +78,17 @@ def _position(number: int) -> str:
     return str(number) if number >= 0 else ""
 
 
+def _json(row: PoolDevice) -> dict[str, Any]:
+    """Return the fields of the device, with those that have their default value."""
+    return {
+        "node": row.node,
+        "state": row.state,
+        "device": msgspec.structs.asdict(row.device),
+        "location": msgspec.structs.asdict(row.location),
+        "users": [{"task": user.task, "fraction": user.share / WHOLE} for user in row.users],
+    }
+
+
 DEVICES: View[PoolDevice] = View(
     "devices",
     (
@@ -96,7 +108,7 @@ DEVICES: View[PoolDevice] = View(
         Column("UUID", lambda row: row.device.uuid, wide=True),
     ),
     lambda row: row.device.uuid,
-    json_of,
+    _json,
 )
 
 
