@@ -148,4 +148,6 @@ def start_evidence(failure: StartFailure) -> dict[str, str]:
     """Return the evidence of a failed start. Only a failed exec counts as the task's error."""
     if failure.stage == "exec":
         return {"errno": failure.errno, "exec": failure.message}
-    return {"staging": f"{failure.stage}: {failure.message} ({failure.errno})"}
+    # An image can make its container fail to start, which must not count against the node.
+    name = "staging_transient" if failure.stage == "image" else "staging"
+    return {name: f"{failure.stage}: {failure.message} ({failure.errno})"}

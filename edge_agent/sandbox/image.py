@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.sandbox.host import read_text
+from intertie.errors import invalid
 
 _MAX_STEPS = 1000
 
@@ -21,7 +22,11 @@ class User:
 
 
 def resolve(rootfs: str, path: str) -> Path:
-    """Return where a path of the image is on the host, following links as the container would."""
+    """Return where a path of the image is on the host, following links as the container would.
+
+    Raises:
+        CallerError: The path cannot be resolved.
+    """
     pending, resolved = path.split("/")[::-1], Path("/")
     for _ in range(_MAX_STEPS):
         if not pending:
@@ -29,12 +34,16 @@ def resolve(rootfs: str, path: str) -> Path:
         step = Path(os.path.normpath(resolved / pending.pop()))
         try:
             target = str(Path(rootfs + str(step)).readlink())
-        except OSError:
+        except OSError as error:
+            if error.errno not in (errno.EINVAL, errno.ENOENT, errno.ENOTDIR):
+                raise invalid(
+                    "run.image", f"cannot read {path[:200]!r}: {error.strerror}"
+                ) from None
             resolved = step
             continue
         pending += target.split("/")[::-1]
         resolved = Path("/") if target.startswith("/") else resolved
-    raise OSError(errno.ELOOP, f"{path} of the image has too many symbolic links")
+    raise invalid("run.image", f"{path[:200]!r} has too many symbolic links")
 
 
 def read_file(rootfs: str, path: str) -> str:

@@ -1,6 +1,7 @@
 """Describe the containers of runs, and run staging helpers in containers."""
 
 import asyncio
+import errno
 import json
 import os
 import platform
@@ -264,7 +265,7 @@ def program(name: str) -> str:
     search = f"{os.environ.get('PATH', '')}:{host.SYSTEM_PATH}:/usr/libexec/podman"
     path = shutil.which(name, path=search)
     if path is None:
-        raise FileNotFoundError(2, f"{name} is not installed")
+        raise FileNotFoundError(errno.ENOENT, f"{name} is not installed")
     return path
 
 
@@ -357,7 +358,7 @@ async def _wait(
         await process.wait()
         raise
     if code == NOT_STARTED:
-        raise OSError(5, stderr.decode(errors="replace").strip()[-1000:])
+        raise OSError(errno.EIO, stderr.decode(errors="replace").strip()[-1000:])
     return HelperResult(code, stdout, stderr)
 
 

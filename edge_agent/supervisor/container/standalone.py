@@ -68,6 +68,8 @@ def _run(request_fd: int) -> int:
                 for child in procfs.children_of_self():
                     os.kill(child, signal.SIGKILL)
                 os.wait()
+    if code == NOT_STARTED:
+        return 1  # A build script must not be able to blame the node.
     return code if code >= 0 else 128 - code
 
 

@@ -385,8 +385,9 @@ class Children:
             self._copy_output(child_run, fd, _DRAIN_READS)
         usage = child_run.group.usage() if child_run.group else Usage()
         spec, limits = child_run.spec, child_run.spec.limits
-        if limits.disk_bytes and limits.disk_bytes < (limits.memory_bytes or 0):
-            # RLIMIT_FSIZE was raised for shared memory, so it has not caught an oversized file.
+        is_sandboxed = child_run.lifeline is not None
+        if limits.disk_bytes and (is_sandboxed or limits.disk_bytes < (limits.memory_bytes or 0)):
+            # RLIMIT_FSIZE may have been raised, so it has not caught an oversized file.
             usage = usage._replace(
                 disk_bytes=quick_scan(spec.disk_dirs or (spec.cwd,), os.path.dirname(spec.stdout))
             )

@@ -29,6 +29,8 @@ NOTICE_VARIABLE: Final = "INTERTIE_NOTICE_FILE"
 NOTICE_FILE: Final = "notice.json"
 _OOM_SCORE: Final = b"500"
 """Makes the OOM killer choose a task before the supervisor."""
+_RUNTIME_BYTES: Final = 8 << 20
+"""crun copies its own program to a memory file, to which the file size limit applies."""
 
 
 class Plan(NamedTuple):
@@ -96,6 +98,8 @@ def _limits(plan: Plan) -> Iterator[tuple[int, tuple[int, int]]]:
     limits = plan.spec.limits
     # The kernel applies the file size limit to shared memory segments too.
     file_bytes = limits.disk_bytes and max(limits.disk_bytes, limits.memory_bytes or 0)
+    if file_bytes and plan.spec.container is not None:
+        file_bytes = max(file_bytes, _RUNTIME_BYTES)
     requested = (
         (resource.RLIMIT_CORE, 0),
         (resource.RLIMIT_FSIZE, file_bytes),
@@ -175,7 +179,7 @@ def _run_child(
         _set_up(exec_plan, stdout, stderr, stage)
         if exec_plan.container is None:
             _execute(exec_plan, supervisor, stage)
-        stage[0] = "sandbox"
+        stage[0] = "image" if exec_plan.container.image else "sandbox"
         _die_with(supervisor)
         started = _launch(exec_plan, exec_plan.container, lifeline[1])
         os.write(error_fd, f"started:{started.pid}:{' '.join(map(str, started.helpers))}".encode())

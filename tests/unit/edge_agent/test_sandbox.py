@@ -5,11 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from edge_agent.config import SandboxSection
 from edge_agent.drivers.environment import task_argv
 from edge_agent.sandbox.devices import device_files
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.image import User, find_user, read_file
 from edge_agent.staging.steps import Image
+from intertie.devcluster import sandbox as dev
 from intertie.model.egress import parse_egress_rule
 from intertie.model.pool import Device
 from intertie.model.spec import RunSpec
@@ -110,3 +112,22 @@ def test_image_links_cannot_lead_to_the_host(tmp_path: Path) -> None:
 def test_command_follows_dockers_rules(run: RunSpec, argv: tuple[str, ...], tmp_path: Path) -> None:
     image = Image(digest="d", rootfs=str(tmp_path), entrypoint=("entry",), command=("default",))
     assert task_argv(run, image) == argv
+
+
+def test_dev_cluster_passes_on_package_settings_but_no_tokens(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(dev, "sandbox_problems", lambda: {"network": ""})
+    given = {
+        "PIP_INDEX_URL": "http://mirror.corp:8080/simple",
+        "UV_FIND_LINKS": str(tmp_path),
+        "https_proxy": "127.0.0.1:3128",
+    }
+    for name, value in {**given, "HF_TOKEN": "secret", "no_proxy": "db.corp"}.items():
+        monkeypatch.setenv(name, value)
+    section = SandboxSection.model_validate(dev.settings((), ()))
+    assert section.env.items() >= given.items()
+    assert "HF_TOKEN" not in section.env
+    assert {"mirror.corp:8080", "127.0.0.1:3128"} <= set(section.allow_egress)
+    assert not any("db.corp" in rule for rule in section.allow_egress)
+    assert str(tmp_path) in section.host_paths
