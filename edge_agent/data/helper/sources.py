@@ -24,6 +24,7 @@ from intertie.model.uris import parse_https, parse_hub, parse_s3
 
 if TYPE_CHECKING:
     import httpx
+    from obstore import GetOptions
 
 CHUNK_BYTES = 1 << 20
 MAX_FILES = 1_000_000
@@ -84,11 +85,10 @@ class Sources:
     def read_object(self, uri: str, etag: str | None, offset: int) -> Iterator[bytes]:
         """Yield an object from an offset. With an `etag`, fail if the object has changed."""
         store, key = self.locate(uri)
+        options: GetOptions = {"if_match": etag} if etag else {}
         if offset:
-            result = store.get(key, options={"if_match": etag, "range": {"offset": offset}})
-        else:
-            result = store.get(key, options={"if_match": etag})
-        return map(bytes, result.stream(CHUNK_BYTES))
+            options["range"] = {"offset": offset}
+        return map(bytes, store.get(key, options=options).stream(CHUNK_BYTES))
 
     def _list_s3(self, uri: str) -> Listing:
         store, key = self.locate(uri)

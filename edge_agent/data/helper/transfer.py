@@ -180,6 +180,8 @@ def explain(exc: Exception) -> IntertieError:
         return error(Reason.CACHE_FULL, "the node's disk is full.")
     if isinstance(exc, exceptions.InvalidPathError):
         return error(Reason.INVALID_FIELD, f"a name cannot be used for a file: {line}.")
+    if isinstance(exc, TypeError | LookupError | AttributeError):
+        return error(Reason.INTERNAL, f"unexpected {type(exc).__name__}: {line}.")
     is_permanent = isinstance(exc, ValueError | RefusedError | MemoryError | FileNotFoundError)
     if is_permanent or "CERTIFICATE_VERIFY_FAILED" in text or "changed while it was" in text:
         return error(Reason.INVALID_FIELD, f"{line or type(exc).__name__}.")

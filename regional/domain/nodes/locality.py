@@ -31,10 +31,13 @@ class Locality:
             self._summary = largest(sizes)
         return self._summary
 
-    def scores(self, run: RegionRun) -> Mapping[str, float]:
-        """Return the part of a run's cacheable bytes that each node has, from 0 to 1."""
-        if not self._cached.by_key:
-            return {}
+    def preferences(self, run: RegionRun | None) -> tuple[Mapping[str, float], Collection[str]]:
+        """Return the part of a run's cacheable bytes on each node (0 to 1), and nodes to avoid."""
+        if run is None:
+            return {}, ()
+        return self._scores(run) if self._cached.by_key else {}, self._avoided.get(run.task, ())
+
+    def _scores(self, run: RegionRun) -> Mapping[str, float]:
         held: dict[str, int] = {}
         total = 0
         for key in cache_keys(run.spec, run.project).values():
@@ -49,7 +52,3 @@ class Locality:
         self._avoided[run.task] = self._avoided.pop(run.task, frozenset()) | {run.node}
         if len(self._avoided) > _MAX_AVOIDING_TASKS:
             self._avoided.popitem(last=False)
-
-    def avoided(self, run: RegionRun) -> Collection[str]:
-        """Return the nodes that the task should use only if no other is free."""
-        return self._avoided.get(run.task, ())

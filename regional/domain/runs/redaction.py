@@ -16,7 +16,11 @@ from intertie.values import changed
 from regional.domain.runs.classify import FIXED_MESSAGES
 from regional.domain.runs.run import RegionRun
 
-_HARMLESS = re.compile(r"(rank \d+ on [\w.-]+: )*(it exited with code \d+|signal \d+ ended it)")
+_SIZE = r"[\d.]+[KMGTP]?i?B"
+_HARMLESS = re.compile(
+    r"(rank \d+ on [\w.-]+: )*(it exited with code \d+|signal \d+ ended it|"
+    rf"(run\.files|checkpoint|(data|model_weights)\[\d+\]): {_SIZE}( of {_SIZE} \(\d+%\))?)"
+)
 _STOPPED = frozenset({Outcome.CANCELLED, Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED})
 """Outcomes whose message is the reason of a stop request, followed by any warning about outputs."""
 

@@ -107,6 +107,7 @@ class SchedulingLoop:
             previous=self._previous,
             quota=self.quota(),
             may_start=self._may_start,
+            preferences=lambda job: pool.locality.preferences(self.runs.get(job.key)),
             may_preempt=is_warm,
         )
 

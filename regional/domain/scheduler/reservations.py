@@ -9,6 +9,7 @@ a reserved node, or reserved lending quota, in three cases:
 """
 
 from collections.abc import Collection, Iterable
+from functools import partial
 
 from intertie.model.pool import ResourceRequest
 from regional.domain.admission.lending_rules import Quota
@@ -89,10 +90,14 @@ class Reservations:
             return None
         if self.by_node and not nodes.fits(request, job.project):
             return None
-        ranks = nodes.find(request, job.project, excluded={*excluded, *self.by_node})
+        locality, avoided = self._state.preferences(job)
+        find = partial(nodes.find, request, job.project, locality=locality)
+        ranks = find(excluded={*excluded, *avoided, *self.by_node})
+        if not ranks and avoided:
+            ranks = find(excluded={*excluded, *self.by_node})
         if not ranks and self.by_node:
             closed = (node for node in self.by_node if not self._admits(job, request, node))
-            ranks = nodes.find(request, job.project, excluded={*excluded, *closed})
+            ranks = find(excluded={*excluded, *closed})
             for rank in ranks:
                 if rank.node in self.by_node and not self._is_spare(job, request, rank.node):
                     holders += self.by_node[rank.node]

@@ -6,8 +6,21 @@ import pytest
 
 from intertie.errors import CallerError, Reason
 from intertie.model.inputs import digest_of, path_of, staged_files, variable_of
-from intertie.model.spec import DataItem, FileRef, Latency, Resources, RunSpec, TaskSpec
+from intertie.model.spec import (
+    CheckpointSpec,
+    DataItem,
+    FileRef,
+    Latency,
+    OutputSpec,
+    Residency,
+    Resources,
+    RunSpec,
+    TaskSpec,
+)
+from intertie.model.uris import parse_hub
 from intertie.model.validate import validate
+from intertie.residency.cache_keys import cache_keys
+from intertie.residency.payload import without_payload
 from intertie.values import changed
 
 SHA = "ab" * 32
@@ -38,7 +51,18 @@ def test_valid_inputs_are_staged_in_working_directory() -> None:
     ("invalid", "field", "message"),
     [
         (item(uri=""), "data[0].uri", "is required"),
-        (item(uri="s3://bucket/x"), "data[0].uri", "s3: is not supported by this version"),
+        (item(uri="gs://bucket/x"), "data[0].uri", "gs: is not supported by this version"),
+        (item(uri="s3://"), "data[0].uri", "s3://BUCKET/PREFIX"),
+        (item(uri="s3://bucket/a/../b"), "data[0].uri", "'..'"),
+        (item(uri="hf://a/b/../c"), "data[0].uri", "'..'"),
+        (item(uri="https://host/x#md5=0"), "data[0].uri", "#sha256="),
+        (item(uri="https://host:port/x"), "data[0].uri", "Port"),
+        (item(uri="volume:Data"), "data[0].uri", "is not a volume name"),
+        (item(uri="volume:data/../etc"), "data[0].uri", "'..'"),
+        (item(uri="s3://bucket/x", data_class="health"), "data[0].at", "must name the regions"),
+        (item(mode="mount"), "data[0].mode", "is not read, copy or write"),
+        (item(mode="write"), "data[0].mode", "only for volumes"),
+        (item(uri="volume:data", mode="copy"), "data[0].mode", "always mounted"),
         (item(uri="corpus.bin"), "data[0].uri", "no scheme"),
         (item(uri="file:corpus.bin"), "data[0].uri", "is a local file"),
         (item(uri="sha256:AB"), "data[0].uri", "a digest of 64"),
@@ -59,8 +83,8 @@ def test_invalid_input_reports_its_field(invalid: DataItem, field: str, message:
 
 
 def test_unsupported_uri_has_a_remedy() -> None:
-    with pytest.raises(CallerError, match=r"file:PATH.*sha256:DIGEST"):
-        validate(with_data(item(uri="https://example.org/x")))
+    with pytest.raises(CallerError, match=r"file:PATH.*https://"):
+        validate(with_data(item(uri="http://example.org/x")))
 
 
 def test_names_with_same_variable_conflict() -> None:
@@ -89,3 +113,33 @@ def test_duplicate_remedies_are_reported_once() -> None:
         validate(changed(invalid, latency=Latency(origin="1,2", max_rtt=5)))
     assert caught.value.remedy.count("Use file:PATH") == 1
     assert "Set latency.allow_estimated" in caught.value.remedy
+
+
+@pytest.mark.parametrize(
+    ("uri", "parts"),
+    [
+        ("hf://gpt2", ("model", "gpt2", "main", "")),
+        ("hf://team/model@v1/onnx/", ("model", "team/model", "v1", "onnx")),
+        ("hf://datasets/team/set@refs/pr/3/a.csv", ("dataset", "team/set", "refs/pr/3", "a.csv")),
+    ],
+)
+def test_hub_uri(uri: str, parts: tuple[str, ...]) -> None:
+    found = parse_hub(uri)
+    assert (found.kind, found.repository, found.revision, found.path) == parts
+
+
+def test_destinations_must_be_in_s3() -> None:
+    spec = with_data(outputs=(OutputSpec(uri="s3://bucket/${INTERTIE_ARRAY_INDEX}/"),))
+    validate(spec)
+    with pytest.raises(CallerError, match=r"checkpoint\.uri: must start with s3://"):
+        validate(changed(spec, checkpoint=CheckpointSpec(uri="https://example.org/")))
+
+
+def test_cache_keys_of_a_restricted_task_do_not_depend_on_its_payload() -> None:
+    public = [with_data(item(uri=f"s3://bucket/{name}", size=0)) for name in "ab"]
+    assert cache_keys(public[0], "vision") != cache_keys(public[1], "vision")
+    assert cache_keys(public[0], "vision") != cache_keys(public[0], "speech")
+    for spec in public:
+        spec = changed(spec, residency=Residency(within=("DE",)), run=RunSpec(image="secret"))
+        validate(without_payload(spec))
+        assert cache_keys(spec, "vision") == cache_keys(without_payload(spec), "vision")

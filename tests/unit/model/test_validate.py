@@ -14,7 +14,6 @@ from intertie.model.spec import (
     Accelerators,
     Budget,
     CheckpointSpec,
-    DataItem,
     Estimate,
     FileRef,
     Gang,
@@ -325,16 +324,6 @@ def test_largest_command_and_environment_are_accepted() -> None:
 UNSUPPORTED_SPECS: Mapping[str, TaskSpec] = {
     "kind": spec(kind=Kind.SERVICE),
     "run.function": with_run(function=SHA, command=()),
-    "resources.shm": with_resources(shm=1),
-    "run.variants.resources": with_run(
-        variants=(Variant(when=When(), resources=Resources(shm=1)),)
-    ),
-    "data.mode": spec(data=(DataItem(name="x", uri=f"sha256:{SHA}", size=1, mode="mount"),)),
-    "model_weights.mode": spec(
-        model_weights=(DataItem(name="x", uri=f"sha256:{SHA}", size=1, mode="mount"),)
-    ),
-    "checkpoint.uri": spec(checkpoint=CheckpointSpec(uri="s3://x")),
-    "outputs.uri": spec(outputs=(OutputSpec(uri="s3://x"),)),
 }
 
 

@@ -1,10 +1,12 @@
 """Data locality: regions with a copy are preferred, and classified data needs a transfer rule."""
 
 from federation.domain.events import PolicyChanged
+from federation.domain.routing.scheduling_class import bytes_to_move
 from intertie.model.inputs import FEDERATION
 from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.model.task import Verdict, Weight
 from intertie.residency import Policy, TransferRule
+from intertie.residency.cache_keys import cache_keys
 from intertie.values import changed
 from tests.support.federation import CoreHarness, make_spec
 
@@ -87,3 +89,16 @@ def test_task_is_reclassified_when_region_with_copy_joins(harness: CoreHarness) 
     (sent,) = harness.place("us")
     assert sent.task.id == task.id
     harness.check_invariants()
+
+
+def test_region_that_has_cached_the_image_or_data_is_preferred(harness: CoreHarness) -> None:
+    spec = changed(make_spec(), data=(DataItem(name="corpus", uri="s3://bucket/corpus/"),))
+    spec = changed(spec, run=changed(spec.run, image="registry.example/torch"))
+    keys = cache_keys(spec, "")
+    harness.connect("eu", cached=dict.fromkeys(keys.values(), 10 << 30))
+    harness.connect("fr", jurisdiction="FR", cached={keys["run.image"]: 10 << 30})
+    harness.connect("us", jurisdiction="US")
+    router = harness.core.router
+    inputs = router.classes.of(spec).inputs
+    moved = [round(bytes_to_move(inputs, region) / (10 << 30)) for region in ("eu", "fr", "us")]
+    assert moved == [0, 1, 2]

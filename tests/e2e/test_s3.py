@@ -1,0 +1,240 @@
+"""Inputs, outputs and checkpoints on a real S3 server, with two regions."""
+
+import asyncio
+import hashlib
+import os
+import random
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from intertie.devcluster.plan import read_plan
+from intertie.model.spec import CheckpointSpec, DataItem, OutputSpec, Placement, TaskSpec, Tolerance
+from intertie.model.states import FailureClass, TaskState
+from intertie.model.task import Task
+from intertie.sdk.client import Client
+from intertie.values import changed
+from tests.support.cluster import SMALL, RealCluster, User, last_run, make_cluster, separate_regions
+from tests.support.s3_server import SECRET, S3Server
+from tests.support.waiting import eventually
+
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(400)]
+
+MIB = 1 << 20
+PLAN = """
+federation = "west"
+
+[[region]]
+id = "west"
+jurisdiction = "DE"
+place = "Frankfurt am Main"
+coordinates = [50.11, 8.68]
+agents = 1
+
+[[region]]
+id = "east"
+jurisdiction = "PL"
+place = "Warsaw"
+coordinates = [52.23, 21.01]
+agents = 1
+
+[[rtt]]
+between = ["west", "east"]
+ms = 1
+source = "test"
+"""
+
+
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
+    with S3Server(tmp_path_factory.mktemp("s3")) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def cluster(s3: S3Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
+    plan = tmp_path_factory.mktemp("plan") / "regions.toml"
+    plan.write_text(PLAN)
+    cluster = make_cluster()
+    cluster.changes = {}
+    separate_regions(cluster)
+
+    def allow_s3(_: str, tables: dict[str, Any]) -> dict[str, Any]:
+        if "sandbox" in tables:
+            tables["sandbox"]["allow_egress"].append(s3.address)
+        return tables
+
+    cluster.rewire = allow_s3
+    try:
+        cluster.up(plan=read_plan(plan))
+        yield cluster
+    finally:
+        cluster.end()
+
+
+@pytest.fixture
+async def user(cluster: RealCluster) -> AsyncIterator[User]:
+    async with Client.from_context("dev", config=cluster.layout.context_file) as client:
+        user = User(client)
+        yield user
+        await user.clear()
+
+
+def spec_for(user: User, s3: S3Server, script: str, **fields: Any) -> TaskSpec:
+    spec = user.spec(script, env={**s3.env, **fields.pop("env", {})})
+    return changed(spec, resources=changed(SMALL, disk=256 * MIB), **fields)
+
+
+async def succeed(user: User, spec: TaskSpec) -> tuple[Task, str]:
+    task = await user.wait(await user.create(spec), 180)
+    assert task.state is TaskState.SUCCEEDED, (task.message, await user.logs(task, "stderr"))
+    return task, (await user.logs(task)).decode()
+
+
+async def test_inputs_and_outputs(
+    user: User, s3: S3Server, cluster: RealCluster, tmp_path: Path
+) -> None:
+    for key in ("corpus/a.txt", "corpus/deep/b c+ü%20.txt", "corpus-2/other", "single-0"):
+        s3.put(key, f"{key}\n".encode())
+    script = """
+        find data/corpus -type f | sort; cat data/one
+        cd "$INTERTIE_OUTPUT_DIR"; mkdir model; head -c 20000000 /dev/zero > model/large
+        echo small > model/small; ln -s small model/latest; echo kept > report; echo 1 > score
+    """
+    (tmp_path / "task.yaml").write_text(f"""
+        run:
+          shell: true
+          command: |{script.replace("        ", "            ")}
+          env: {{AWS_ENDPOINT_URL: "http://{s3.address}"}}
+        data:
+          - {{name: corpus, uri: "s3://bucket/corpus/"}}
+          - {{name: one, uri: "s3://bucket/single-${{INTERTIE_ARRAY_INDEX}}"}}
+        outputs:
+          - {{path: model, uri: "s3://bucket/results/"}}
+          - {{path: score, uri: "s3://bucket/results/score.txt"}}
+          - {{path: report}}
+    """)
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in s3.env.items():
+            patch.setenv(name, value)
+        secrets = ("--secret", "AWS_ACCESS_KEY_ID", "--secret", "AWS_SECRET_ACCESS_KEY")
+        done = cluster.cli("submit", "task.yaml", "-q", "--wait", *secrets, cwd=tmp_path)
+    task = await user.client.get_task(done.stdout.strip())
+    assert done.returncode == 0, (done.stderr, task.message)
+    expected = "data/corpus/a.txt\ndata/corpus/deep/b c+ü%20.txt\nsingle-0\n"
+    assert (await user.logs(task)).decode() == expected
+    names = ("model/large", "model/latest", "model/small", "score.txt")
+    assert s3.keys("results") == [f"results/{name}" for name in names]
+    assert s3.get("results/model/large") == bytes(20_000_000)
+    assert s3.get("results/model/latest") == b"small\n"
+    assert [each.path async for each in user.client.list_outputs(str(task.name))] == ["report"]
+
+
+async def test_changed_prefix_is_not_served_from_the_cache(user: User, s3: S3Server) -> None:
+    data = (DataItem(name="set", uri=s3.uri("mutable")),)
+    spec = spec_for(user, s3, "cat data/set/*", data=data, placement=Placement(only=("west",)))
+    for content in (b"old", b"new"):
+        s3.put("mutable/a", content)
+        assert (await succeed(user, spec))[1] == content.decode()
+
+
+@pytest.mark.parametrize(
+    ("fields", "env", "message"),
+    [
+        (
+            {"data": "corpus/"},
+            {"AWS_SECRET_ACCESS_KEY": "wrong"},
+            "data[0]: the server answered 403",
+        ),
+        ({"data": "missing/"}, {}, "data[0]: there is no such file"),
+        ({"data": "corpus/"}, {"AWS_ENDPOINT_URL": "http://169.254.169.254"}, "private address"),
+        (
+            {"outputs": "out/"},
+            {"AWS_ACCESS_KEY_ID": "wrong"},
+            "outputs.uri: the server answered 403",
+        ),
+    ],
+)
+async def test_user_errors_fail_before_the_command(
+    user: User, s3: S3Server, fields: dict[str, str], env: dict[str, str], message: str
+) -> None:
+    data = tuple(DataItem(name="x", uri=s3.uri(v)) for k, v in fields.items() if k == "data")
+    outputs = tuple(OutputSpec(uri=s3.uri(v)) for k, v in fields.items() if k == "outputs")
+    spec = spec_for(user, s3, "true", data=data, outputs=outputs, env=env)
+    task = await user.wait(await user.create(spec), 120)
+    assert (task.failure_class, len(task.runs), last_run(task).started_ms) == (
+        FailureClass.USER,
+        1,
+        0,
+    )
+    assert message in task.message
+    assert SECRET not in task.message
+
+
+async def test_download_survives_the_loss_of_the_server(
+    user: User, s3: S3Server, cluster: RealCluster
+) -> None:
+    content = random.Random(0).randbytes(MIB) * 200
+    s3.put("large", content)
+    data = (DataItem(name="large", uri=s3.uri("large")),)
+    task = await user.create(spec_for(user, s3, "sha256sum < data/large", data=data))
+
+    def received() -> int:
+        agents = map(cluster.layout.process, cluster.description.agents)
+        return max((f.stat().st_size for a in agents for f in a.glob("trees/*/*/file")), default=0)
+
+    await eventually(lambda: received() >= MIB, 120, 0.005)
+    s3.kill()
+    assert received() < len(content)
+    s3.start()
+    ended = await user.wait(task, 180)
+    assert hashlib.sha256(content).hexdigest() in (await user.logs(ended)).decode()
+
+
+async def test_resumes_from_s3_after_its_region_is_gone(
+    user: User, s3: S3Server, cluster: RealCluster, tmp_path: Path
+) -> None:
+    """The second time, the first region is dead, so the checkpoint cannot come from there."""
+    script = """
+        cd "$INTERTIE_CHECKPOINT_DIR"
+        if [ -e state ]; then cat state; ls | wc -l; exit; fi
+        for i in $(seq 100); do echo $i > small-$i; done
+        head -c 10000000 /dev/zero > weights; echo "run $INTERTIE_RUN" > state; echo saved; sleep 600
+    """
+    checkpoint = CheckpointSpec(uri=s3.uri("checkpoints"), interval=2_000)
+    west, east = Placement(only=("west",)), Placement(prefer=("east",), spill_after=5_000)
+    spec = spec_for(user, s3, script, checkpoint=checkpoint, placement=east)
+    first = await user.create(changed(spec, tolerance=Tolerance(interruptible=True)))
+    await user.wait_for_log(first, b"saved", 120)
+    drain = cluster.cli("region", "drain", "east", "--reason", "test")
+    assert drain.returncode == 0, drain.stderr
+    first = await user.wait_until(first, lambda t: t.is_final, "its end", 180)
+    assert ([run.region for run in first.runs], await user.logs(first)) == (
+        ["east", "west"],
+        b"run 1\n102\n",
+    )
+    await asyncio.to_thread(cluster.crash, "east")
+
+    resumed = spec_for(
+        user, s3, script, checkpoint=checkpoint, placement=west, resume_from=first.id
+    )
+    _, output = await succeed(user, resumed)
+    assert output == "run 1\n102\n"
+    assert 2 <= len(s3.keys(f"checkpoints/{first.id}")) < 10
+
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in s3.env.items():
+            patch.setenv(name, value)
+        done = cluster.cli("task", "checkpoint", first.id, "--download", tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert (len(os.listdir(tmp_path)), (tmp_path / "small-7").read_text()) == (102, "7\n")
+
+
+async def test_real_model_from_the_hub(user: User, s3: S3Server) -> None:
+    weights = (DataItem(name="base", uri="hf://distilbert/distilgpt2/*.json,merges.txt"),)
+    script = 'ls "$INTERTIE_DATA_BASE"; cat data/base/config.json'
+    _, output = await succeed(user, spec_for(user, s3, script, model_weights=weights))
+    assert "tokenizer.json" in output
+    assert "GPT2LMHeadModel" in output

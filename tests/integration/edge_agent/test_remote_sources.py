@@ -1,0 +1,106 @@
+"""The transfer helper against servers that misbehave, and the deletion of old snapshots in S3."""
+
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from edge_agent.data.checkpoints import KEPT_MS, S3Snapshots
+from edge_agent.data.helper.sources import Sources
+from edge_agent.data.helper.transfer import Transfer
+from edge_agent.data.jobs import Download, Job, PutObjects, Resolve, Version
+from edge_agent.data.transfers import Transfers
+from edge_agent.staging.sources import Bytes
+from intertie.clock import SystemClock
+from intertie.errors import CallerError, IntertieError, Reason
+from intertie.model.spec import FileRef
+from intertie.tree.reader import TreeReader
+from intertie.values import changed
+from tests.support.edge_agent import CoreHarness
+from tests.support.web_server import WebServer
+
+
+def run(job: Job) -> Version:
+    return Transfer(Sources(None), 1, SystemClock()).run(job)
+
+
+@pytest.fixture
+def keys(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
+    """Serve a bucket that lists whichever keys the test adds."""
+    keys: list[str] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            rest = "<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>"
+            rows = "".join(f"<Contents><Key>{key}</Key>{rest}</Contents>" for key in keys)
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(f"<ListBucketResult>{rows}</ListBucketResult>".encode())
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
+        for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+            monkeypatch.delenv(name, raising=False)
+        yield keys
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    "listed", [["set/../../etc/x"], ["set//etc/x"], ["set/a", "set/a/b"], [f"set/{'x' * 300}"]]
+)
+def test_keys_that_cannot_be_files_are_refused(keys: list[str], listed: list[str]) -> None:
+    keys.append("set/fine")
+    assert run(Resolve(uri="s3://bucket/set/")).size == 1
+    keys += listed
+    with pytest.raises(CallerError, match="a name cannot be used for a file"):
+        run(Resolve(uri="s3://bucket/set/"))
+
+
+@pytest.fixture
+def web(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[WebServer]:
+    server = WebServer(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", str(server.certificate))
+    yield server
+    server.close()
+
+
+def test_later_attempt_resumes_unless_the_source_changed(web: WebServer, tmp_path: Path) -> None:
+    web.files["/x"], uri = b"0123456789", web.url("/x")
+    job = Download(uri=uri, version=run(Resolve(uri=uri)).id, target=str(tmp_path), max_bytes=10)
+    (tmp_path / "file").write_bytes(b"0123")
+    run(job)
+    assert ((tmp_path / "file").read_bytes(), web.offsets[-1]) == (b"0123456789", 4)
+    for attempt, reason in ((changed(job, max_bytes=9), "CACHE_FULL"), (job, "SOURCE_CHANGED")):
+        with pytest.raises(IntertieError) as caught:
+            run(attempt)
+        assert caught.value.reason == reason
+        web.files["/x"] = b"other"
+
+
+def test_unreachable_server_is_not_the_users_error() -> None:
+    with pytest.raises(IntertieError) as caught:
+        run(Resolve(uri="https://127.0.0.1:1/x?token=hidden"))
+    assert caught.value.reason is Reason.UNREACHABLE
+    assert "hidden" not in str(caught.value)
+
+
+async def test_old_snapshots_are_deleted_but_not_their_shared_files(tmp_path: Path) -> None:
+    stored: set[str] = set()
+
+    class Bucket:
+        async def run(self, _command: object, _field: str, job: PutObjects) -> None:
+            stored.update(each.uri for each in job.objects)
+            stored.difference_update(job.delete)
+
+    snapshots = S3Snapshots(cast(Transfers, cast(Any, Bucket())), TreeReader(tmp_path))
+    command = changed(CoreHarness().command(), checkpoint_uri="s3://bucket/")
+    for step, now_ms in enumerate([0, 1, 2, 3, 4, KEPT_MS + 3]):
+        files = [FileRef(path="config", sha256="same"), FileRef(path="w", sha256=f"step{step}")]
+        await snapshots.upload(command, Bytes(bytes([step])), files, [], now_ms, logs_only=False)
+        assert any("step0" in uri for uri in stored) == (now_ms < KEPT_MS)
+    blobs = {uri.rpartition("/")[2] for uri in stored if "manifests" not in uri}
+    assert blobs == {"same", "step1", "step2", "step3", "step4", "step5"}
