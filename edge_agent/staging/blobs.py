@@ -215,7 +215,7 @@ async def _requests(source: Source, offset: int) -> AsyncIterator[pb.UploadBlobR
     first = True
     while first or offset < source.size:
         data = await asyncio.to_thread(source.read, offset, CHUNK_BYTES) if source.size else b""
-        if source.size and not data:
+        if offset < source.size and not data:  # A resumed upload may have nothing left to send.
             raise _shrunk_error(source)
         yield pb.UploadBlobRequest(
             sha256=source.sha256, size_bytes=source.size, offset=offset, data=data

@@ -35,7 +35,7 @@ def main() -> None:
         args=hf.TrainingArguments(
             checkpoints,
             max_steps=steps,
-            save_steps=steps // 6,
+            save_steps=50,
             save_total_limit=2,
             logging_steps=10,
             dataloader_num_workers=2,

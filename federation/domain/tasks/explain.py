@@ -235,7 +235,9 @@ def _format_seconds(ms: int) -> str:
 
 def _starting_wait(run: Run) -> Wait:
     reason, detail = WaitReason.STARTING, f"{run.node_names or run.region} is preparing the run"
-    if run.state is RunState.ASSIGNED:
+    if run.state is RunState.STAGING and run.message:
+        detail += f": {run.message}"
+    elif run.state is RunState.ASSIGNED:
         reason, detail = WaitReason.QUEUED_IN_REGION, f"sent to {run.region}, not yet on a node"
     elif run.state is RunState.QUEUED:
         reason, detail = WaitReason.QUEUED_IN_REGION, f"waiting for a node at {run.region}"
