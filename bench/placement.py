@@ -220,6 +220,7 @@ def placement_cost(
         took_ms = 1_000 * (time.process_time() - started)
         sent = next((effect for effect in effects if isinstance(effect, ToNode)), None)
         if sent is None or not isinstance(sent.message, StartRun):
+            assert number < 100 * gpus, "almost no pod fits any node"
             core.handle(EvictRun(**_request(-number), task=event.task, reason="full"), NOW)
             continue
         if took or used >= LOAD * gpus * WHOLE or number > 2 * gpus:

@@ -194,8 +194,8 @@ MUTANTS = (
         ("I6", "OWN"),
         (
             Cut(
-                "regional.domain.nodes.pool:NodeAllocation._count",
-                "self.cpu += sign * resources.cpu",
+                "regional.domain.scheduler.resources:NodeResources.__init__",
+                "self.cpu -= claim.request.cpu",
                 "pass",
             ),
         ),
