@@ -22,6 +22,7 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from multiprocessing.connection import Connection
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 import grpc
 
@@ -113,7 +114,7 @@ def store(messages: Iterator[bytes], path: Path) -> bytes:
 
 def serve_bare(root: Path, pipe: Connection) -> None:
     """Serve one upload and one download method until the pipe closes."""
-    methods = {
+    methods: dict[str, Any] = {
         "Up": grpc.stream_unary_rpc_method_handler(lambda data, _: store(data, root / "stored")),
         "Down": grpc.unary_stream_rpc_method_handler(lambda *_: chunks(root / "stored")),
     }
@@ -138,12 +139,14 @@ def bare_transfer(root: Path) -> tuple[float, float]:
     options = [("grpc.enable_http_proxy", 0)]
     try:
         with grpc.secure_channel(f"localhost:{ours.recv()}", credentials, options) as channel:
+            up: Any = channel.stream_unary("/B/Up")
+            down: Any = channel.unary_stream("/B/Down")
             start = time.perf_counter()
             with (root / "large").open("rb") as file:
                 digest = hashlib.file_digest(file, "sha256").digest()
-            assert channel.stream_unary("/B/Up")(chunks(root / "large")) == digest
+            assert up(chunks(root / "large")) == digest
             middle = time.perf_counter()
-            assert store(channel.unary_stream("/B/Down")(b""), root / "copy") == digest
+            assert store(down(b""), root / "copy") == digest
             return middle - start, time.perf_counter() - middle
     finally:
         server.kill()

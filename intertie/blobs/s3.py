@@ -31,11 +31,11 @@ def open_bucket(bucket: str, env: Mapping[str, str]) -> "S3Store":
 
     The key itself is read from the process's environment.
     """
-    from obstore.store import S3Store  # noqa: PLC0415 - most processes never need it
+    from obstore.store import S3Store  # Most processes never need it
 
     endpoint, region = endpoint_of(env), env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION")
     if not endpoint and not region:
-        import httpx  # noqa: PLC0415 - likewise
+        import httpx  # Most jobs never need it.
 
         region = httpx.head(f"https://s3.amazonaws.com/{bucket}").headers.get("x-amz-bucket-region")
     names = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Mapping
-from urllib.parse import unquote, urlsplit
 
 from intertie.errors import invalid
 from intertie.model.texts import relative_path_error
@@ -16,6 +15,7 @@ _HUB = re.compile(
     re.ASCII,
 )
 VARIABLE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)\}")
+_URL = re.compile(r"https://([^/?@]*@)?([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?([/?].*)?")
 _DIGEST = re.compile(r"sha256=([0-9a-f]{64})")
 
 
@@ -56,7 +56,7 @@ def parse_hub(uri: str) -> HubUri:
     return HubUri(
         kind=match["kind"] or "model",
         repository=match["repository"],
-        revision=unquote(match["revision"] or "main"),
+        revision=(match["revision"] or "main").replace("%2F", "/"),
         path=match["path"] or "",
     )
 
@@ -64,8 +64,7 @@ def parse_hub(uri: str) -> HubUri:
 def parse_https(uri: str) -> tuple[str, str]:
     """Return the URL and the digest of `https://HOST/PATH[#sha256=DIGEST]`."""
     url, _, fragment = uri.partition("#")
-    parts = urlsplit(url)
-    if not parts.hostname or parts.port == 0:
+    if not _URL.fullmatch(url):
         raise ValueError("must have the form https://HOST/PATH")
     digest = _DIGEST.fullmatch(fragment)
     if fragment and digest is None:

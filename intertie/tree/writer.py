@@ -19,9 +19,9 @@ _CHUNK_BYTES = 1 << 20
 class TreeWriter:
     """Writes entries below `root`, never outside it and never through a symbolic link.
 
-    Write each of `files`, then call `finish`. An entry replaces a file or link of its name only when
-    it is complete. For a user's directory use
-    `download_tree`, which checks first. The methods raise OSError.
+    Write each of `files`, then call `finish`. An entry replaces a file or link of its name only
+    when it is complete. For a user's directory use `download_tree`, which checks first. The methods
+    raise OSError.
 
     Args:
         root: an existing directory.

@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-import os
 import random
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -201,14 +200,15 @@ async def test_resumes_from_s3_after_its_region_is_gone(
         cd "$INTERTIE_CHECKPOINT_DIR"
         if [ -e state ]; then cat state; ls | wc -l; exit; fi
         for i in $(seq 100); do echo $i > small-$i; done
-        head -c 10000000 /dev/zero > weights; echo "run $INTERTIE_RUN" > state; echo saved; sleep 600
+        head -c 10000000 /dev/zero > weights; echo "run $INTERTIE_RUN" > state
+        echo saved; sleep 600
     """
     checkpoint = CheckpointSpec(uri=s3.uri("checkpoints"), interval=2_000)
     west, east = Placement(only=("west",)), Placement(prefer=("east",), spill_after=5_000)
     spec = spec_for(user, s3, script, checkpoint=checkpoint, placement=east)
     first = await user.create(changed(spec, tolerance=Tolerance(interruptible=True)))
     await user.wait_for_log(first, b"saved", 120)
-    drain = cluster.cli("region", "drain", "east", "--reason", "test")
+    drain = cluster.cli("--context", "dev-admin", "region", "drain", "east", "--reason", "test")
     assert drain.returncode == 0, drain.stderr
     first = await user.wait_until(first, lambda t: t.is_final, "its end", 180)
     assert ([run.region for run in first.runs], await user.logs(first)) == (
@@ -229,7 +229,7 @@ async def test_resumes_from_s3_after_its_region_is_gone(
             patch.setenv(name, value)
         done = cluster.cli("task", "checkpoint", first.id, "--download", tmp_path)
     assert done.returncode == 0, done.stderr
-    assert (len(os.listdir(tmp_path)), (tmp_path / "small-7").read_text()) == (102, "7\n")
+    assert (len(list(tmp_path.iterdir())), (tmp_path / "small-7").read_text()) == (102, "7\n")
 
 
 async def test_real_model_from_the_hub(user: User, s3: S3Server) -> None:

@@ -23,7 +23,7 @@ def main() -> None:
     """Run the request on standard input."""
     resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
     os.umask(0o022)
-    request = msgspec.json.decode(sys.stdin.buffer.read(), type=Request)
+    request: Request = msgspec.json.decode(sys.stdin.buffer.read(), type=Request)
     addresses = frozenset(map(ip_address, request.host_addresses))
     policy = EgressPolicy(request.rules or (), addresses, request.resolved)
     sources = Sources(None if request.rules is None else policy)

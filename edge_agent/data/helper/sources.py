@@ -119,7 +119,7 @@ class Sources:
         return Listing(files, version.hexdigest(), is_file)
 
     def _list_hub(self, uri: str) -> Listing:
-        import huggingface_hub as hub  # noqa: PLC0415 - takes longer than most S3 jobs
+        import huggingface_hub as hub  # The import takes longer than most S3 jobs
 
         repo, api = parse_hub(uri), hub.HfApi(token=os.environ.get("HF_TOKEN") or False)
         self._check_egress(api.endpoint)
@@ -130,10 +130,10 @@ class Sources:
             files_metadata=True,
             timeout=TIMEOUT_S,
         )
-        headers = hub.utils.build_hf_headers(token=api.token)
+        headers = {"Authorization": f"Bearer {api.token}"} if api.token else {}
         patterns = repo.path.split(",") if repo.path else []
         files, is_file = [], False
-        for each in info.siblings or ():
+        for each in getattr(info, "siblings", None) or ():
             name = each.rfilename
             if is_declared(patterns, name):
                 is_file = name == repo.path
@@ -183,7 +183,7 @@ class Sources:
 
     @cached_property
     def _http(self) -> "httpx.Client":
-        import httpx  # noqa: PLC0415 - S3 jobs do not need it
+        import httpx  # S3 jobs do not need it
 
         is_secure = False
 

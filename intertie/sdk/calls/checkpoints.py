@@ -117,7 +117,7 @@ async def _s3_prefix(connection: Connection, task: Task) -> str:
 
 async def _read_object(uri: str, offset: int) -> AsyncGenerator[bytes, None]:
     """Read from S3 with the caller's variables. The task's own secrets are never revealed."""
-    from obstore.exceptions import BaseError  # noqa: PLC0415 - most commands never need it
+    from obstore.exceptions import BaseError  # Most commands never need it
 
     bucket, key = parse_s3(uri)
     try:

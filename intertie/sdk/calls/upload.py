@@ -155,8 +155,9 @@ def _read(path: Path | Bundle, offset: int, size: int) -> bytes:
 
 
 def _file_changed_error(path: Path | Bundle) -> IntertieError:
+    changed_path = path.tree.root if isinstance(path, Bundle) else path
     return error(
         Reason.DIGEST_MISMATCH,
-        f"{path.tree.root if isinstance(path, Bundle) else path} changed while it was being uploaded.",
+        f"{changed_path} changed while it was being uploaded.",
         remedy="Submit again, and do not modify the file until the upload ends.",
     )

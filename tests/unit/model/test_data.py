@@ -56,7 +56,7 @@ def test_valid_inputs_are_staged_in_working_directory() -> None:
         (item(uri="s3://bucket/a/../b"), "data[0].uri", "'..'"),
         (item(uri="hf://a/b/../c"), "data[0].uri", "'..'"),
         (item(uri="https://host/x#md5=0"), "data[0].uri", "#sha256="),
-        (item(uri="https://host:port/x"), "data[0].uri", "Port"),
+        (item(uri="https://host:port/x"), "data[0].uri", "https://HOST/PATH"),
         (item(uri="volume:Data"), "data[0].uri", "is not a volume name"),
         (item(uri="volume:data/../etc"), "data[0].uri", "'..'"),
         (item(uri="s3://bucket/x", data_class="health"), "data[0].at", "must name the regions"),
