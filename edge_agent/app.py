@@ -276,11 +276,7 @@ class Application:
             partial(list_input_files, connection),
         )
         steps = [inputs, *self._steps(task_settings)]
-        stats = StatsReader(
-            settings.node, self.supervisor, directories, capability.devices, self._clock
-        )
-        debug = DebugSessions(self._find_run, stats, secrets, self.sandbox, directories)
-        self.session.serve_debug(DialBacks(connection.debug_stub, debug.serve))
+        self._serve_debug(connection, capability, secrets)
         self._dispatcher = EffectDispatcher(
             secrets=secrets,
             session=self.session,
@@ -301,6 +297,19 @@ class Application:
             ImageStep(settings.images, sandbox, cache, tasks.devices),
             PythonStep(settings.python, sandbox, cache, ":".join((*tasks.task_path, SYSTEM_PATH))),
         ]
+
+    def _serve_debug(
+        self, connection: Connection, capability: NodeCapability, secrets: RunSecrets
+    ) -> None:
+        assert self.session is not None, "not started"
+        assert self.supervisor is not None, "not started"
+        assert self.sandbox is not None, "not started"
+        settings, directories = self.settings, self.directories
+        stats = StatsReader(
+            settings.node, self.supervisor, directories, capability.devices, self._clock
+        )
+        debug = DebugSessions(self._find_run, stats, secrets, self.sandbox, directories)
+        self.session.serve_debug(DialBacks(connection.debug_stub, debug.serve))
 
     def _make_session(
         self, connection: Connection, capability: NodeCapability, post: EventSink

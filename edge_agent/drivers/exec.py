@@ -178,7 +178,7 @@ async def _until_ready(
     ready: asyncio.Future[int] = loop.create_future()
     for fd in watched:
         add = loop.add_writer if writing else loop.add_reader
-        add(fd, lambda: ready.done() or ready.set_result(0))
+        add(fd, lambda: None if ready.done() else ready.set_result(0))
     try:
         futures = [ready, other or ready]
         await asyncio.wait(futures, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)

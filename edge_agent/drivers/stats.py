@@ -1,9 +1,9 @@
 """Measure the current resource usage of a run, for `intertie task top`."""
 
 import asyncio
-import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers import translate
@@ -69,5 +69,5 @@ class StatsReader:
         for stream in ("stdout", "stderr"):
             with suppress(OSError, IndexError):
                 newest = LogReader(self._directories.for_run(key).log(stream)).segments()[-1]
-                written_ms.append(os.stat(newest.path).st_mtime_ns // NS_PER_MS)
+                written_ms.append(Path(newest.path).stat().st_mtime_ns // NS_PER_MS)
         return max(0, self._clock.now().utc_ms - max(written_ms)) if written_ms else None

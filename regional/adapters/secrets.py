@@ -115,4 +115,4 @@ class SecretSource:
         except grpc.aio.AioRpcError:
             self._gateways.invalidate(target)
             raise
-        return response.ciphertext
+        return bytes(response.ciphertext)

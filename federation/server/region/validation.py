@@ -104,7 +104,7 @@ def _check_log_key(vkey: str, origin: str) -> None:
         raise invalid("hello.log_vkey", f"must be an Ed25519 note key named {origin}")
 
 
-def check_message(message: FromRegion, hello: RegionHello) -> None:
+def check_message(message: FromRegion, hello: RegionHello) -> None:  # noqa: C901 - one case per type
     """Raise INVALID_FIELD if a message violates the protocol or contradicts the hello."""
     match message:
         case RunUpdate():

@@ -56,8 +56,8 @@ class TaskDeletion:
         for other, spec in others:
             needed = {*upstreams_of(spec), spec.resume_from.rpartition("/")[2]} - {""}
             for id_ in () if other.is_final else needed:
-                if (task := tasks.get(id_) or tasks.get(array_id_of(id_))) is not None:
-                    raise _refusal(task, f"{other.name} depends on it", "Wait for that task.")
+                if used := tasks.get(id_) or tasks.get(array_id_of(id_)):
+                    raise _refusal(used, f"{other.name} depends on it", "Wait for that task.")
         for array in (task for task in tasks.values() if task.members is not None):
             if page := await self._tasks.page(scope_of(project, array.id), "", MAX_TASKS):
                 await self._commit(DeleteTasks(tasks=tuple(member for _, member in page)))

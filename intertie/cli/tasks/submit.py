@@ -54,6 +54,22 @@ from intertie.sdk.protojson import json_of
 from intertie.values import changed
 
 _LAST_LOGS_TIMEOUT_S = 5
+_USE_ARRAY = "Use `array` in the task file instead of --count."
+
+ResumeFrom = Annotated[
+    str,
+    typer.Option("--resume-from", metavar="TASK", help="Start from this task's checkpoint."),
+]
+Count = Annotated[
+    int, typer.Option("--count", min=1, max=100_000, help="Number of copies to submit.")
+]
+Follow = Annotated[bool, typer.Option("--follow", help="Stream the task's logs. Implies --wait.")]
+ValidateOnly = Annotated[
+    bool, typer.Option("--validate-only", help="Validate the task without submitting it.")
+]
+FailIfUnmatched = Annotated[
+    bool, typer.Option("--fail-if-unmatched", help="Fail if no region could ever run it.")
+]
 
 
 @dataclass(slots=True)
@@ -87,27 +103,16 @@ def submit(
     secret: inline.Secrets = None,
     workdir: inline.Workdir = None,
     name: Annotated[str, typer.Option("--name", help="Override the display name.")] = "",
-    resume_from: Annotated[
-        str,
-        typer.Option("--resume-from", metavar="TASK", help="Start from this task's checkpoint."),
-    ] = "",
+    resume_from: ResumeFrom = "",
     project: Project = "",
-    count: Annotated[
-        int, typer.Option("--count", min=1, max=100_000, help="Number of copies to submit.")
-    ] = 1,
+    count: Count = 1,
     wait: Wait = False,
-    follow: Annotated[
-        bool, typer.Option("--follow", help="Stream the task's logs. Implies --wait.")
-    ] = False,
+    follow: Follow = False,
     timeout: WaitTimeout = None,
     propagate: PropagateExitCode = False,
     quiet: Quiet = False,
-    validate_only: Annotated[
-        bool, typer.Option("--validate-only", help="Validate the task without submitting it.")
-    ] = False,
-    fail_if_unmatched: Annotated[
-        bool, typer.Option("--fail-if-unmatched", help="Fail if no region could ever run it.")
-    ] = False,
+    validate_only: ValidateOnly = False,
+    fail_if_unmatched: FailIfUnmatched = False,
     request_id: RequestId = None,
     output: Output = Format.TABLE,
 ) -> None:
@@ -120,9 +125,7 @@ def submit(
 
     Example: intertie submit --gpus H100:1 --memory 32GiB -- python train.py
     """
-    _check_options(ctx, validate_only=validate_only, wait=wait or follow)
-    if quiet and output is not Format.NAME:
-        reject_options(ctx, "--output", why="with --quiet")
+    _check_options(ctx, output, validate_only=validate_only, wait=wait or follow, quiet=quiet)
     secrets = inline.secret_values(secret or ())
     fields = {"resources.accelerators": gpus, "resources.cpu": cpu, "resources.memory": memory}
     fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
@@ -131,8 +134,7 @@ def submit(
     if len(specs) > 1:
         reject_options(ctx, "--count", "--name", "--resume-from", why="for a pipeline")
     if follow and count > 1:
-        remedy = "Use `array` in the task file instead of --count."
-        raise invalid("--follow", "works only with a single task", remedy=remedy)
+        raise invalid("--follow", "works only with a single task", remedy=_USE_ARRAY)
     specs = [_with_source(ctx, project, spec, resume_from) for spec in specs]
     if validate_only:
         specs = [_without_secrets(spec, secrets) for spec in specs]
@@ -151,17 +153,17 @@ def submit(
         request_id,
         secrets,
     )
-
-    async def call() -> list[Task]:
-        async with open_client(ctx, project) as client:
-            return await _submit(client, submission, output)
-
-    ended = run(call(), lambda: interrupted_message(submission.names))
+    call = _submit_with(open_client(ctx, project), submission, output)
+    ended = run(call, lambda: interrupted_message(submission.names))
     raise typer.Exit(combined_exit_code(ended, propagate=propagate))
 
 
-def _check_options(ctx: typer.Context, *, validate_only: bool, wait: bool) -> None:
+def _check_options(
+    ctx: typer.Context, output: Format, *, validate_only: bool, wait: bool, quiet: bool
+) -> None:
     """Reject options that would have no effect."""
+    if quiet and output is not Format.NAME:
+        reject_options(ctx, "--output", why="with --quiet")
     if validate_only:
         reject_options(
             ctx, "--wait", "--follow", "--count", "--request-id", why="with --validate-only"
@@ -211,6 +213,11 @@ def _validate(
         print_structured(values[0] if len(values) == 1 else {"specs": values}, output)
     else:
         print_lines(f"{spec.name or 'the task'} is valid" for spec in accepted)
+
+
+async def _submit_with(client: Client, submission: Submission, output: Format) -> list[Task]:
+    async with client:
+        return await _submit(client, submission, output)
 
 
 async def _submit(client: Client, submission: Submission, output: Format) -> list[Task]:
