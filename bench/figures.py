@@ -13,7 +13,7 @@ import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
-from bench import placement
+from bench import placement, queueing
 from bench.studies import stale
 from bench.week.__main__ import UNITS, results, table
 from bench.week.world import MissingDataError, load
@@ -97,6 +97,39 @@ def packing() -> None:
     _save("placement", figure)
 
 
+def queues() -> None:
+    """Plot completion times and waits for two weeks of the Philly trace."""
+    if not queueing.PHILLY.is_file():
+        message = "traces/philly_jobs.csv.gz: not in ../shared/data"
+        raise MissingDataError(message)
+    workload = queueing.load(queueing.PHILLY)
+    outcomes = {policy: queueing.simulate(workload, policy) for policy in queueing.POLICIES}
+    waits = {policy: outcome.p99_wait_hours() for policy, outcome in outcomes.items()}
+    rows = {
+        policy: {
+            "mean completion (h)": outcome.mean_hours,
+            "against sjf": outcome.mean_hours / outcomes["sjf"].mean_hours,
+            "utilisation": outcome.utilisation,
+            **{f"p99 wait {size} (h)": hours for size, hours in waits[policy].items()},
+        }
+        for policy, outcome in outcomes.items()
+    }
+    _table("queueing", rows)
+    figure, (means, tails) = _plot(2)
+    colors = [f"C{number}" for number in range(len(rows))]
+    bars = means.barh(list(rows), [row["against sjf"] for row in rows.values()], color=colors)
+    means.bar_label(bars, fmt="%.2f", padding=2)
+    means.margins(x=0.15)
+    means.invert_yaxis()
+    means.set(xlabel="mean completion time, relative to sjf")
+    for color, (policy, by_size) in zip(colors, waits.items(), strict=True):
+        sizes = [size.replace("_up", "+").replace("_", "-") for size in by_size]
+        tails.plot(sizes, list(by_size.values()), marker="o", color=color, label=policy)
+    tails.set(xlabel="GPUs of the job", ylabel="p99 of the total wait (hours)")
+    tails.legend()
+    _save("queueing", figure)
+
+
 def _plot(parts: int) -> tuple[Figure, Sequence[Axes]]:
     figure = Figure(figsize=(3.2 * parts + 2.2, 3.2), layout="constrained")
     return figure, [figure.add_subplot(1, parts, number + 1) for number in range(parts)]
@@ -123,6 +156,7 @@ def _table(name: str, rows: Rows) -> None:
 FIGURES: dict[str, Callable[[], None]] = {
     "stale": old_summaries,
     "week": week,
+    "queueing": queues,
     "placement": packing,
 }
 

@@ -465,7 +465,10 @@ class Config(ServiceSettings):
         default="127.0.0.1", description="Private address of /metrics and /healthz."
     )
     max_queue: int = Field(
-        default=10_000, ge=1, le=1_000_000, description="Maximum number of queued runs."
+        default=10_000,
+        ge=1,
+        le=1_000_000,
+        description="Maximum number of queued runs. Runs of a higher class or another project may double it.",
     )
     max_nodes: int = Field(
         default=1_000, ge=1, le=100_000, description="Maximum number of connected agents."

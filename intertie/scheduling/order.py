@@ -15,7 +15,7 @@ import bisect
 import math
 from dataclasses import dataclass
 
-from intertie.model.pool import ResourceRequest
+from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority
 from intertie.model.task import Run, Task
@@ -71,7 +71,7 @@ DEFAULT_ORDER = OrderPolicy()
 
 def service_rate(request: ResourceRequest) -> float:
     """Return the service that a run attains per unit of time, in devices."""
-    return request.nodes * max(request.devices, request.cpu / 1000 / CORES_PER_DEVICE)
+    return request.nodes * max(request.device_millis / WHOLE, request.cpu / 1000 / CORES_PER_DEVICE)
 
 
 def run_rate(task: Task, run: Run) -> float:

@@ -45,7 +45,7 @@ FIELDS: Mapping[str, str] = {
     "TaskSpec.objective": "How to choose among the eligible regions.",
     "TaskSpec.budget": "Cost limits.",
     "TaskSpec.estimate": "Expected run time, if known.",
-    "TaskSpec.priority": "Priority class.",
+    "TaskSpec.priority": "Priority class. Tasks of a higher class preempt `opportunistic` ones.",
     "TaskSpec.payload": "Identifies a payload that regions store. Set only by the SDK.",
     "PayloadRef.sha256": "Salted digest of the complete spec.",
     "PayloadRef.regions": "Regions that the payload was uploaded to.",

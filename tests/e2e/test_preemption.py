@@ -13,6 +13,7 @@ from intertie.model.task import Task
 from intertie.values import changed
 from tests.support.cluster import SMALL, RealCluster, User, connect, make_cluster
 
+SAVING = CheckpointSpec(write_time=30_000)
 RESUMABLE = """
 cd "$INTERTIE_CHECKPOINT_DIR"
 if [ -f state ]; then echo "resumed from $(cat state)"; exit 0; fi
@@ -51,7 +52,7 @@ def _has_position(task: Task) -> bool:
 
 async def test_guaranteed_task_starts_next_and_its_victims_resume(user: User) -> None:
     small = _spec(
-        user, RESUMABLE, 1, attempts=1, priority=Priority.OPPORTUNISTIC, checkpoint=CheckpointSpec()
+        user, RESUMABLE, 1, attempts=1, priority=Priority.OPPORTUNISTIC, checkpoint=SAVING
     )
     victims = [await user.create(small) for _ in range(8)]
     for victim in victims:
@@ -61,7 +62,7 @@ async def test_guaranteed_task_starts_next_and_its_victims_resume(user: User) ->
     spec = _spec(user, "true", 8, priority=Priority.GUARANTEED)
     assert [verdict.preempts for verdict in (await user.client.plan_task(spec)).verdicts] == [8]
 
-    large, *others = await user.wait_all([await user.create(spec), *victims, *later], 120)
+    large, *others = await user.wait_all([await user.create(spec), *victims, *later], 90)
     assert {task.state for task in (large, *others)} == {TaskState.SUCCEEDED}
     assert all(task.runs[-1].started_ms > large.runs[0].started_ms for task in others)
     for victim in others[:8]:
@@ -90,7 +91,6 @@ async def test_reservation_is_visible_and_only_safe_tasks_backfill(
     listed = json.loads(gpu_cluster.cli("pool", "queue", "-o", "json").stdout)
     assert [run["task"] for run in listed["runs"]] == [str(large.name), str(unbounded.name)]
     overview = gpu_cluster.cli("pool").stdout
-    print(explained, overview)
     assert all(text in overview for text in ("H100", "Reservations: 1", large.project))
 
     await user.client.cancel_task(str(blocker.name))
@@ -103,7 +103,7 @@ async def test_owner_preempts_a_guest_across_a_restart_of_the_region(
     user: User, gpu_cluster: RealCluster, tmp_path: Path
 ) -> None:
     slow = RESUMABLE.replace("echo sigterm > state", "echo stopping; sleep 5; echo sigterm > state")
-    guest = await user.create(_spec(user, slow, 8, checkpoint=CheckpointSpec()))
+    guest = await user.create(_spec(user, slow, 8, checkpoint=SAVING))
     await user.wait_for_log(guest, b"ready")
     native = tmp_path / "native.yaml"
     native.write_text('run: {command: ["true"]}\nresources: {accelerators: "H100:8"}\n')
@@ -112,7 +112,7 @@ async def test_owner_preempts_a_guest_across_a_restart_of_the_region(
     gpu_cluster.crash("region")
     gpu_cluster.heal()
 
-    (guest,) = await user.wait_all([guest], 50)
+    (guest,) = await user.wait_all([guest], 90)
     assert [(run.outcome, run.cause) for run in guest.runs] == [
         (Outcome.PREEMPTED, "owner"),
         (Outcome.SUCCEEDED, "task"),

@@ -27,6 +27,7 @@ from intertie.model.federation_session import (
 from intertie.model.pool import Summary
 from intertie.ports import Now
 from intertie.runtime.runtime import Core, LoadedRow
+from intertie.scheduling.order import OrderPolicy
 from intertie.twin.engine.history import BreakerEvent, MessageSent
 from intertie.twin.engine.host import Host
 from intertie.twin.engine.loop import MS
@@ -76,16 +77,20 @@ from regional.domain.rows import (
     RUN,
     SHARD,
     UNFENCED,
+    USAGE,
 )
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.run import RegionRun, key_of
-from regional.domain.settings import Site, Timing
+from regional.domain.settings import QueuePolicy, Site, Timing
 
 MIN_BACKOFF_MS, MAX_BACKOFF_MS = 200, 1_000
 RENEWALS = 6
 MAX_MISSED_HEARTBEATS = 3
 RESYNC_PAGE_SIZE = 3
 """Runs per resync page. It is small so that many events happen between pages."""
+
+_QUEUE = QueuePolicy(order=OrderPolicy(level_limits_ms=(500, 5_000)), quantum_ms=5_000)
+"""Simulated tasks run for seconds, so the levels and the quantum are that short too."""
 
 
 class Replica(Protocol):
@@ -131,6 +136,7 @@ class RegionService:
         LEASED,
         RESTORED,
         AWAITED,
+        USAGE,
     )
     shards: Sequence[int] = (SHARD,)
     hidden_kinds = frozenset({DONE, PENDING, GRANT})
@@ -180,7 +186,10 @@ class RegionService:
         self._close_sessions()
         self._recorder.add(BreakerEvent(self._recorder.now_ms, self.region, is_open=False))
         site = Site(
-            region=self.region, jurisdiction=self.jurisdiction, incarnation=self.incarnation
+            region=self.region,
+            jurisdiction=self.jurisdiction,
+            incarnation=self.incarnation,
+            queue=_QUEUE,
         )
         return RegionCore(loaded, now, site=site, timing=self.timing)
 

@@ -12,6 +12,7 @@ from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,
     Gang,
+    Priority,
     Residency,
     Resources,
     RunSpec,
@@ -305,6 +306,7 @@ def _spec(rng: random.Random, modes: tuple[OnDisconnect, ...]) -> TaskSpec:
     return TaskSpec(
         run=RunSpec(command=("true",), timeout=rng.choice((0, 0, 12_000))),
         array=rng.choice((0, 0, 0, 3)),
+        priority=(Priority.NORMAL, *Priority)[int(sample * 100_000) % 4],
         resources=Resources(
             cpu=rng.choice((250, 500, 1_000)),
             memory=rng.choice((128, 512)) * MIB,

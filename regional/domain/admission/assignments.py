@@ -76,7 +76,7 @@ class Assignments:
             self.runs.save_grant(run, event.signed)
             self._ack(assignment)
             return
-        if (rejected := self._check(event, run.project)) is not None:
+        if (rejected := self._check(event, run)) is not None:
             self._ack(assignment, *rejected)
             return
         older = self.runs.latest(assignment.task)
@@ -185,7 +185,7 @@ class Assignments:
             billing=RunBilling(grant_sha256=event.grant_sha256, budget_ms=event.budget_ms),
         )
 
-    def _check(self, event: Assigned, project: str) -> tuple[str, str] | None:
+    def _check(self, event: Assigned, run: RegionRun) -> tuple[str, str] | None:
         """Return the reason code and the message if the region must reject the assignment."""
         last_seen = event.assignment.last_seen
         if last_seen is not None and last_seen.accepted:
@@ -193,11 +193,23 @@ class Assignments:
         decision = self.residency.check(event.spec, self.site.jurisdiction, event.assignment.places)
         if not decision.allowed:
             return "RESIDENCY_VIOLATION", f"{decision.rule}: {decision.reason}"
-        if reason := rejection_reason(self.lender.policy, event.spec, project):
+        if reason := rejection_reason(self.lender.policy, event.spec, run.project):
             return "NOT_LENT", reason
-        if len(self.queue) >= self.site.max_queue:
+        if self._is_queue_full(run):
             return "QUOTA_EXCEEDED", f"the queue is full ({self.site.max_queue} runs)"
         return None
+
+    def _is_queue_full(self, run: RegionRun) -> bool:
+        """Runs of a lower class or of another project fill the queue only at twice its limit."""
+        limit, queued = self.site.max_queue, len(self.queue)
+        if not limit <= queued < 2 * limit:
+            return queued >= limit
+        return limit <= sum(
+            len(entries)
+            for group, entries in self.queue.classes.items()
+            if group.priority < run.priority
+            or (group.priority, group.project) == (run.priority, run.project)
+        )
 
     def _ack(self, run: Assignment | CancelRun, reason: str = "", message: str = "") -> None:
         ack = AssignAck(

@@ -82,6 +82,8 @@ class _Pass:
                 self._visit(self._state.queue.class_of(first), first)
             if job.key not in pinned_keys:
                 self._visit(group, job)
+            else:
+                self._place_elsewhere(job)
             if len(self._blocked) >= MAX_BLOCKED_CLASSES:
                 break
         return Plan(
@@ -120,7 +122,9 @@ class _Pass:
         request = self._allowed_request(job)
         if request is None:
             self._cursor.skip(group)
-        elif not self._place(job, request) and not self._preempt(group, job, request):
+            return
+        is_placed = self._place(job, request, self._closed_before_turn(job))
+        if not is_placed and not self._preempt(group, job, request):
             self._reserve(group, job, request)
             self._blocked[group] = job.timeout_ms
             self._first_blocked.setdefault((job.priority, job.project), job.key)
@@ -150,13 +154,22 @@ class _Pass:
 
     # --- place -----------------------------------------------------------------------------------
 
-    def _place(self, job: Job, request: ResourceRequest) -> bool:
-        excluded, previous = job.excluded, self._previous.get(job.key)
-        if previous is not None and previous.is_preempting:
-            # It goes before its turn only to get what it has freed.
-            others = (r for r in self._previous.values() if r.job.priority <= job.priority)
-            excluded += tuple({n for r in others for n in r.nodes}.difference(previous.nodes))
-        placement = self._reservations.find(job, request, excluded)
+    def _closed_before_turn(self, job: Job) -> set[str]:
+        """A job that has preempted goes before its turn, but must not take what others reserved."""
+        own = self._previous.get(job.key)
+        if own is None or not own.is_preempting:
+            return set()
+        others = (each for each in self._previous.values() if each.job.priority <= job.priority)
+        return {node for each in others for node in each.nodes}.difference(own.nodes)
+
+    def _place_elsewhere(self, job: Job) -> None:
+        """At its regular turn, a job that waits for its victims may use any node."""
+        own = next((each for each in self._reservations.all if each.job is job), None)
+        if own is not None and own.is_preempting and self._place(job, own.request):
+            self._reservations.remove(own)
+
+    def _place(self, job: Job, request: ResourceRequest, closed: Iterable[str] = ()) -> bool:
+        placement = self._reservations.find(job, request, {*job.excluded, *closed})
         if placement is None:
             return False
         self._reservations.allocate(job, request, placement)

@@ -38,15 +38,24 @@ class Reservations:
             self.by_node.setdefault(node_id, []).append(reservation)
             self._shadows.pop(node_id, None)
 
+    def remove(self, reservation: Reservation) -> None:
+        """Drop the reservation of a job that has started on other nodes."""
+        self.all.remove(reservation)
+        for node_id in reservation.nodes:
+            self.by_node[node_id].remove(reservation)
+            self._shadows.pop(node_id, None)
+            if not self.by_node[node_id]:
+                del self.by_node[node_id]
+
     def leaving(self, reservations: Iterable[Reservation]) -> dict[str, RunningJob]:
         """Return the jobs that will have ended when these reservations start, by key."""
         running, found = self._state.running, {}
         for reservation in reservations:
-            holder = reservation.job.key
-            for key in (*reservation.blockers, *(key for _, key in running.backfill(holder))):
-                if key in running.by_key:
-                    found[key] = running.by_key[key]
-            found |= {run.job.key: run for run in self._backfilled.get(holder, ())}
+            holder, keys = reservation.job.key, list(reservation.blockers)
+            if not reservation.is_preempting:  # Otherwise the backfill that is not a victim stays.
+                keys += (key for _, key in running.backfill(holder))
+                found |= {run.job.key: run for run in self._backfilled.get(holder, ())}
+            found |= {key: running.by_key[key] for key in keys if key in running.by_key}
         return found
 
     def shadow(self, node_id: str) -> NodeResources | None:
@@ -99,8 +108,13 @@ class Reservations:
             closed = (node for node in self.by_node if not self._admits(job, request, node))
             ranks = find(excluded={*excluded, *closed})
             for rank in ranks:
-                if rank.node in self.by_node and not self._is_spare(job, request, rank.node):
-                    holders += self.by_node[rank.node]
+                held = self.by_node.get(rank.node, [])
+                claim = Claim(request, job.project, rank.devices, rank.share)
+                if held and self.after(rank.node, held, claim) is None:
+                    holders += held
+            # Rarely, a node has spare devices but the placer has chosen others.
+            if not all(self._may_backfill(job, each) for each in holders):
+                return None
         if not ranks:
             return None
         return PlaceRun(job.key, ranks, tuple(sorted({each.job.key for each in holders})))
@@ -136,16 +150,8 @@ class Reservations:
         if all(self._may_backfill(job, each) for each in self.by_node[node_id]):
             return True
         fits_now = nodes.has_space(nodes.nodes[node_id], request, job.project)
-        return fits_now and self._is_spare(job, request, node_id)
-
-    def _is_spare(self, job: Job, request: ResourceRequest, node_id: str) -> bool:
-        """Return whether the holders of a node can start even if the job never ends."""
-        nodes, shadow = self._state.nodes, self.shadow(node_id)
-        if shadow is None or not nodes.has_space(shadow, request, job.project):
-            return False
-        # The job takes devices that are free now, which may not be the spare ones.
-        claim = nodes.claim_on(nodes.nodes[node_id], request, job.project)
-        return claim is not None and self.after(node_id, self.by_node[node_id], claim) is not None
+        shadow = self.shadow(node_id) if fits_now else None
+        return shadow is not None and nodes.has_space(shadow, request, job.project)
 
     def _may_backfill(self, job: Job, reservation: Reservation) -> bool:
         if reservation.is_preempting or not self._policy.backfill:

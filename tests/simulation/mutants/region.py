@@ -120,8 +120,8 @@ MUTANTS = (
         (
             Cut(
                 "regional.domain.scheduler.backfill:_Pass._place",
-                "job, request, excluded)",
-                "job, request, ())",
+                "{*job.excluded, *closed}",
+                "{*closed}",
             ),
             Cut(
                 "regional.domain.runs.lifecycle:place",

@@ -1,8 +1,9 @@
 """Simulations are deterministic. The `seeds` check of `make test` looks for violations."""
 
-from intertie.twin.engine.history import Entry
+from intertie.twin.engine.history import Committed, Entry
 from intertie.twin.swarm.generate import generate_plan
 from intertie.twin.swarm.run import simulate
+from regional.domain.runs.run import RegionRun
 
 
 def test_generated_plans_submit_tasks() -> None:
@@ -16,3 +17,18 @@ def test_same_seed_produces_the_same_history() -> None:
     first, second = (list(map(repr, history)) for history in histories)
     assert first == second
     assert len(first) > 500
+
+
+def test_runs_are_preempted_under_faults() -> None:
+    causes: set[str] = set()
+
+    def watch(entry: Entry) -> None:
+        for _, _, row in entry.rows if isinstance(entry, Committed) else ():
+            if isinstance(row, RegionRun) and row.message.startswith("preempted"):
+                causes.add(row.message)
+
+    for seed in range(40):
+        assert not simulate(generate_plan(seed), watch=watch).violations
+        if len(causes) > 2:
+            return
+    raise AssertionError(f"the only preemptions were: {causes}")

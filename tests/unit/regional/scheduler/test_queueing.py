@@ -326,17 +326,17 @@ def test_mass_cancellation_causes_no_pass_and_no_preemption(
 
 def test_projects_share_by_weight_and_usage_survives_a_restart(pool: Region) -> None:
     running: deque[StartRun] = deque()
-    for n in range(200):
+    for n in range(24):
         project, weight = ("large", 3) if n % 2 else ("small", 1)
         info = QueueInfo(project=project, weight=weight)
         task = task_name(n).replace("vision", project)
         running += sent(pool.assign(job(8), task, queue=info)[1], StartRun)
     turns = Counter[str]()
-    for _ in range(40):
+    for _ in range(12):
         pool.advance_ms(MINUTE)
         turns[running[0].task.split("/")[1]] += 1
         running += sent(pool.report_ended("n1", running.popleft()), StartRun)
-    assert 29 <= turns["large"] <= 31
+    assert turns["large"] == 9
     before = pool.core.queue_reporter.status().shares
     pool.restart()
     after = pool.core.queue_reporter.status().shares
