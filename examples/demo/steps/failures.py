@@ -69,7 +69,7 @@ async def kill_servers(demo: Demo) -> None:
         reporter.info(f"killed {process}")
         await asyncio.to_thread(demo.cluster.start, process)
     after = await demo.client.get_task(name)
-    listed = [task async for task in demo.client.list_tasks()]
+    listed = [await demo.client.get_task(each) for each in demo.tasks]
     count = len(demo.tasks)
     reporter.check(len(listed) == count, f"all {count} tasks survived")
     if reporter.seconds() - killed_s < NODE_GRACE_S or _same_run(before, after):
