@@ -200,7 +200,8 @@ class Task(Value, frozen=True, kw_only=True):
 
     An array has `members`; a member has the array's ID in `group`, and its `index`. They share one
     stored spec, so their rows have `spec_ref` instead of `spec`. `waits_for` has the IDs of the
-    upstream tasks that have not succeeded yet, and `producers` describes the others.
+    upstream tasks that have not succeeded yet, and `producers` describes the others. `queued_ms` is
+    when a member was created or the last upstream task succeeded; its age in queues starts then.
     """
 
     project: str
@@ -234,6 +235,7 @@ class Task(Value, frozen=True, kw_only=True):
     members: ArrayStatus | None = None
     waits_for: tuple[str, ...] = ()
     producers: tuple[Producer, ...] = ()
+    queued_ms: int = 0
     version: int = 0
 
     @property

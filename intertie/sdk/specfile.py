@@ -19,6 +19,7 @@ from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_typ
 
 from intertie.errors import CallerError, FieldViolation, Reason, error, invalid
 from intertie.model import money
+from intertie.model.arrays import indexes_of
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import exposed_credentials
 from intertie.model.spec import Accelerators, Budget, Bytes, Millis, TaskSpec, Unit
@@ -172,6 +173,13 @@ def _spec(root: Node, source: str) -> TaskSpec:
         validate(spec, packed=False)
     except CallerError as exc:
         raise with_line_numbers(exc, root, source) from None
+    for i, output in enumerate(spec.outputs if len(indexes_of(spec)) > 1 else ()):
+        if output.uri and "${" not in output.uri:
+            _log.warning(
+                "all members upload to outputs[%d].uri, so files with the same name overwrite each "
+                "other. Add ${INTERTIE_ARRAY_INDEX} to the URI.",
+                i,
+            )
     for name in exposed_credentials(spec.run.env):
         _log.warning(
             "run.env.%s looks like a credential, but run.env is stored and shown in clear text. "

@@ -6,7 +6,7 @@ from pathlib import Path
 from intertie.errors import Exit
 from intertie.model.spec import DataItem
 from intertie.model.states import TaskState
-from tests.support.cluster import RealCluster, User
+from tests.support.cluster import RealCluster, User, last_run
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "pipeline"
 SMALL = "resources: {cpu: 0.1, memory: 64MiB, disk: 16MiB}"
@@ -78,11 +78,7 @@ def test_the_example_preprocesses_sweeps_and_evaluates(
     done = cluster.cli("submit", EXAMPLE / "pipeline.yaml", "--wait", "-q")
     assert done.returncode == 0, done.stderr + cluster.cli("task", "list").stdout
     cluster.cli("task", "outputs", done.stdout.split()[-1], "--download", tmp_path)
-    check_report((tmp_path / "report.json").read_bytes())
-
-
-def check_report(data: bytes) -> None:
-    report = json.loads(data)
+    report = json.loads((tmp_path / "report.json").read_bytes())
     assert (report["models"], report["best"]["order"]) == (6, 3)
     assert report["test_loss"] < 3, "guessing costs 4.75 bits per character"
 
@@ -97,3 +93,24 @@ async def test_a_missing_output_fails_the_task_and_lists_what_exists(user: User)
     assert failed.state is TaskState.FAILED
     assert "data[0]: producer has no output 'model'; it has: empty" in failed.message
     assert (await user.wait(present)).state is TaskState.SUCCEEDED
+
+
+async def test_each_member_reads_its_own_part(user: User) -> None:
+    producer = await user.submit("cd $INTERTIE_OUTPUT_DIR; echo a > part-4; echo b > part-9")
+    part = DataItem(name="d", uri=f"task:{producer.id}/part-${{INTERTIE_ARRAY_INDEX}}")
+    array = await user.wait(await user.submit("cat data/d", indexes="4,9", data=(part,)))
+    members = [member async for member in user.client.list_members(array)]
+    assert [await user.logs(member) for member in members] == [b"a\n", b"b\n"]
+
+
+async def test_an_output_that_the_region_no_longer_has_is_reported(
+    cluster: RealCluster, user: User
+) -> None:
+    producer = await user.wait(
+        await user.submit("echo expired > $INTERTIE_OUTPUT_DIR/x", name="old")
+    )
+    (output,) = last_run(producer).outputs
+    for blob in list((cluster.layout.process("region") / "blobs").rglob(f"*{output.sha256[8:]}")):
+        blob.unlink()
+    task = await user.submit("true", data=(DataItem(name="d", uri=f"task:{producer.id}/x"),))
+    assert "The outputs of old have expired or were deleted" in (await user.wait(task)).message

@@ -173,7 +173,8 @@ class Arrays:
             if (index := indexes[position]) in skipped:
                 skipped.remove(index)
             else:
-                self._tasks.add(new_member(array, index))
+                member = new_member(array, index)
+                self._tasks.add(changed(member, queued_ms=self._effects.now.utc_ms))
                 count -= 1
             position += 1
         members.status = changed(status, created=position, skipped=tuple(sorted(skipped)))

@@ -99,7 +99,9 @@ class Dependencies:
     def _apply(self, task: Task, upstream: Task) -> Task:
         now_ms = self._effects.now.utc_ms
         if upstream.state is TaskState.SUCCEEDED:
-            after = lifecycle.transition(_with_producer(task, upstream), task.state, now_ms)
+            after = lifecycle.transition(
+                _with_producer(task, upstream), task.state, now_ms, queued_ms=now_ms
+            )
             self._tasks.update(task, after, "UPSTREAM_SUCCEEDED")
             self._tasks.record_event(task, after, "UPSTREAM_SUCCEEDED", _name(upstream))
             return after

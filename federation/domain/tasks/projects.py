@@ -130,6 +130,8 @@ class Projects:
     def queue_info(self, task: Task, work_ms: int) -> QueueInfo:
         """Return the current order inputs of a task whose work is expected to take `work_ms`."""
         spec, age_ms = spec_of(task), self._effects.now.utc_ms - task.created_ms
+        # Otherwise all future members of an array would be ahead of every later task.
+        blocked_ms = max(0, task.queued_ms - task.created_ms)
         slack_ms = None
         if spec.tolerance.deadline:
             saved_ms = sum(run.useful_ms for run in task.runs) if task.checkpoint else 0
@@ -139,7 +141,7 @@ class Projects:
             weight=self.get(task.project).weight,
             priority=self.priority(task.project, spec.priority),
             attained_ms=attained_ms(task),
-            waited_ms=max(0, age_ms - sum(run.ran_ms for run in task.runs)),
+            waited_ms=max(0, age_ms - blocked_ms - sum(run.ran_ms for run in task.runs)),
             slack_ms=slack_ms,
         )
 

@@ -45,6 +45,14 @@ def test_a_huge_array_creates_a_window_and_lets_other_projects_pass(harness: Cor
     assert other.id in [task.id for task in place(harness)]
 
 
+def test_a_new_member_is_not_older_than_the_tasks_submitted_before_it(harness: CoreHarness) -> None:
+    harness.submit(make_spec(array=1_000_000, max_parallel=1))
+    first = place_one(harness)
+    harness.advance(5)
+    harness.end(first)
+    assert harness.core.projects.queue_info(place_one(harness), 0).waited_ms < 1_000
+
+
 def test_each_index_runs_once_across_restarts(harness: CoreHarness) -> None:
     array = harness.submit(make_spec(array=51, indexes="200,0-99:2", max_parallel=7))
     ran: list[int] = []
