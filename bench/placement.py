@@ -243,7 +243,7 @@ def peak_memory_mib(nodes_path: Path, pods_path: Path) -> float:
     stored = itertools.cycle(map(msgspec.json.encode, read_pods(pods_path)))
 
     def row(number: int) -> LoadedRow:
-        spec = msgspec.json.decode(next(stored), type=TaskSpec)  # Runs share no objects.
+        spec: TaskSpec = msgspec.json.decode(next(stored), type=TaskSpec)  # No shared objects.
         request = RunRequest(spec=spec, resources=resource_requests(spec)[0], queued_ms=NOW.utc_ms)
         token = Token(Epoch(1, 1), 0)
         run = RegionRun(

@@ -84,7 +84,7 @@ def _islands(gpus: Sequence[NvidiaDevice]) -> Mapping[int, int]:
 
 
 def _bandwidth(gpu: NvidiaDevice) -> int:
-    """Return the GB/s to a peer: over all links to switches, or else over the weakest direct one."""
+    """Return the GB/s to a peer: over all switch links, or else over the weakest direct link."""
 
     def of(group: NvLinkGroup) -> int:
         # nvmlNvlinkVersion_t: 1 is NVLink 1.0, 2 to 6 are 2.0 to 4.0, and 7 is 5.0.

@@ -1,6 +1,6 @@
 """Explain why no node of a region fits a task, and which fields to change so that one does."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from federation.domain.routing.fitting import fits, format_count, has_link, largest_domain
 from intertie.capability import software
@@ -59,6 +59,7 @@ def capability_remedy(
 
 
 def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
+    names: list[tuple[str, Sequence[str], str, Callable[[Sequence[str], str], bool]]]
     names = [("architecture", request.architectures, c.architecture, _is_listed)]
     if request.devices and c.max_devices:
         names.append(("accelerators.vendor", request.device_vendors, c.vendor, vendor_matches))
