@@ -69,6 +69,8 @@ from intertie.transport.channels import Channels
 from intertie.transport.tunnels import DialBacks
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 
+_DECODERS = {RUN: decoder(NodeRun), COMMAND: decoder(StartRun), SAMPLE: decoder(UsageSample)}
+
 _log = logger(__name__)
 
 
@@ -230,11 +232,7 @@ class Application:
             store,
             self._clock,
             shards=(SHARD,),
-            decoders={
-                RUN: decoder(NodeRun),
-                COMMAND: decoder(StartRun),
-                SAMPLE: decoder(UsageSample),
-            },
+            decoders=_DECODERS,
             release=self._release,
             before_load=self._before_reload,
         )

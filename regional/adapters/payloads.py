@@ -84,6 +84,7 @@ class PayloadStore:
 
     async def load(self) -> None:
         """Read the stored payloads. Blobs that none of them references must be uploaded again."""
+        make_private_directory(self._directory)
         for state in ("unclaimed", "claimed"):
             make_private_directory(self._directory / state)
             for path in (self._directory / state).glob("[!.]*"):

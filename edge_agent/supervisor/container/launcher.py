@@ -88,7 +88,7 @@ def launch(
 
 
 def cgroup_mounts(cgroups: Iterable[str]) -> list[dict[str, object]]:
-    """Return read-only mounts of a run's cgroups, where the JVM and Go look for their limits."""
+    """Return read-only mounts of a run's cgroups, where programs look for their limits."""
     mounts: list[dict[str, object]] = []
     for cgroup in cgroups:
         hierarchy = cgroup

@@ -31,6 +31,27 @@ State = Annotated[
         help="State directory. To start over, run `dev down` and delete it.",
     ),
 ]
+AllowEgress = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="HOST:PORT",
+        help="Let tasks reach a private server, such as 127.0.0.1:5000. Repeatable.",
+    ),
+]
+HostPath = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="PATH[:rw]",
+        help="Let tasks read, or write, a path of this machine. Repeatable.",
+    ),
+]
+FakeGpus = Annotated[
+    str | None,
+    typer.Option(
+        metavar="MODEL:COUNT",
+        help="Give every agent simulated GPUs, such as H100:8, or A100:2/7 for MIG instances.",
+    ),
+]
 DEFAULT_STATE = Path(".dev")
 _err = Console(stderr=True)
 
@@ -65,27 +86,9 @@ def up(
             help="Store of a new federation: sqlite (one replica) or postgres (any number)."
         ),
     ] = None,
-    allow_egress: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="HOST:PORT",
-            help="Let tasks reach a private server, such as 127.0.0.1:5000. Repeatable.",
-        ),
-    ] = None,
-    host_path: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="PATH[:rw]",
-            help="Let tasks read, or write, a path of this machine. Repeatable.",
-        ),
-    ] = None,
-    fake_gpus: Annotated[
-        str | None,
-        typer.Option(
-            metavar="MODEL:COUNT",
-            help="Give every agent simulated GPUs, such as H100:8, or A100:2/7 for MIG instances.",
-        ),
-    ] = None,
+    allow_egress: AllowEgress = None,
+    host_path: HostPath = None,
+    fake_gpus: FakeGpus = None,
 ) -> None:
     """Create the development federation if needed, and start all stopped processes.
 
@@ -115,6 +118,10 @@ def up(
         cluster.up(agents, plan, shared)
         status.update("waiting for regions and nodes to connect")
         wait_connected(cluster)
+    _print_usage(cluster, state)
+
+
+def _print_usage(cluster: Cluster, state: Path) -> None:
     context = cluster.layout.context_file
     print_lines(
         [f"The federation is running: {len(cluster.names)} processes in {cluster.layout.root}."]

@@ -75,7 +75,7 @@ def _check_node_resources(field: str, resources: Resources, violations: Violatio
                 f"{value} bytes is not between 1 MiB and 1 PiB",
                 remedy="Add a unit to the size, for example 512MiB.",
             )
-    if not 0 <= resources.shm <= resources.memory:
+    if resources.shm and not 0 < resources.shm <= resources.memory:
         violations.add(
             f"{field}.shm",
             f"must be between 0 and {field}.memory, because shared memory counts as memory",

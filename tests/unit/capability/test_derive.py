@@ -9,7 +9,7 @@ import pytest
 from intertie.capability.derive import NodeHistory, derive_tags
 from intertie.capability.devices import _TABLE, data_sheet
 from intertie.model.pool import Device, NodeCapability
-from intertie.model.tags import TAGS
+from intertie.model.tags import SANDBOX_TAGS, TAGS
 from intertie.values import changed
 
 SMALL = NodeCapability(
@@ -29,7 +29,8 @@ def with_devices(*links: str, model: str = "NVIDIA H100 80GB HBM3") -> NodeCapab
 
 def test_every_tag_is_derived_or_declared() -> None:
     node = changed(with_devices("nvlink"), network_bandwidth=400, storage_bandwidth=2.5)
-    derived = set(derive_tags(node, NodeHistory())) | {"task_isolation"}
+    node = changed(node, isolation="sandbox", sandbox_tags=dict.fromkeys(SANDBOX_TAGS, "none"))
+    derived = set(derive_tags(node, NodeHistory()))
     declared = {name for name, tag in TAGS.items() if tag.declared}
     assert derived | declared == set(TAGS)
     assert not derived & declared

@@ -45,7 +45,7 @@ def test_run_directories_are_named_by_task_and_token(trees: TreePool, tmp_path: 
     directories = trees.create(key(), 0)
     root = tmp_path / "runs" / "07-01a22e89-65ab-704c-b12f-be4a9bae32c3-1-2.1"
     assert Path(directories.root) == root
-    assert root.stat().st_mode & 0o777 == 0o710
+    assert root.stat().st_mode & 0o777 == 0o750
     for name in (*TASK_DIRECTORIES, "logs"):
         assert (root / name).stat().st_mode & 0o777 == 0o700
 
