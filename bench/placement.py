@@ -8,6 +8,7 @@ it arrives.
 
 import argparse
 import csv
+import gc
 import gzip
 import itertools
 import random
@@ -178,6 +179,7 @@ def _request(number: int) -> dict[str, Any]:
 def _attach(core: RegionCore, nodes: Sequence[NodeCapability], count: int) -> tuple[float, int]:
     """Connect `count` nodes of the trace's mix. Return the CPU seconds and the number of GPUs."""
     chosen = random.Random(0).choices(nodes, k=count)
+    gc.freeze()  # Collecting the trace and earlier regions is not a cost of this one.
     started = time.process_time()
     for number, capability in enumerate(chosen):
         hello = AgentHello(
