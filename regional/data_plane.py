@@ -48,7 +48,7 @@ class DataPlane:
 
     def add_inputs_to(self, server: Server, ranks: Ranks) -> None:
         """Add the service for `task:` inputs to the server that nodes call."""
-        inputs = InputServicer(self._region, ranks, self.reader, self.peers, self._blobs)
+        inputs = InputServicer(self._region, ranks, self.reader.outputs, self.peers, self._blobs)
         add_InputServiceServicer_to_server(inputs, server)
 
     def add_to(self, gateway: Server) -> None:

@@ -1,13 +1,13 @@
 """Serve `task:` inputs to nodes: find an upstream task's outputs and copy them into this region."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from typing import Any
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from intertie.api.agent.v1 import input_service_pb2 as pb
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceServicer
-from intertie.api.federation.v1.task_service_pb2 import ProducerRuns
+from intertie.api.federation.v1.task_service_pb2 import ListProducersResponse, ProducerRuns
 from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri
@@ -18,12 +18,29 @@ from intertie.model.task import CheckpointOrigin, StoredFile
 from intertie.transport.call import Context, caller
 from intertie.tree.bundle import decode_header, is_bundle
 from intertie.wire.tasks import FILE_REF
-from regional.adapters.peers import Peers
-from regional.adapters.run_reader import RunReader
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
 
 FILES_PER_MESSAGE = 200
+
+LocalOutputs = Callable[[str, int], Awaitable[Sequence[StoredFile]]]
+"""Returns the outputs of a run of this region, given its task and number."""
+
+
+class Peers(Protocol):
+    """The federation and other regions. See `regional.adapters.peers`."""
+
+    async def producers(self, run: RegionRun, name: str, token: str) -> ListProducersResponse:
+        """Return one page of the runs that hold an upstream task's outputs."""
+        ...
+
+    async def outputs(self, run: RegionRun, origin: CheckpointOrigin) -> Sequence[StoredFile]:
+        """List the outputs of one of those runs."""
+        ...
+
+    async def copy_output(self, run: RegionRun, origin: CheckpointOrigin, file: StoredFile) -> None:
+        """Copy an output into this region's blob store."""
+        ...
 
 
 class _Output(FileRef, frozen=True, kw_only=True):
@@ -41,17 +58,17 @@ class InputServicer(InputServiceServicer):
     Args:
         region: This region's ID.
         ranks: Finds the run that needs an input.
-        reader: Lists the outputs of this region's runs.
+        local: Lists the outputs of this region's runs.
         peers: Asks the federation, and copies from other regions.
         blobs: The region's blob store, from which the node then downloads the files.
     """
 
     def __init__(
-        self, region: str, ranks: Ranks, reader: RunReader, peers: Peers, blobs: BlobStore
+        self, region: str, ranks: Ranks, local: LocalOutputs, peers: Peers, blobs: BlobStore
     ) -> None:
         self._region = region
         self._ranks = ranks
-        self._reader = reader
+        self._local = local
         self._peers = peers
         self._blobs = blobs
         self._copying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -124,7 +141,7 @@ class InputServicer(InputServiceServicer):
     ) -> Sequence[StoredFile]:
         try:
             if origin.region == self._region:
-                return await self._reader.outputs(origin.task, origin.run)
+                return await self._local(origin.task, origin.run)
             return await self._peers.outputs(run, origin)
         except IntertieError as exc:
             raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
