@@ -161,7 +161,8 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     The first `created` members exist as tasks, and so do those with an index in `skipped`, which
     were cancelled before their turn. `pending` includes the members that are still to be created.
     `regions` and `output_bytes` describe the outputs of the members that succeeded.
-    `image_digests` has the first digest that a member reported for each variant.
+    `image_digests` has the first digest that a member reported for each variant (as text,
+    because stored mappings need string keys).
     """
 
     size: int
@@ -175,7 +176,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     cancelled: int = 0
     regions: tuple[str, ...] = ()
     output_bytes: int = 0
-    image_digests: Mapping[int, str] = field(default_factory=dict)
+    image_digests: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def uncreated(self) -> int:

@@ -107,8 +107,8 @@ class Arrays:
 
     def _pin_image(self, member: Task) -> None:
         run, members = member.run, self._arrays.get(member.group)
-        if run and members and run.image_digest and run.variant not in members.status.image_digests:
-            digests = {**members.status.image_digests, run.variant: run.image_digest}
+        if run and members and run.image_digest:
+            digests = {str(run.variant): run.image_digest, **members.status.image_digests}
             members.status = changed(members.status, image_digests=digests)
             self._dirty[member.group] = None
 

@@ -185,7 +185,8 @@ class Assigner:
     def _image_digests(self, task: Task) -> dict[int, str]:
         """Return the digests of the task's earlier runs, or else of its array, by variant."""
         array = self._tasks.live.get(task.group)
-        shared = array.members.image_digests if array and array.members else {}
+        stored = array.members.image_digests if array and array.members else {}
+        shared = {int(variant): digest for variant, digest in stored.items()}
         return {**shared, **{r.variant: r.image_digest for r in task.runs[::-1] if r.image_digest}}
 
 

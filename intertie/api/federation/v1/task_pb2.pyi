@@ -90,9 +90,9 @@ class ArrayStatus(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
-        key: int
+        key: str
         value: str
-        def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     SIZE_FIELD_NUMBER: _ClassVar[int]
     CREATED_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
@@ -116,8 +116,8 @@ class ArrayStatus(_message.Message):
     cancelled: int
     regions: _containers.RepeatedScalarFieldContainer[str]
     output_bytes: int
-    image_digests: _containers.ScalarMap[int, str]
-    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[int, str]] = ...) -> None: ...
+    image_digests: _containers.ScalarMap[str, str]
+    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Producer(_message.Message):
     __slots__ = ("task", "regions", "size_bytes")
