@@ -68,7 +68,7 @@ class Workload:
 
 @dataclass(frozen=True)
 class Outcome:
-    """The results of one policy. `utilisation` is the allocated part of the devices in the window."""
+    """The results of one policy. `utilisation` is measured within the window."""
 
     results: Sequence[JobResult]
     utilisation: float

@@ -468,7 +468,7 @@ class Config(ServiceSettings):
         default=10_000,
         ge=1,
         le=1_000_000,
-        description="Maximum number of queued runs. Runs of a higher class or another project may double it.",
+        description="Maximum queued runs. A higher class or another project may double it.",
     )
     max_nodes: int = Field(
         default=1_000, ge=1, le=100_000, description="Maximum number of connected agents."

@@ -13,7 +13,7 @@ from intertie.model.task import Task
 from intertie.values import changed
 from tests.support.cluster import SMALL, RealCluster, User, connect, make_cluster
 
-SAVING = CheckpointSpec(write_time=30_000)
+SAVING = CheckpointSpec(interval=600_000, write_time=30_000)
 RESUMABLE = """
 cd "$INTERTIE_CHECKPOINT_DIR"
 if [ -f state ]; then echo "resumed from $(cat state)"; exit 0; fi

@@ -113,8 +113,7 @@ def test_oversubscription_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_starvation_is_detected_without_reservations() -> None:
     with pytest.raises(ViolationError, match="starves"):
-        for seed in SEEDS:
-            _run(seed, _checks(), changed(POLICY, reservations=0))
+        _ = [_run(seed, _checks(), changed(POLICY, reservations=0)) for seed in SEEDS]
 
 
 @pytest.mark.parametrize(
@@ -125,5 +124,4 @@ def test_delay_by_backfill_is_detected(
 ) -> None:
     monkeypatch.setattr(owner, method, lambda *_: True)
     with pytest.raises(ViolationError, match="delays the reservation"):
-        for seed in SEEDS:
-            _run(seed, [NoDelayByBackfill()])
+        _ = [_run(seed, [NoDelayByBackfill()]) for seed in SEEDS]

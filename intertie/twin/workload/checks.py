@@ -93,6 +93,8 @@ class NoDelayByBackfill:
         passers = [run for key in self._passers if (run := state.running.by_key.get(key))]
         if promise.start_by_ms:
             late = passers if until_ms > promise.start_by_ms else []
+        elif any(key in state.running.by_key for key in {*promise.blockers} - self._passers):
+            late = []
         else:
             late = [run for run in passers if not run.stop_by_ms]
         if not late or until_ms == state.now_ms:

@@ -79,7 +79,8 @@ class _Pass:
         for group, job in self._cursor:
             while pinned and pinned[0].priority <= job.priority:
                 first = pinned.popleft()
-                self._visit(self._state.queue.class_of(first), first)
+                if not self._visit_pinned(first):
+                    pinned_keys.remove(first.key)
             if job.key not in pinned_keys:
                 self._visit(group, job)
             else:
@@ -115,6 +116,21 @@ class _Pass:
         pinned += [*starved, *filter(queue.is_first_of_project, first.values())]
         return sorted({job.key: job for job in pinned}.values(), key=lambda job: job.priority)
 
+    def _visit_pinned(self, job: Job) -> bool:
+        """Visit a job before its turn. Return False if it has lost what it freed, and must wait."""
+        group, own = self._state.queue.class_of(job), self._previous.get(job.key)
+        if own is None or not own.is_preempting:
+            self._visit(group, job)
+            return True
+        # It must not take what others have reserved.
+        others = (each for each in self._previous.values() if each.job.priority <= job.priority)
+        closed = {node for each in others for node in each.nodes}.difference(own.nodes)
+        if (request := self._allowed_request(job)) is None:
+            return False
+        if self._place(job, request, closed):
+            return True
+        return self._is_valid(own) and self._preempt(group, job, request)
+
     def _visit(self, group: SchedulingClass, job: Job) -> None:
         if group in self._blocked:
             self._backfill(group, job)
@@ -122,9 +138,7 @@ class _Pass:
         request = self._allowed_request(job)
         if request is None:
             self._cursor.skip(group)
-            return
-        is_placed = self._place(job, request, self._closed_before_turn(job))
-        if not is_placed and not self._preempt(group, job, request):
+        elif not self._place(job, request) and not self._preempt(group, job, request):
             self._reserve(group, job, request)
             self._blocked[group] = job.timeout_ms
             self._first_blocked.setdefault((job.priority, job.project), job.key)
@@ -153,14 +167,6 @@ class _Pass:
         return restrict_to_lent_models(quota.policy, job.resources)
 
     # --- place -----------------------------------------------------------------------------------
-
-    def _closed_before_turn(self, job: Job) -> set[str]:
-        """A job that has preempted goes before its turn, but must not take what others reserved."""
-        own = self._previous.get(job.key)
-        if own is None or not own.is_preempting:
-            return set()
-        others = (each for each in self._previous.values() if each.job.priority <= job.priority)
-        return {node for each in others for node in each.nodes}.difference(own.nodes)
 
     def _place_elsewhere(self, job: Job) -> None:
         """At its regular turn, a job that waits for its victims may use any node."""

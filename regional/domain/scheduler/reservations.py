@@ -49,7 +49,7 @@ class Reservations:
 
     def leaving(self, reservations: Iterable[Reservation]) -> dict[str, RunningJob]:
         """Return the jobs that will have ended when these reservations start, by key."""
-        running, found = self._state.running, {}
+        running, found = self._state.running, dict[str, RunningJob]()
         for reservation in reservations:
             holder, keys = reservation.job.key, list(reservation.blockers)
             if not reservation.is_preempting:  # Otherwise the backfill that is not a victim stays.
@@ -110,7 +110,8 @@ class Reservations:
             for rank in ranks:
                 held = self.by_node.get(rank.node, [])
                 claim = Claim(request, job.project, rank.devices, rank.share)
-                if held and self.after(rank.node, held, claim) is None:
+                # An earlier holder must not depend on the victims of a later one.
+                if not all(self.after(rank.node, held[: n + 1], claim) for n in range(len(held))):
                     holders += held
             # Rarely, a node has spare devices but the placer has chosen others.
             if not all(self._may_backfill(job, each) for each in holders):

@@ -69,7 +69,7 @@ def stopped(pool: Region, command: StartRun) -> list[object]:
 
 
 def tasks(out: Sequence[object], of_type: type[StartRun] | type[StopRun]) -> list[str]:
-    return [message.task for message in sent(out, of_type)]  # type: ignore[attr-defined]  # both have it
+    return [message.task for message in sent(out, of_type)]
 
 
 def wait(pool: Region, ms: int) -> list[object]:
