@@ -81,7 +81,7 @@ from regional.server.gateway.listener import GatewayListener
 from regional.server.pool.service import PoolServicer
 from regional.server.services import REGION_METHODS, add_services
 from regional.server.status import FederationState, add_status
-from regional.server.task_access import TaskAccess
+from regional.task_access import TaskAccess
 
 STOP_GRACE_S = 2.0
 SHARDS = (SHARD, LOG_SHARD)

@@ -22,7 +22,7 @@ VARIABLES = (
     *("HF_TOKEN", "HF_ENDPOINT"),
 )
 """The task's variables that the helper gets. Others, such as LD_PRELOAD, could take it over."""
-_COMMAND = (sys.executable, "-P", "-m", "edge_agent.data.helper")
+_COMMAND = (sys.executable, "-P", "-m", "edge_agent.data.worker")
 
 
 class Transfers:

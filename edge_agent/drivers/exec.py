@@ -123,7 +123,8 @@ class ExecProcess:
             if self._process is not None and self._process.returncode is None:
                 self._signal(signal.SIGHUP)
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._process.wait(), _HANGUP_S)
+                    async with asyncio.timeout(_HANGUP_S):
+                        await self._process.wait()
         finally:
             self._kill()
             self._close_stdin()

@@ -120,7 +120,8 @@ class MemoryWatchdog:
         assert requests is not None, "it was started with pipes"
         assert answers is not None, "it was started with pipes"
         requests.write(msgspec.json.encode(uuids) + b"\n")
-        line = await asyncio.wait_for(answers.readline(), _TIMEOUT_S)
+        async with asyncio.timeout(_TIMEOUT_S):
+            line = await answers.readline()
         return msgspec.json.decode(line, type=dict[str, dict[int, int]])
 
     async def _close_reader(self) -> None:
@@ -129,4 +130,5 @@ class MemoryWatchdog:
             # A process that hangs in the driver cannot be killed, so do not wait for ever.
             with suppress(ProcessLookupError, TimeoutError):
                 reader.kill()
-                await asyncio.wait_for(reader.communicate(), INTERVAL_S)
+                async with asyncio.timeout(INTERVAL_S):
+                    await reader.communicate()

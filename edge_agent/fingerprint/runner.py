@@ -47,7 +47,8 @@ async def sample_devices(devices: Sequence[Device]) -> tuple[DeviceStats, ...]:
         with suppress(OSError, ValueError, msgspec.MsgspecError):
             process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
             try:
-                output, _ = await asyncio.wait_for(process.communicate(), SAMPLE_TIMEOUT_S)
+                async with asyncio.timeout(SAMPLE_TIMEOUT_S):
+                    output, _ = await process.communicate()
             finally:
                 with suppress(ProcessLookupError):
                     process.kill()

@@ -13,7 +13,7 @@ from intertie.transport.call import Context, caller
 from intertie.transport.layers.authorization import denied
 from intertie.transport.layers.capability import capability
 from intertie.transport.tunnels import Requests, Responses, Tunnels, read_start
-from regional.adapters.egress import Egress
+from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
 
 
@@ -23,7 +23,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
     Args:
         ranks: Finds the run.
         lending: Returns the current lending policy.
-        egress: Checks residency, as for logs.
+        check_reader: Checks residency, as for logs.
         tunnels: Connects to nodes.
         trail: Records each command.
     """
@@ -32,13 +32,13 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         self,
         ranks: Ranks,
         lending: Callable[[], Lending],
-        egress: Egress,
+        check_reader: Callable[[RegionRun, str, str | None], None],
         tunnels: Tunnels,
         trail: AuditTrail,
     ) -> None:
         self._ranks = ranks
         self._lending = lending
-        self._egress = egress
+        self._check_reader = check_reader
         self._tunnels = tunnels
         self._trail = trail
 
@@ -73,7 +73,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
                     "The lending policy of the task's region does not allow `task exec`.",
                     remedy="Ask its operator to set `allow_exec`, or run the task elsewhere.",
                 )
-            self._egress.check_reader(run, start.reader, start.relay if is_relayed else None)
+            self._check_reader(run, start.reader, start.relay if is_relayed else None)
             # Arguments are payload and may contain a secret, so only the program is recorded.
             details = {"run": start.run, "rank": start.rank, "node": run.node}
             details |= {"program": start.command[0][:200], "tty": start.HasField("terminal")}

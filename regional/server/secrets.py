@@ -1,26 +1,42 @@
 """The region's SecretService: values for its nodes, and ciphertexts at its gateway."""
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Protocol
 
 from intertie.api.federation.v1 import secret_service_pb2 as pb
 from intertie.api.federation.v1 import secret_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error
 from intertie.transport.call import Context, caller
 from intertie.transport.layers.capability import capability
-from regional.adapters.secrets import Ciphertexts, SecretSource
 from regional.domain.runs.run import RegionRun
 
 Ranks = Callable[[str, int], Iterable[RegionRun]]
 """Returns the ranks of an open run, given its task and number."""
 
 
+class Ciphertexts(Protocol):
+    """The encrypted secrets that this region stores. Both methods block."""
+
+    def put(self, project: str, version: str, ciphertext: bytes) -> None:
+        """Store one version of a secret."""
+
+    def get(self, project: str, version: str) -> bytes:
+        """Return one version of a secret."""
+        ...
+
+
 class SecretServicer(pb_grpc.SecretServiceServicer):
     """Implements the regional methods. Each server's authorization table selects among them."""
 
-    def __init__(self, ranks: Ranks, source: SecretSource, ciphertexts: Ciphertexts) -> None:
+    def __init__(
+        self,
+        ranks: Ranks,
+        values: Callable[[RegionRun], Awaitable[dict[str, bytes]]],
+        ciphertexts: Ciphertexts,
+    ) -> None:
         self._ranks = ranks
-        self._source = source
+        self._values = values
         self._ciphertexts = ciphertexts
 
     async def GetRunSecrets(
@@ -31,7 +47,7 @@ class SecretServicer(pb_grpc.SecretServiceServicer):
         run = next((r for r in ranks if r.node == node and r.is_live and not r.native), None)
         if run is None:
             raise error(Reason.NOT_FOUND, f"Node {node} holds no such run.")
-        values = await self._source.values(run)
+        values = await self._values(run)
         secrets = [pb.RunSecret(name=name, value=value) for name, value in values.items()]
         return pb.GetRunSecretsResponse(secrets=secrets)
 

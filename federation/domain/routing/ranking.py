@@ -47,12 +47,13 @@ def rank(parts: Iterable[OfferPart], objective: Objective, work_ms: int) -> list
 
 
 def sort_key(part: OfferPart, objective: Objective, work_ms: int) -> tuple[float, ...]:
-    """Return the sort key of an offer part. Lower is better, and the region name breaks ties."""
+    """Return the sort key of an offer part. Lower is better. In a tie, free units go first."""
     score = score_ms(part, objective, work_ms)
     name = float(int.from_bytes(part.region.encode()[:6].ljust(6, b"\0")))
+    ties = (float(part.wait_ms > 0), -float(part.units), name)
     if objective is Objective.COST:
-        return (float(part.cost_nanos), _step(score), -float(part.units), name)
-    return (_step(score), float(part.cost_nanos), -float(part.units), name)
+        return (float(part.cost_nanos), _step(score), *ties)
+    return (_step(score), float(part.cost_nanos), *ties)
 
 
 def score_ms(part: OfferPart, objective: Objective, work_ms: int) -> float:

@@ -299,7 +299,8 @@ async def _follow_all(client: Client, submission: Submission, tasks: Sequence[Ta
         # The logs of tasks that wait for a held task would never end.
         is_over = all(task.is_final for task in ended)
         with suppress(TimeoutError):
-            await asyncio.wait_for(logs, None if is_over else _LAST_LOGS_TIMEOUT_S)
+            async with asyncio.timeout(None if is_over else _LAST_LOGS_TIMEOUT_S):
+                await logs
         return ended
     finally:
         await cancel_and_wait(logs)

@@ -9,10 +9,10 @@ from typing import Any, cast
 import pytest
 
 from edge_agent.data.checkpoints import KEPT_MS, S3Snapshots
-from edge_agent.data.helper.sources import Sources
-from edge_agent.data.helper.transfer import Transfer
 from edge_agent.data.jobs import Download, Job, PutObjects, Resolve, Version
 from edge_agent.data.transfers import Transfers
+from edge_agent.data.worker.sources import Sources
+from edge_agent.data.worker.transfer import Transfer
 from edge_agent.staging.sources import Bytes
 from intertie.clock import SystemClock
 from intertie.errors import CallerError, IntertieError, Reason

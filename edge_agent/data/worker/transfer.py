@@ -15,14 +15,14 @@ from typing import TypeVar, assert_never
 
 from obstore import exceptions
 
-from edge_agent.data.helper.sources import (
+from edge_agent.data.jobs import Download, GetObjects, Job, Object, PutObjects, Resolve, Version
+from edge_agent.data.worker.sources import (
     CHUNK_BYTES,
     RemoteFile,
     Sources,
     changed_error,
     status_error,
 )
-from edge_agent.data.jobs import Download, GetObjects, Job, Object, PutObjects, Resolve, Version
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.units import format_size
 from intertie.ports import NS_PER_MS, Clock

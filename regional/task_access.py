@@ -42,10 +42,10 @@ class TaskAccess:
         self._commit_loop = commit_loop
         ciphertexts = Ciphertexts(config.state_dir / "secrets")
         source = SecretSource(config.region, ciphertexts, stubs.secrets, data.peers.gateways)
-        self._secrets = SecretServicer(self.ranks, source, ciphertexts)
+        self._secrets = SecretServicer(self.ranks, source.values, ciphertexts)
         egress = Egress(commit_loop, config.jurisdiction, clock)
         tunnels = Tunnels(nodes.send_now, Reason.NODE_UNREACHABLE)
-        self._debug = DebugServicer(self.ranks, self._lending, egress, tunnels, trail)
+        self._debug = DebugServicer(self.ranks, self._lending, egress.check_reader, tunnels, trail)
         self.dial_backs = DialBacks(stubs.debug, self._debug.serve)
         self.deleter = Deleter(
             config.region,

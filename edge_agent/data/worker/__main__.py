@@ -8,9 +8,9 @@ from ipaddress import ip_address
 
 import msgspec
 
-from edge_agent.data.helper.sources import Sources
-from edge_agent.data.helper.transfer import Transfer, explain
 from edge_agent.data.jobs import Report, Request
+from edge_agent.data.worker.sources import Sources
+from edge_agent.data.worker.transfer import Transfer, explain
 from edge_agent.sandbox.egress import EgressPolicy
 from intertie.clock import SystemClock
 
