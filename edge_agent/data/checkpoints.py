@@ -23,7 +23,7 @@ from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, Manifest
 from intertie.model.names import TaskName
 from intertie.model.spec import FileRef
-from intertie.model.uris import expand_uri
+from intertie.model.variables import expand_uri
 from intertie.tree.bundle import Bundle
 from intertie.tree.reader import TreeReader
 
@@ -147,7 +147,7 @@ async def fetch_snapshot(
 
 
 async def already_fetched(_sha256: str, _size: int, _path: Path) -> None:
-    """The download function for the cache of `fetch_snapshot`."""
+    """Do nothing, because `fetch_snapshot` has already downloaded every blob of its cache."""
 
 
 def _root(command: StartRun) -> str:

@@ -12,11 +12,11 @@ from intertie.model.outputs import is_declared
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
-from intertie.model.uris import expand_uri
+from intertie.model.variables import expand_uri
 from intertie.tree.reader import TreeReader, link_destination
 
 STALL_FACTOR = 5
-"""The results of a whole run are worth a longer wait than its inputs."""
+"""Uploads retry this many times longer than downloads, because a failure wastes the whole run."""
 
 
 async def export_outputs(transfers: Transfers, tree: TreeReader, start: StartRun) -> list[str]:

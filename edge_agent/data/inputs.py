@@ -10,19 +10,20 @@ from edge_agent.data.transfers import Transfers
 from edge_agent.domain.settings import Volume
 from edge_agent.staging.cache import BlobCache
 from edge_agent.staging.directories import INSIDE
-from edge_agent.staging.directory_cache import DirectoryCache
+from edge_agent.staging.directory_cache import DirectoryCache, cache_full_error
 from edge_agent.staging.files import Download as DownloadBlob
 from edge_agent.staging.files import FileStager
 from edge_agent.staging.steps import Mount, Prepared, StagingContext
 from intertie.errors import Reason, error
 from intertie.model import inputs
 from intertie.model.dependencies import INPUT_ROOT, TASK
+from intertie.model.manifest import tree_size
 from intertie.model.names import TaskName
 from intertie.model.outputs import BUNDLE_PREFIX
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import DataItem, FileRef
 from intertie.model.units import format_size
-from intertie.model.uris import expand_uri
+from intertie.model.variables import expand_uri
 from intertie.tree.paths import local_name
 from intertie.tree.reader import RefusedError, TreeReader
 from intertie.tree.writer import TreeWriter
@@ -87,7 +88,7 @@ class InputStep:
         return changed(prepared, mounts=tuple(mounts))
 
     async def _check_destinations(self, run: StagingContext) -> None:
-        """Write to each destination now, so that wrong credentials do not cost the task's work."""
+        """Write to each destination now, so that wrong credentials fail before the task runs."""
         command = run.command
         uris = {output.uri: "outputs" for output in command.exports}
         if command.checkpoint_uri:
@@ -121,7 +122,7 @@ class InputStep:
         async def build(target: Path) -> None:
             bundle = FileRef(path=BUNDLE_PREFIX + digest, sha256=digest, size=item.size)
             with FileStager(self._blobs, self._download, field, run.progress) as files:
-                await self._write(files, target, await files.expand([bundle]))
+                await self._write(field, files, target, await files.expand([bundle]))
 
         return await self._cache.get(run, field, [item.uri], build, size=item.size, blob=digest)
 
@@ -133,16 +134,21 @@ class InputStep:
             with FileStager(self._blobs, self._download, field, run.progress) as files:
                 for bundle in bundles:
                     await files.expand([bundle])
-                await self._write(files, target, entries)
+                await self._write(field, files, target, entries)
             if (target / INPUT_ROOT).is_symlink():
                 raise error(Reason.INVALID_FIELD, f"{field}: the input is a symbolic link.")
 
         return await self._cache.get(run, field, [item.uri], build, size=item.size) / INPUT_ROOT
 
-    async def _write(self, files: FileStager, target: Path, entries: Sequence[FileRef]) -> None:
+    async def _write(
+        self, field: str, files: FileStager, target: Path, entries: Sequence[FileRef]
+    ) -> None:
         """Write entries into the cache, readable by every run's user."""
         entries = [changed(e, mode=0o555 if e.mode & 0o100 else inputs.READ_ONLY) for e in entries]
-        await files.write(target, entries, None, self._cache.available_bytes(target))
+        size, available = tree_size(entries), self._cache.available_bytes(target)
+        if size > available:
+            raise cache_full_error(field, size, available)
+        await files.write(target, entries, None, available)
         await asyncio.to_thread(_make_searchable, target)
 
     async def _place(

@@ -8,13 +8,14 @@ from contextlib import suppress
 import msgspec
 
 from edge_agent.data.jobs import Download, GetObjects, Job, PutObjects, Report, Request, Version
-from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox, run_unconfined
+from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox, run_process
 from edge_agent.staging.progress import transfer_text
 from edge_agent.staging.secrets import RunSecrets
 from edge_agent.staging.steps import Mount
 from edge_agent.supervisor.masking import mask_text
 from intertie.errors import Reason, error
 from intertie.model.agent_session import StartRun
+from intertie.model.variables import expand_variables
 
 VARIABLES = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),
@@ -59,7 +60,7 @@ class Transfers:
         if sandbox.network == NO_NETWORK:
             raise error(Reason.UNREACHABLE, f"{field}: this node's sandbox has no network.")
         secrets = await self._secrets.get(command)
-        given = {**command.execution.env, **secrets}
+        given = {**expand_variables(command.execution.env, secrets), **secrets}
         env = {name: given[name] for name in VARIABLES if name in given}
 
         def on_line(line: str) -> None:
@@ -79,7 +80,8 @@ class Transfers:
         )
         stdin = await asyncio.to_thread(msgspec.json.encode, request)
         if sandbox.unavailable:
-            result = await run_unconfined(_COMMAND, {**sandbox.settings.env, **env}, stdin, on_line)
+            env = {"HOME": "/nonexistent", **sandbox.settings.env, **env}
+            result = await run_process(_COMMAND, env, stdin, on_line)
         else:
             uid = job.uid if isinstance(job, PutObjects) else None
             result = await sandbox.run_helper(

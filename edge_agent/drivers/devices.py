@@ -1,4 +1,4 @@
-"""What follows from a run's devices on its node: its CPUs and its device memory limit."""
+"""Derive the CPU affinity and the device memory limit of a run from its devices."""
 
 import os
 from collections.abc import Mapping
@@ -44,7 +44,7 @@ def soft_share(command: StartRun, devices: Mapping[int, Device]) -> tuple[Device
 
 
 def share_variables(command: StartRun, devices: Mapping[int, Device]) -> dict[str, str]:
-    """Return the variables that tell a program its soft share."""
+    """Return the variables that describe a run's soft share to its program."""
     share = soft_share(command, devices)
     if share is None:
         return {}

@@ -9,7 +9,6 @@ from collections.abc import Callable, Mapping, Sequence
 from edge_agent.drivers.devices import share_variables
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import resolve
-from edge_agent.software.variables import expand_variables
 from edge_agent.staging.directories import INSIDE, RunDirectories
 from edge_agent.staging.steps import Image, Prepared
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
@@ -18,6 +17,7 @@ from intertie.model.inputs import VARIABLE
 from intertie.model.pool import Device
 from intertie.model.spec import RunSpec
 from intertie.model.validate.run import RESERVED_ENV
+from intertie.model.variables import expand_variables
 from intertie.values import changed
 
 FIRST_PORT = 10_000

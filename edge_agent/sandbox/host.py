@@ -1,4 +1,4 @@
-"""What a sandbox needs to know about the host: its programs, system files and addresses."""
+"""Find the host's programs, system files and addresses that a sandbox needs."""
 
 import os
 import re

@@ -199,7 +199,6 @@ class Sandbox:
         stdin: bytes = b"",
         rootfs: str | None = None,
         network: bool = True,
-        max_file_bytes: int = 0,
         on_line: Callable[[str], None] | None = None,
         uid: int | None = None,
     ) -> HelperResult:
@@ -218,7 +217,6 @@ class Sandbox:
             stdin: The helper's standard input.
             rootfs: An unpacked image to run in. Changes to it are discarded.
             network: Whether the helper needs the network.
-            max_file_bytes: The maximum size of one file, or 0 for none.
             on_line: Receives each line of both streams as it is written.
             uid: Run as this user instead of `helper_uid`, to read the files of a run.
 
@@ -248,14 +246,15 @@ class Sandbox:
             defaults = {"PATH": host.SYSTEM_PATH, "HOME": TMP, "LANG": "C.UTF-8"}
             limits = {resource.RLIMIT_CORE: 0, resource.RLIMIT_NOFILE: 65_536}
             limits |= {resource.RLIMIT_NPROC: 4_096} if uid else {}
-            limits |= {resource.RLIMIT_FSIZE: max_file_bytes} if max_file_bytes else {}
             request = {
                 "container": spec._asdict(),
                 "command": (argv, {**defaults, **self.settings.env, **(env or {})}, cwd),
                 "uid": uid,
                 "limits": list(limits.items()),
             }
-            return await _run(json.dumps(request), stdin, on_line)
+            with os.fdopen(memory_file(json.dumps(request)), "rb") as file:
+                launcher = (*_LAUNCHER, "run", str(file.fileno()))
+                return await run_process(launcher, {}, stdin, on_line, pass_fds=[file.fileno()])
         finally:
             await asyncio.to_thread(remove_tree, directory)
 
@@ -312,41 +311,26 @@ def _etc_files(user: User, rootfs: str | None) -> dict[str, str]:
     return files
 
 
-async def _run(request: str, stdin: bytes, on_line: Callable[[str], None] | None) -> HelperResult:
-    request_fd, stdin_fd = memory_file(request), memory_file()
-    try:
-        os.pwrite(stdin_fd, stdin, 0)
-        process = await asyncio.create_subprocess_exec(
-            *(*_LAUNCHER, "run", str(request_fd)),
-            stdin=stdin_fd,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-            pass_fds=(request_fd,),
-            env={},
-            start_new_session=True,
-        )
-    finally:
-        os.close(request_fd)
-        os.close(stdin_fd)
-    return await _wait(process, on_line)
-
-
-async def run_unconfined(
-    argv: Sequence[str], env: Mapping[str, str], stdin: bytes, on_line: Callable[[str], None]
+async def run_process(
+    argv: Sequence[str],
+    env: Mapping[str, str],
+    stdin: bytes,
+    on_line: Callable[[str], None] | None,
+    *,
+    pass_fds: Sequence[int] = (),
 ) -> HelperResult:
-    """Run one of the agent's own helpers on a node without a sandbox. It gets only `env`."""
+    """Run one of the agent's own programs on the host, with only `env`. See `run_helper`."""
     with os.fdopen(memory_file(), "wb") as file:
         os.pwrite(file.fileno(), stdin, 0)
-        pipe = asyncio.subprocess.PIPE
         process = await asyncio.create_subprocess_exec(
-            *argv, stdin=file, stdout=pipe, stderr=pipe, env={"HOME": "/nonexistent", **env}
+            *argv,
+            stdin=file,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+            pass_fds=pass_fds,
+            env=env,
+            start_new_session=True,
         )
-    return await _wait(process, on_line)
-
-
-async def _wait(
-    process: asyncio.subprocess.Process, on_line: Callable[[str], None] | None
-) -> HelperResult:
     try:
         stdout, stderr = await asyncio.gather(
             _read(process.stdout, on_line), _read(process.stderr, on_line)

@@ -31,6 +31,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.inputs import VARIABLE
 from intertie.model.spec import PythonSpec
 from intertie.model.units import format_millis
+from intertie.model.variables import expand_variables
 from intertie.values import changed
 
 ROOT = "/intertie/python"
@@ -96,7 +97,7 @@ class PythonStep:
         if image and not any(resolve(image.rootfs, path).is_file() for path in _GLIBC_LOADERS):
             raise invalid("run.python", "needs glibc, which the image lacks; use a Debian variant")
         plan = plan_build(python, files, lambda path: _read(work, path))
-        known = {**env, **run.secrets}
+        known = {**expand_variables(env, run.secrets), **run.secrets}
         variables = {name: known[name] for name in plan.variables if name in known}
         wheels = self._settings.wheel_dir
         identity = [

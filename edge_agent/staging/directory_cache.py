@@ -191,12 +191,7 @@ class DirectoryCache:
                 victims.append(key)
                 excess -= each.size
         if excess > 0:
-            raise error(
-                Reason.CACHE_FULL,
-                f"{field}: needs {format_size(entry.size)}, but the node's cache has space for "
-                f"only {format_size(max(0, entry.size - excess))}.",
-                remedy="Try again later, or ask the operator to raise the agent's directory_cache.",
-            )
+            raise cache_full_error(field, entry.size, max(0, entry.size - excess))
         await self._evict(victims)
 
     def _pinned(self) -> set[str]:
@@ -216,6 +211,16 @@ class DirectoryCache:
         """Rename entries, so that an interrupted removal cannot leave one that looks complete."""
         paths = [self._entries.pop(key).path for key in keys]
         return [path.rename(path.with_name(f".{path.name}")) for path in paths if path.exists()]
+
+
+def cache_full_error(field: str, needed: int, available: int) -> IntertieError:
+    """Return the error for an entry that does not fit. The sizes are in bytes."""
+    return error(
+        Reason.CACHE_FULL,
+        f"{field}: needs {format_size(needed)}, but the node's cache has space for "
+        f"only {format_size(available)}.",
+        remedy="Try again later, or ask the operator to raise the agent's directory_cache.",
+    )
 
 
 def _write_record(entry: _Entry) -> None:

@@ -8,6 +8,7 @@ import asyncio
 import hashlib
 import os
 from collections.abc import (
+    AsyncGenerator,
     AsyncIterator,
     Awaitable,
     Callable,
@@ -137,7 +138,9 @@ class BlobStore:
             for sha256, size in zip(digests, sizes, strict=True)
         ]
 
-    async def read(self, sha256: str, offset: int = 0, limit: int = 0) -> AsyncIterator[bytes]:
+    async def read(
+        self, sha256: str, offset: int = 0, limit: int = 0
+    ) -> AsyncGenerator[bytes, None]:
         """Yield a blob in chunks, starting at `offset`. `limit` is in bytes; 0 means no limit.
 
         Raises:

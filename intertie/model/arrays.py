@@ -119,7 +119,7 @@ def substitute(command: Sequence[str], variables: Mapping[str, str]) -> tuple[st
 
 
 def new_array_id(task_id: str) -> str:
-    """Turn a new task ID into an array's ID, which leaves room for the IDs of its members."""
+    """Turn a new task ID into an array's ID, from which the IDs of its members are derived."""
     return array_id_of(task_id[: -2 * _DIGITS] + 2 * task_id[-_DIGITS:])
 
 

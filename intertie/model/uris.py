@@ -1,9 +1,7 @@
 """Parse the s3://, hf:// and https:// URIs of a task. The parsers raise ValueError."""
 
 import re
-from collections.abc import Mapping
 
-from intertie.errors import invalid
 from intertie.model.texts import relative_path_error
 from intertie.values import Value
 
@@ -26,14 +24,6 @@ class HubUri(Value, frozen=True, kw_only=True):
     repository: str
     revision: str
     path: str
-
-
-def expand_uri(field: str, uri: str, env: Mapping[str, str]) -> str:
-    """Replace each `${NAME}` with a variable of the run. Raises INVALID_FIELD if one is unset."""
-    for name in VARIABLE.findall(uri):
-        if name not in env:
-            raise invalid(f"{field}.uri", f"the variable {name} is not set in run.env")
-    return VARIABLE.sub(lambda found: env[found[1]], uri)
 
 
 def parse_s3(uri: str) -> tuple[str, str]:

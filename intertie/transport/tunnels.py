@@ -95,7 +95,7 @@ class Tunnels:
         finally:
             self._waiting.pop((peer, id_), None)
             tunnel.closed.set()
-            if not is_complete:  # The end of the call would wait behind input that nobody reads.
+            if not is_complete:  # Unread input would delay the end of the call.
                 self._send(peer, DialBack(tunnel=id_, cancel=True))
 
     async def accept(

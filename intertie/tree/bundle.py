@@ -5,10 +5,12 @@ in manifest order. A list of files refers to it with the path `.intertie-bundle-
 receiver replaces that entry with the bundle's entries.
 """
 
+import asyncio
 import hashlib
 import zlib
 from bisect import bisect_left, bisect_right
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import AsyncGenerator, Container, Mapping, Sequence
+from contextlib import aclosing
 
 from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest, encode_manifest
 from intertie.model.outputs import BUNDLE_PREFIX, bundle_layout
@@ -102,3 +104,17 @@ def decode_header(line: bytes) -> tuple[tuple[FileRef, ...], Mapping[str, int]]:
     """
     entries = decode_manifest(line).files
     return entries, {entry.sha256: start for start, entry in bundle_layout(entries, len(line) + 1)}
+
+
+async def read_bundle_header(
+    stream: AsyncGenerator[bytes, None],
+) -> tuple[tuple[FileRef, ...], Mapping[str, int]]:
+    """Read the start of a bundle and close the stream. Returns and raises as `decode_header`."""
+    header = bytearray()
+    async with aclosing(stream):
+        async for chunk in stream:
+            line, newline, _ = chunk.partition(b"\n")
+            header += line
+            if newline or len(header) > MAX_BYTES:
+                break
+    return await asyncio.to_thread(decode_header, bytes(header))

@@ -19,7 +19,7 @@ TOKEN = mapper(Token, token_pb2.Token)
 EPOCH = mapper(Epoch, token_pb2.Epoch)
 CHECKPOINT = mapper(CheckpointRef, files_pb2.CheckpointRef)
 
-capability_from_pb, capability_to_pb = CAPABILITY.from_pb, CAPABILITY.to_pb
+capability_to_pb = CAPABILITY.to_pb
 summary_to_pb = SUMMARY.to_pb
 token_to_pb = TOKEN.to_pb
 checkpoint_to_pb = CHECKPOINT.to_pb

@@ -140,7 +140,7 @@ class BlobSource:
         return {file.sha256 for file in files}
 
     async def _copy_checkpoint(self, run: RegionRun, origin: CheckpointOrigin, sha256: str) -> None:
-        """Report a checkpoint that cannot be had as missing, so that the task starts without it."""
+        """Report an unavailable checkpoint as missing, so that the task starts without it."""
         try:
             await self._peers.copy_checkpoint(run, origin, sha256)
         except IntertieError as exc:

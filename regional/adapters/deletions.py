@@ -27,7 +27,7 @@ _decode = decoder(RegionRun)
 
 
 class Deleter:
-    """Deletes data for good. The federation repeats a request until it is confirmed.
+    """Deletes data permanently. The federation repeats a request until it is confirmed.
 
     Args:
         region: ID of this region.

@@ -11,12 +11,12 @@ from intertie.api.federation.v1.task_service_pb2 import ListProducersResponse, P
 from intertie.blobs.store import BlobStore
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri
-from intertie.model.manifest import MAX_BYTES, MAX_FILES
+from intertie.model.manifest import MAX_FILES
 from intertie.model.outputs import merge_outputs
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointOrigin, StoredFile
 from intertie.transport.call import Context, caller
-from intertie.tree.bundle import decode_header, is_bundle
+from intertie.tree.bundle import is_bundle, read_bundle_header
 from intertie.wire.tasks import FILE_REF
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
@@ -127,7 +127,7 @@ class InputServicer(InputServiceServicer):
                 entries: Sequence[FileRef] = [_file_ref(stored)]
                 if is_bundle(entries[0]):
                     await self._copy(run, name, origin, stored)
-                    entries = await self._bundled(stored.sha256)
+                    entries, _ = await read_bundle_header(self._blobs.read(stored.sha256))
                 outputs += [
                     _Output(
                         **_fields(e), run=origin.run, rank=stored.rank, origin=origin, stored=stored
@@ -158,10 +158,6 @@ class InputServicer(InputServiceServicer):
                 raise _deleted(name)
             else:
                 await self._peers.copy_output(run, origin, file)
-
-    async def _bundled(self, sha256: str) -> Sequence[FileRef]:
-        data = b"".join([chunk async for chunk in self._blobs.read(sha256, 0, MAX_BYTES)])
-        return (await asyncio.to_thread(decode_header, data.partition(b"\n")[0]))[0]
 
 
 def _fields(entry: FileRef | StoredFile) -> dict[str, Any]:

@@ -129,7 +129,8 @@ async def test_hub_repository_with_a_pattern(user: User, web: WebServer) -> None
     web.files["/api/models/team/model/revision/main"] = json.dumps(info).encode()
     web.files |= {f"/team/model/resolve/{commit}/{name}": name.encode() for name in names}
     item = DataItem(name="base", uri="hf://team/model/*.json,*.safetensors")
-    task = await run(user, "cat data/base/*", item, env={"HF_ENDPOINT": web.url("")})
+    env = {"HF_ENDPOINT": "${MIRROR}", "MIRROR": web.url("")}
+    task = await run(user, "cat data/base/*", item, env=env)
     assert await output(user, task) == "config.jsonmodel.safetensors"
 
 
@@ -160,6 +161,14 @@ async def test_input_larger_than_the_cache_is_tried_on_another_node(
         in last_run(task).message
     )
     assert {each.node for each in task.runs} == {"agent-1", "agent-2"}
+
+
+@pytest.mark.heavy
+async def test_task_output_larger_than_the_cache_is_not_the_users_error(user: User) -> None:
+    producer = await run(user, 'head -c 9M /dev/zero > "$INTERTIE_OUTPUT_DIR/large"')
+    task = await run(user, "true", DataItem(name="x", uri=f"task:{producer.id}"), attempts=1)
+    assert task.state is TaskState.HELD
+    assert "data[0]: needs 9.0MiB, but the node's cache has space" in last_run(task).message
 
 
 @pytest.mark.parametrize("within", [(), ("CN",)])

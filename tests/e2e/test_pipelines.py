@@ -96,7 +96,9 @@ async def test_a_missing_output_fails_the_task_and_lists_what_exists(user: User)
 
 
 async def test_each_member_reads_its_own_part(user: User) -> None:
-    producer = await user.submit("cd $INTERTIE_OUTPUT_DIR; echo a > part-4; echo b > part-9")
+    # With this many files, the outputs are stored as a bundle.
+    script = "cd $INTERTIE_OUTPUT_DIR; touch $(seq 500); echo a > part-4; echo b > part-9"
+    producer = await user.submit(script)
     part = DataItem(name="d", uri=f"task:{producer.id}/part-${{INTERTIE_ARRAY_INDEX}}")
     array = await user.wait(await user.submit("cat data/d", indexes="4,9", data=(part,)))
     members = [member async for member in user.client.list_members(array)]

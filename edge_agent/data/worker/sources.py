@@ -51,8 +51,10 @@ class Listing:
 
 
 class Sources:
-    """Clients with the run's credentials. The sandbox enforces `policy`; it is checked here too, so
-    that the user gets an explanation instead of a refused connection.
+    """Clients that use the run's credentials.
+
+    The sandbox enforces `policy`. It is checked here too, so that the user gets an explanation
+    instead of a refused connection.
     """
 
     def __init__(self, policy: EgressPolicy | None) -> None:
@@ -185,21 +187,20 @@ class Sources:
     def _http(self) -> "httpx.Client":
         import httpx  # S3 jobs do not need it
 
-        is_secure = False
-
-        def check(request: httpx.Request) -> None:
-            nonlocal is_secure
+        def check_request(request: httpx.Request) -> None:
             self._check_egress(str(request.url))
-            if is_secure and request.url.scheme != "https":
+
+        def check_response(response: httpx.Response) -> None:
+            location = response.headers["location"] if response.has_redirect_location else ""
+            if response.url.scheme == "https" and response.url.join(location).scheme != "https":
                 raise error(Reason.PERMISSION_DENIED, "the server redirects from HTTPS to HTTP.")
-            is_secure = request.url.scheme == "https"
 
         return httpx.Client(
             follow_redirects=True,
             timeout=TIMEOUT_S,
             verify=ssl.create_default_context(),
             headers={"Accept-Encoding": "identity"},
-            event_hooks={"request": [check]},
+            event_hooks={"request": [check_request], "response": [check_response]},
         )
 
     def _check_egress(self, url: str) -> None:

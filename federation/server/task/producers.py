@@ -1,4 +1,4 @@
-"""Tell a region which runs hold the outputs that one of its tasks reads."""
+"""List, for a region, the runs that hold the outputs that one of its tasks reads."""
 
 from federation.domain.rows import scope_of
 from federation.server.task.reader import TaskReader

@@ -16,7 +16,7 @@ def delete(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Delete finished tasks with their files, secrets, logs, outputs and checkpoints, for good.
+    """Permanently delete finished tasks with their files, secrets, logs, outputs and checkpoints.
 
     Metering records stay, and so do files that other tasks use. Cancel a running task first.
 

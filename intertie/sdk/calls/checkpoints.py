@@ -13,11 +13,11 @@ from intertie.model.arrays import INDEX_VARIABLE, parameters_of
 from intertie.model.manifest import MAX_BYTES, decode_manifest, merge_trees
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
-from intertie.model.uris import expand_uri, parse_s3
-from intertie.sdk.calls.download import read_bundle_header
+from intertie.model.uris import parse_s3
+from intertie.model.variables import expand_uri
 from intertie.sdk.calls.payloads import read_result, read_spec
 from intertie.sdk.connection import Connection
-from intertie.tree.bundle import is_bundle
+from intertie.tree.bundle import is_bundle, read_bundle_header
 from intertie.values import Value, field
 
 

@@ -5,27 +5,14 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from intertie.model.manifest import MAX_BYTES, tree_size
+from intertie.model.manifest import tree_size
 from intertie.model.spec import FileRef
 from intertie.sdk.calls.upload import OnProgress, Progress
-from intertie.tree.bundle import decode_header
 from intertie.tree.download import download_tree
 from intertie.tree.paths import local_name
 
 Blob = TypeVar("Blob", bound=Hashable)
 Stream = AsyncGenerator[bytes, None]
-
-
-async def read_bundle_header(stream: Stream) -> tuple[tuple[FileRef, ...], Mapping[str, int]]:
-    """Read the start of a bundle and close the stream. Returns and raises as `decode_header`."""
-    header = bytearray()
-    async with aclosing(stream):
-        async for chunk in stream:
-            line, newline, _ = chunk.partition(b"\n")
-            header += line
-            if newline or len(header) > MAX_BYTES:
-                break
-    return decode_header(bytes(header))
 
 
 async def download_files(

@@ -13,11 +13,12 @@ from intertie.model.outputs import BUNDLE_PREFIX, is_declared, merge_outputs
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
-from intertie.sdk.calls.download import download_files, read_bundle_header
+from intertie.sdk.calls.download import download_files
 from intertie.sdk.calls.payloads import read_report, read_result, read_spec
 from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.connection import Connection
 from intertie.sdk.resources import TASK_OUTPUT, TaskOutput
+from intertie.tree.bundle import read_bundle_header
 from intertie.tree.paths import local_name
 from intertie.values import changed
 

@@ -125,7 +125,7 @@ class PayloadSender:
     async def _to_gateways(
         self, spec: TaskSpec, send: Callable[[Connection], Awaitable[None]]
     ) -> list[str]:
-        """Call `send` until two gateways have succeeded. None means: use the federation."""
+        """Call `send` for up to two gateways. Return their regions, or [] to use the federation."""
         destinations = await self._check(spec)
         done: list[str] = []
         errors: dict[str, IntertieError] = {}

@@ -19,7 +19,7 @@ from intertie.values import changed
 from intertie.wire.secrets import RESIDENCY, SECRET_INFO
 
 COPIES = 2
-"""Number of regions that store a restricted value, so that the loss of one strands no task."""
+"""Number of regions that store a restricted value, so that tasks survive the loss of one."""
 
 _log = logging.getLogger("intertie.files")
 

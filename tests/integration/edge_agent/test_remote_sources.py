@@ -1,5 +1,6 @@
 """The transfer helper against servers that misbehave, and the deletion of old snapshots in S3."""
 
+import os
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -79,6 +80,15 @@ def test_later_attempt_resumes_unless_the_source_changed(web: WebServer, tmp_pat
             run(attempt)
         assert caught.value.reason == reason
         web.files["/x"] = b"other"
+
+
+def test_only_a_redirect_from_https_to_http_is_refused(web: WebServer, keys: list[str]) -> None:
+    sources, plain = Sources(None), os.environ["AWS_ENDPOINT_URL"]
+    web.files["/x"], web.redirects["/down"] = b"x", plain
+    for url in (web.url("/x"), plain):  # as with an HTTP mirror that redirects to a CDN
+        assert b"".join(sources._read_url(url, {}, 0))
+    with pytest.raises(CallerError, match="from HTTPS to HTTP"):
+        sources.list(web.url("/down"))
 
 
 def test_unreachable_server_is_not_the_users_error() -> None:

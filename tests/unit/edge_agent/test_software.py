@@ -7,11 +7,11 @@ import pytest
 
 from edge_agent.software.cdi import apply_edits, edits_for, load_specs
 from edge_agent.software.requirements import plan_build
-from edge_agent.software.variables import expand_variables
 from intertie.errors import CallerError
 from intertie.model.images import parse_image
 from intertie.model.pool import Device
 from intertie.model.spec import PythonSpec
+from intertie.model.variables import expand_uri, expand_variables
 from intertie.sdk.specfile import load_spec, parse_spec
 
 DIGEST = "sha256:" + "a" * 64
@@ -59,6 +59,13 @@ def test_variables() -> None:
     env = {name: pair[0] for name, pair in expected.items()}
     expanded = expand_variables(env, {"SCRATCH": "/scratch", "PATH": "/bin"})
     assert expanded == {name: pair[1] for name, pair in expected.items()}
+
+
+def test_a_uri_gets_the_expanded_value_of_a_variable() -> None:
+    env = {"INTERTIE_ARRAY_INDEX": "7", "SHARD": "part-${INTERTIE_ARRAY_INDEX}", "BAD": "${NO}"}
+    assert expand_uri("outputs", "s3://b/${SHARD}/", env) == "s3://b/part-7/"
+    with pytest.raises(CallerError, match="NO is not set"):
+        expand_uri("outputs", "s3://b/${BAD}/", env)
 
 
 @pytest.mark.parametrize(("depth", "copies"), [(20, 10), (3_000, 1)])

@@ -12,7 +12,7 @@ from intertie.model.task import Task, TaskEvent
 from intertie.values import Value
 from intertie.wire.federation_session import region_message_from_pb
 from intertie.wire.mapping import mapper
-from intertie.wire.pool import capability_from_pb, capability_to_pb
+from intertie.wire.pool import CAPABILITY, capability_to_pb
 from intertie.wire.tasks import event_from_pb, spec_from_pb, spec_to_pb, task_from_pb, task_to_pb
 
 ID = "2a-01890a5d-ac96-774b-bcce-b302099a8057"
@@ -54,7 +54,7 @@ def test_zero_and_false_are_preserved_outside_specs() -> None:
         numa_nodes=0,
         devices=(Device(index=0, uuid="u", vendor="v", model="m", numa=0, healthy=False),),
     )
-    assert capability_from_pb(capability_to_pb(node)) == node
+    assert CAPABILITY.from_pb(capability_to_pb(node)) == node
 
 
 def test_an_explicit_zero_duration_is_not_the_default() -> None:

@@ -1,9 +1,10 @@
-"""Expand `${NAME}` in the values of `run.env` (docs/environments.md). No I/O."""
+"""Expand `${NAME}` in the values of `run.env` and in URIs (docs/environments.md)."""
 
 import re
 from collections.abc import Mapping
 
-from intertie.errors import Reason, error
+from intertie.errors import Reason, error, invalid
+from intertie.model.uris import VARIABLE
 from intertie.model.validate.limits import MAX_ENV_BYTES
 
 _REFERENCE = re.compile(r"(\$?)\$\{([A-Za-z_]\w{0,255})(?::-([^{}$]*))?\}", re.ASCII)
@@ -42,3 +43,12 @@ def expand_variables(env: Mapping[str, str], base: Mapping[str, str]) -> dict[st
         raise error(Reason.TOO_LARGE, f"run.env.{parents[0]}: is too large after expansion.")
 
     return {name: expand(name, ()) for name in env}
+
+
+def expand_uri(field: str, uri: str, env: Mapping[str, str]) -> str:
+    """Replace each `${NAME}` with a variable of the run. Raises INVALID_FIELD if one is unset."""
+    values = expand_variables(env, {}) if VARIABLE.search(uri) else {}
+    uri = VARIABLE.sub(lambda found: values.get(found[1], found[0]), uri)
+    if unset := VARIABLE.search(uri):
+        raise invalid(f"{field}.uri", f"the variable {unset[1]} is not set in run.env")
+    return uri
