@@ -66,6 +66,7 @@ or restarts with all ranks. `intertie task logs --rank 1` prints the logs of one
 
 _SECTIONS: Mapping[str, str] = {
     "TaskSpec": "",
+    "Parameter": "matrix",
     "RunSpec": "run",
     "PythonSpec": "run.python",
     "FileRef": "run.files",
@@ -87,6 +88,7 @@ _SECTIONS: Mapping[str, str] = {
     "Budget": "budget",
     "Money": "budget.total`, `budget.per_hour",
     "Estimate": "estimate",
+    "PayloadRef": "payload",
 }
 """The field path at which each schema class appears in a task file."""
 
