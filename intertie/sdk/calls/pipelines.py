@@ -136,12 +136,16 @@ def _check_paths(spec: TaskSpec, upstream: Mapping[str, TaskSpec]) -> None:
     """Reject an input that the `outputs` of its producer rule out."""
     for field, item in items_of(spec):
         name, path = split_task_uri(item.uri)
-        is_fixed = path and "${" not in path
-        declared = [output.path for output in upstream[name].outputs] if is_fixed else []
+        outputs = upstream[name].outputs if name in upstream else ()
+        kept = [output.path for output in outputs if not output.uri]
+        if outputs and not kept:
+            remedy = "Use their s3:// URI, with depends_on."
+            raise invalid(f"{field}.uri", f"{name} sends all its outputs to S3", remedy=remedy)
+        declared = kept if path and "${" not in path else []
         if all(declared) and not is_declared(declared, path, or_parent=True):
             raise invalid(
                 f"{field}.uri",
-                f"{name} does not keep {path!r}; its outputs are {abbreviated(declared)}",
+                f"{name} does not keep {path!r}; its region keeps {abbreviated(declared)}",
                 remedy=f"Correct the path, or add it to the outputs of {name}.",
             )
 

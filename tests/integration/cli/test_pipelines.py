@@ -49,6 +49,12 @@ def test_an_invalid_pipeline_submits_nothing(
     assert harness.ok("task", "list", "-o", "name") == before
 
 
+def test_an_output_in_s3_is_not_an_input(harness: CliHarness) -> None:
+    producer = {"name": "a", "outputs": [{"uri": "s3://bucket/out/"}]}
+    file = write(harness, {**producer}, {"name": "b", "data": [{"name": "d", "uri": "task:a"}]})
+    assert "a sends all its outputs to S3" in " ".join(harness.cli("submit", file).stderr.split())
+
+
 def test_retrying_a_failed_task_continues_its_own_run_of_the_pipeline(
     harness: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
