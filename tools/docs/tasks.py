@@ -142,6 +142,8 @@ def _value(field: Mapping[str, Any]) -> str:
         return "mapping"
     if "anyOf" in field:
         return _choice(field["anyOf"])
+    if isinstance(field["type"], list):
+        return "string or number"
     return {"string": "string", "boolean": "true, false", "integer": "number"}[field["type"]]
 
 
@@ -156,6 +158,8 @@ def _choice(options: list[Mapping[str, Any]]) -> str:
         if "KiB" in pattern:
             return "size"
         return "duration" if "ms" in pattern else "number"
+    if any("$ref" in option for option in kinds):
+        return "short form, or fields, see below"
     return " or ".join(_value(option) for option in kinds)
 
 
