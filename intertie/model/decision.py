@@ -25,7 +25,8 @@ class OfferPart(Value, frozen=True, kw_only=True):
 
     `expected_ms` is the expected time until the task succeeds, and `success` is the expected
     fraction of runs that succeed. `failure_probability` is the probability that all remaining
-    attempts fail in this region. `cost_nanos` is the quote.
+    attempts fail in this region. `cost_nanos` is the quote. `preempts` means that the region would
+    stop other runs for these units.
     """
 
     region: str
@@ -38,6 +39,7 @@ class OfferPart(Value, frozen=True, kw_only=True):
     cost_nanos: int = 0
     over_budget_nanos: int = 0
     assigned_units: int = 0
+    preempts: bool = False
 
 
 class Decision(Value, frozen=True, kw_only=True):

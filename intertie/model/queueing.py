@@ -6,7 +6,7 @@ from intertie.values import Value
 
 
 class QueueInfo(Value, frozen=True, kw_only=True):
-    """What decides a task's place in a queue. Durations are relative, because clocks differ.
+    """What decides a task's place in a queue.
 
     Attributes:
         project: The task's project.
@@ -16,6 +16,7 @@ class QueueInfo(Value, frozen=True, kw_only=True):
         waited_ms: The time since submission during which the task did not run.
         slack_ms: How much longer the task can wait and still meet its deadline. It can be negative.
             None if the task has no deadline.
+        as_of_ms: The federation's clock when it computed these values. 0 for a native task.
     """
 
     project: str = ""
@@ -24,6 +25,7 @@ class QueueInfo(Value, frozen=True, kw_only=True):
     attained_ms: int = 0
     waited_ms: int = 0
     slack_ms: int | None = None
+    as_of_ms: int = 0
 
 
 class QueuedRun(Value, frozen=True, kw_only=True):

@@ -58,7 +58,11 @@ class OrderPolicy(Value, frozen=True, kw_only=True):
         return bisect.bisect_right(self.level_limits_ms, attained_ms)
 
     def due_ms(self, info: QueueInfo, at_ms: int) -> int:
-        """Return a task's due time, on the clock on which `info` was current at `at_ms`."""
+        """Return the due time of a task that entered a queue at `at_ms`.
+
+        The federation's clock has precedence, so network delays cannot reorder its tasks.
+        """
+        at_ms = info.as_of_ms or at_ms
         if info.slack_ms is not None:
             return at_ms + info.slack_ms - self.deadline_horizon_ms
         level = self.level(info.attained_ms)

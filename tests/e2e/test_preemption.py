@@ -73,6 +73,18 @@ async def test_guaranteed_task_starts_next_and_its_victims_resume(user: User) ->
     assert any("a task of a higher priority (guaranteed) needs" in text for text in events)
 
 
+async def test_guaranteed_task_passes_an_opportunistic_array(user: User) -> None:
+    sweep = await user.create(
+        changed(_spec(user, "sleep 600", 1, priority=Priority.OPPORTUNISTIC), array=48)
+    )
+    await user.wait_until(
+        sweep, lambda task: task.members is not None and task.members.running >= 8, "a full node"
+    )
+    # No member ends by itself, so the task can succeed only if it passes all that wait.
+    urgent = await user.create(_spec(user, "true", 1, priority=Priority.GUARANTEED))
+    assert (await user.wait(urgent)).state is TaskState.SUCCEEDED
+
+
 async def test_reservation_is_visible_and_only_safe_tasks_backfill(
     user: User, gpu_cluster: RealCluster
 ) -> None:

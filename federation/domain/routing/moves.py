@@ -13,11 +13,15 @@ from federation.domain.routing.ranking import MAX_QUEUE_WAIT_MS
 from federation.domain.routing.router import Router
 from federation.domain.tasks.queue import ClassQueue, TaskQueue
 from federation.domain.tasks.store import TaskStore
+from intertie.model.decision import OfferPart
 from intertie.model.federation_session import CancelRun
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
 from intertie.ports import NS_PER_MS
 from intertie.values import changed
+
+_TRUST_ESTIMATE_MS = 60_000
+"""A run that has waited this long moves to free resources, whatever start its region promises."""
 
 
 class Moves:
@@ -71,17 +75,21 @@ class Moves:
             scheduling_class = self._router.classes.of_task(returned)
             self._queue.add_movable(task_id, scheduling_class, self._effects.now.boot_ns)
 
-    def withdraw(self, queue: ClassQueue, to: str, units: int) -> int:
-        """Withdraw up to `units` runs of a class, which region `to` can start. Return how many."""
-        now_ms, withdrawn = self._effects.now.utc_ms, []
+    def withdraw(self, queue: ClassQueue, part: OfferPart) -> int:
+        """Withdraw the runs of a class that an offer starts much sooner. Return how many."""
+        now_ms, to, withdrawn = self._effects.now.utc_ms, part.region, []
         for task_id in queue.movable:
             task = self._tasks.live[task_id]
             run = task.run
             assert run is not None, "a movable task has a run"
-            starts_in_ms = run.wait.next_ms - now_ms if run.wait is not None else -1
-            if run.region == to or 0 <= starts_in_ms <= MAX_QUEUE_WAIT_MS:
+            start_ms = run.wait.next_ms if run.wait is not None else 0
+            starts_soon = (
+                -MAX_QUEUE_WAIT_MS <= start_ms - now_ms <= part.wait_ms + MAX_QUEUE_WAIT_MS
+            )
+            is_trusted = part.preempts or now_ms - run.assigned_ms < _TRUST_ESTIMATE_MS
+            if run.region == to or (starts_soon and is_trusted):
                 continue
-            reason = f"moved out of the queue of {run.region}, because {to} can start it now"
+            reason = f"moved out of the queue of {run.region}, because {to} can start it sooner"
             request = CancelRun(
                 task=str(task.name),
                 epoch=run.token.epoch,
@@ -91,7 +99,7 @@ class Moves:
             )
             self._effects.send(run.region, request)
             withdrawn.append(task_id)
-            if len(withdrawn) == units:
+            if len(withdrawn) == part.units:
                 break
         for task_id in withdrawn:  # The timer repeats the request if the region does not answer.
             self._queue.remove_movable(task_id)

@@ -231,7 +231,7 @@ class OfferRounds:
         for region in round_.regions:
             self._outstanding[region] -= 1
             assert self._outstanding[region] >= 0, "more offers than requests"
-        parts, moved = self._move_runs(queue, round_, self._rank(queue, round_))
+        parts, moved = self._move_runs(queue, self._rank(queue, round_))
         assigned = self._assign_tasks(queue, round_, parts)
         for region, offer in sorted(round_.offers.items()):
             count = assigned.get(region, 0)
@@ -268,17 +268,14 @@ class OfferRounds:
             # Do not queue in a preferred region for longer than the task would wait for it here.
             parts = [part for part in parts if part.wait_ms <= scheduling_class.spill_after_ms]
         parts = rank(parts, scheduling_class.objective, scheduling_class.work.ms)
-        preempting = {region for region, offer in round_.offers.items() if offer.preempts}
-        if preempting:  # Free resources cost nobody work, and a grace period is no mere estimate.
-            parts.sort(key=lambda part: (part.wait_ms > 0, part.region not in preempting))
-        soon = drop_long_waits(parts, round_.sample.feasible, preempting)
+        soon = drop_long_waits(parts, round_.sample.feasible)
         if soon or queue.movable or self._waited_ms(queue) < MAX_QUEUE_WAIT_MS:
             return soon
         # Only a run in a region's queue can get a reservation, so the first task goes there.
         return [changed(part, units=1) for part in parts[:1]]
 
     def _move_runs(
-        self, queue: ClassQueue, round_: OfferRound, parts: Sequence[OfferPart]
+        self, queue: ClassQueue, parts: Sequence[OfferPart]
     ) -> tuple[list[OfferPart], int]:
         """Give free resources to the movable runs first, because they are older than the tasks.
 
@@ -287,8 +284,7 @@ class OfferRounds:
         """
         remaining, moved = [], 0
         for part in parts:
-            is_free = queue.movable and (not part.wait_ms or round_.offers[part.region].preempts)
-            count = self._moves.withdraw(queue, part.region, part.units) if is_free else 0
+            count = self._moves.withdraw(queue, part) if part.preempts or not part.wait_ms else 0
             moved += count
             if count < part.units:
                 remaining.append(changed(part, units=part.units - count) if count else part)
@@ -339,7 +335,8 @@ class OfferRounds:
     def _fill(self, queue: ClassQueue, part: OfferPart, offer: Offer, decision_id: str) -> int:
         task_ids, live = list(islice(queue.tasks, part.units)), self._tasks.live
         count = sum(self._assign(live[id_], part.region, offer, decision_id) for id_ in task_ids)
-        if part.wait_ms > MAX_QUEUE_WAIT_MS and queue.round and queue.round.sample.feasible > 1:
+        waits_long = part.wait_ms > MAX_QUEUE_WAIT_MS and not part.preempts
+        if waits_long and queue.round and queue.round.sample.feasible > 1:
             for id_ in task_ids:
                 self._moves.make_movable(id_)
         member = self._fleet.members[part.region]

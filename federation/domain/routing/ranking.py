@@ -10,7 +10,7 @@ within 2% of each other are equal.
 """
 
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 from intertie.model.decision import OfferPart
 from intertie.model.spec import Objective
@@ -25,25 +25,27 @@ MAX_QUEUE_WAIT_MS = 10_000
 """The longest acceptable wait in a region's queue. Routing again takes about as long."""
 
 
-def drop_long_waits(
-    parts: Iterable[OfferPart], region_count: int, preempting: Collection[str] = ()
-) -> list[OfferPart]:
+def drop_long_waits(parts: Iterable[OfferPart], region_count: int) -> list[OfferPart]:
     """Drop the offer parts with a long wait, unless there is only one possible region.
 
     A task in a region's queue cannot use resources that become free elsewhere, but a task in the
-    federation's queue can. In the regions in `preempting`, it waits only for a grace period.
+    federation's queue can. A task that preempts waits only for a grace period.
     """
     assert region_count >= 0, "the number of regions cannot be negative"
     return [
         part
         for part in parts
-        if region_count < 2 or part.wait_ms <= MAX_QUEUE_WAIT_MS or part.region in preempting
+        if region_count < 2 or part.wait_ms <= MAX_QUEUE_WAIT_MS or part.preempts
     ]
 
 
 def rank(parts: Iterable[OfferPart], objective: Objective, work_ms: int) -> list[OfferPart]:
     """Sort offer parts, best first."""
-    return sorted(parts, key=lambda part: sort_key(part, objective, work_ms))
+    ranked = sorted(parts, key=lambda part: sort_key(part, objective, work_ms))
+    if any(part.preempts for part in ranked):
+        # Free resources cost nobody work, and a grace period is enforced, unlike an estimate.
+        ranked.sort(key=lambda part: (part.wait_ms > 0, not part.preempts))
+    return ranked
 
 
 def sort_key(part: OfferPart, objective: Objective, work_ms: int) -> tuple[float, ...]:

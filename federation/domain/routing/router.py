@@ -325,6 +325,7 @@ class Router:
                 ),
                 cost_nanos=price.nanos,
                 over_budget_nanos=over,
+                preempts=wait_ms > 0 and offer.preempts > 0,
             )
             for units, wait_ms in parts
             if units > 0

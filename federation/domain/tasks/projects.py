@@ -143,6 +143,7 @@ class Projects:
             attained_ms=attained_ms(task),
             waited_ms=max(0, age_ms - blocked_ms - sum(run.ran_ms for run in task.runs)),
             slack_ms=slack_ms,
+            as_of_ms=self._effects.now.utc_ms,
         )
 
     def queue_info_of_spec(self, name: str, spec: TaskSpec, work_ms: int) -> QueueInfo:

@@ -50,8 +50,8 @@ MAX_INCARNATION = 64
 MAX_TRUST_PEM = 16_384
 MAX_CLASSES = 1_000
 MAX_BLOCK = 1_024
-_MAX_REASON = 8_192
 """Maximum devices per block. The router keeps a column for every block size that it has seen."""
+_MAX_REASON = 8_192
 MAX_ROUND_TRIPS = 1_000
 MAX_COUNT = 1_000_000
 MAX_BANDWIDTH = 10**12
@@ -243,6 +243,8 @@ def _check_report(report: RttReport) -> None:
 def _check_offer(offer: Offer) -> None:
     if min(offer.units, offer.units_now, offer.expected_wait_ms, offer.hold_ms) < 0:
         raise _protocol_error("offer: units and times must not be negative")
+    if offer.expected_wait_ms > _MAX_TIME_MS:  # Plans and decisions could not encode it.
+        raise _protocol_error(f"offer.expected_wait_ms: must be at most {_MAX_TIME_MS}")
     if min(offer.position, offer.preempts) < 0:
         raise _protocol_error("offer: position and preempts must not be negative")
 

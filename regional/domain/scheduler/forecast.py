@@ -2,7 +2,7 @@
 
 A job with a reservation starts when its blockers are expected to end. Each later job adds its
 expected run time, divided by the number of such jobs that the pool can run at once. Estimates
-decide nothing in the scheduler, so they may rely on what users claim.
+decide nothing within the region, so they may rely on what users claim.
 """
 
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from intertie.values import Value
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Plan, Reservation
 from regional.domain.scheduler.jobs import Job, RunningJob
 from regional.domain.scheduler.preemption import Preemption
-from regional.domain.scheduler.queue import QueueCursor
+from regional.domain.scheduler.queue import QueueCursor, SchedulingClass
 from regional.domain.settings import QueuePolicy
 
 _MAX_COUNTED_SLOTS = 4_096
@@ -47,7 +47,8 @@ class Forecast:
         placed = {each.run_key for each in plan.decisions if isinstance(each, PlaceRun)}
         cursor, position = QueueCursor(state.queue, state.running.shares, state.now_ms), 0
         next_start_ms: dict[bool, float] = {}  # Jobs with devices do not delay those without.
-        for group, job in cursor:
+        typical_ms = self._typical_ms
+        for group, job in _holders_first(state, plan, cursor):
             if not (slots := self._count_slots(state, job.resources)):
                 cursor.skip(group)
                 continue
@@ -58,16 +59,20 @@ class Forecast:
             earlier_ms = next_start_ms.get(has_devices)
             if reservation is not None:
                 start_ms = self._reserved_start_ms(state, reservation)
+                # The average knows only runs that have ended, and those in the way may be longer.
+                ages = (state.now_ms - run.started_ms for run in _blockers(state, reservation))
+                typical_ms = max(self._typical_ms, min(ages, default=0))
             else:
-                start_ms = earlier_ms or state.now_ms + self._typical_ms
-            next_start_ms[has_devices] = max(earlier_ms or 0, start_ms) + self._run_ms(job) / slots
+                start_ms = earlier_ms or state.now_ms + typical_ms
+            run_ms = _run_ms(job, typical_ms)
+            next_start_ms[has_devices] = max(earlier_ms or 0, start_ms) + run_ms / slots
             position += 1
             yield StartEstimate(job, position, round(start_ms), reservation)
 
     def _reserved_start_ms(self, state: ClusterState, reservation: Reservation) -> float:
         preemption = Preemption(self._policy, state.running, state.now_ms)
         ends = [float(state.now_ms)]
-        for run in filter(None, map(state.running.by_key.get, reservation.blockers)):
+        for run in _blockers(state, reservation):
             end_ms = self._end_ms(run, state.now_ms)
             ends.append(min(end_ms, preemption.free_by_ms(reservation.job, run) or end_ms))
         return max(ends)
@@ -78,14 +83,10 @@ class Forecast:
         Once it has exceeded its expected run time, it is expected to reach its limit, or else to
         run for as long again.
         """
-        end_ms = run.started_ms + self._run_ms(run.job)
+        end_ms = run.started_ms + _run_ms(run.job, self._typical_ms)
         if end_ms > now_ms and not run.stop_by_ms:
             return end_ms
         return run.end_by_ms or 2 * now_ms - run.started_ms
-
-    def _run_ms(self, job: Job) -> float:
-        run_ms = job.estimate_ms or self._typical_ms
-        return min(run_ms, job.timeout_ms or run_ms)
 
     def _count_slots(self, state: ClusterState, request: ResourceRequest) -> int:
         version = (len(state.capacity.nodes), state.now_ms // _SLOTS_TTL_MS)
@@ -94,3 +95,27 @@ class Forecast:
         if request not in self._slots:
             self._slots[request] = state.capacity.count(request, _MAX_COUNTED_SLOTS)
         return self._slots[request]
+
+
+def _holders_first(
+    state: ClusterState, plan: Plan, cursor: QueueCursor
+) -> Iterator[tuple[SchedulingClass, Job]]:
+    """Yield the queue as a pass visits it: each priority begins with its first reservation."""
+    jobs = (each.job for each in reversed(plan.reservations) if each.job.key in state.queue.jobs)
+    holders, priority = {job.priority: job for job in jobs}, -1
+    for group, job in cursor:
+        holder = holders.get(job.priority)
+        if holder is not None and job.priority != priority:
+            yield state.queue.class_of(holder), holder
+        if holder is None or holder.key != job.key:
+            yield group, job
+        priority = job.priority
+
+
+def _blockers(state: ClusterState, reservation: Reservation) -> Iterator[RunningJob]:
+    return filter(None, map(state.running.by_key.get, reservation.blockers))
+
+
+def _run_ms(job: Job, typical_ms: float) -> float:
+    run_ms = job.estimate_ms or typical_ms
+    return min(run_ms, job.timeout_ms or run_ms)

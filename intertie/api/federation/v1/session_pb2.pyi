@@ -326,20 +326,22 @@ class OfferRequest(_message.Message):
     def __init__(self, id: _Optional[str] = ..., resource_requests: _Optional[_Iterable[_Union[_pool_pb2.ResourceRequest, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., interruptible: bool = ..., timeout_ms: _Optional[int] = ..., write_ms: _Optional[int] = ...) -> None: ...
 
 class QueueInfo(_message.Message):
-    __slots__ = ("project", "weight", "priority", "attained_ms", "waited_ms", "slack_ms")
+    __slots__ = ("project", "weight", "priority", "attained_ms", "waited_ms", "slack_ms", "as_of_ms")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     ATTAINED_MS_FIELD_NUMBER: _ClassVar[int]
     WAITED_MS_FIELD_NUMBER: _ClassVar[int]
     SLACK_MS_FIELD_NUMBER: _ClassVar[int]
+    AS_OF_MS_FIELD_NUMBER: _ClassVar[int]
     project: str
     weight: int
     priority: _task_spec_pb2.Priority
     attained_ms: int
     waited_ms: int
     slack_ms: int
-    def __init__(self, project: _Optional[str] = ..., weight: _Optional[int] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., attained_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., slack_ms: _Optional[int] = ...) -> None: ...
+    as_of_ms: int
+    def __init__(self, project: _Optional[str] = ..., weight: _Optional[int] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., attained_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., slack_ms: _Optional[int] = ..., as_of_ms: _Optional[int] = ...) -> None: ...
 
 class OfferRelease(_message.Message):
     __slots__ = ("id",)

@@ -304,7 +304,7 @@ class Candidate(_message.Message):
     def __init__(self, region: _Optional[str] = ..., weight: _Optional[float] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class OfferPart(_message.Message):
-    __slots__ = ("region", "units", "wait", "expected", "success", "deadline_miss_probability", "cost_nanos", "over_budget_nanos", "assigned_units", "failure_probability")
+    __slots__ = ("region", "units", "wait", "expected", "success", "deadline_miss_probability", "cost_nanos", "over_budget_nanos", "assigned_units", "failure_probability", "preempts")
     REGION_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
@@ -315,6 +315,7 @@ class OfferPart(_message.Message):
     OVER_BUDGET_NANOS_FIELD_NUMBER: _ClassVar[int]
     ASSIGNED_UNITS_FIELD_NUMBER: _ClassVar[int]
     FAILURE_PROBABILITY_FIELD_NUMBER: _ClassVar[int]
+    PREEMPTS_FIELD_NUMBER: _ClassVar[int]
     region: str
     units: int
     wait: _duration_pb2.Duration
@@ -325,7 +326,8 @@ class OfferPart(_message.Message):
     over_budget_nanos: int
     assigned_units: int
     failure_probability: float
-    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ...) -> None: ...
+    preempts: bool
+    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: bool = ...) -> None: ...
 
 class Verdict(_message.Message):
     __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts")

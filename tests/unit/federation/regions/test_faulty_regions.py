@@ -236,3 +236,8 @@ def test_late_update_of_lost_run_adds_node_exclusions(
     out = harness.receive(end)
     assert any(isinstance(getattr(e, "message", None), RunClosed) for e in out)
     assert harness.task(task).runs[0].excluded == ("n1",)
+
+
+def test_offer_with_an_absurd_wait_is_a_protocol_error() -> None:
+    with pytest.raises(PeerError, match="expected_wait_ms"):
+        check_message(changed(offer("o1", "eu"), expected_wait_ms=2**63 - 1), HELLO)

@@ -73,7 +73,7 @@ resources = st.builds(
         count=st.sampled_from([0, 1, 2, 4]),
         memory=st.sampled_from([0, 64 * GIB]),
         model=st.sampled_from([(), ("A100",)]),
-    ),
+    ).filter(lambda each: each.count or not each.memory),  # The reference knows no shares.
 )
 variants = st.lists(
     st.builds(

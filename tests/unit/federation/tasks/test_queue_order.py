@@ -7,12 +7,14 @@ import pytest
 
 from federation.domain.effects import SendAssignment
 from federation.domain.events import SetProject
+from federation.domain.routing.decisions import replay_differences
 from intertie.errors import Reason
+from intertie.model.decision import Decision
 from intertie.model.federation_session import CancelRun, OfferRequest
 from intertie.model.spec import Priority, Resources, TaskSpec, Tolerance
-from intertie.model.states import Outcome, RunState, TaskState
-from intertie.model.task import Task
-from intertie.runtime.effects import Fail
+from intertie.model.states import Outcome, RunState, TaskState, WaitReason
+from intertie.model.task import Task, Wait
+from intertie.runtime.effects import Fail, Write
 from intertie.values import changed
 from tests.support.federation import CoreHarness, all_of, make_spec, messages, one, present
 
@@ -27,6 +29,9 @@ class Regions:
     free: dict[str, int]
     queues: bool = False
     """Whether a full region offers a place in its queue, with a long wait."""
+    waits_ms: dict[str, int] = field(default_factory=dict)
+    """The wait that a full region announces, instead of an hour."""
+    preempting: tuple[str, ...] = ()
     started: list[Task] = field(default_factory=list)
     _seen: int = 0
 
@@ -49,7 +54,12 @@ class Regions:
             unreserved[region] -= now
             units = request.count if self.queues else now
             answer = self.harness.offer(
-                request, region, units=units, units_now=now, expected_wait_ms=HOUR_MS
+                request,
+                region,
+                units=units,
+                units_now=now,
+                expected_wait_ms=self.waits_ms.get(region, HOUR_MS),
+                preempts=int(region in self.preempting),
             )
             for assigned in all_of(answer, SendAssignment):
                 self._accept(assigned.task)
@@ -160,3 +170,41 @@ def test_first_task_queues_in_a_region_and_moves_when_another_is_free() -> None:
 
     moved = harness.task(first)
     assert (moved.state, moved.region, moved.attempts) == (TaskState.RUNNING, other, 1)
+
+
+def _announce_start(harness: CoreHarness, task: Task, in_ms: int) -> None:
+    wait = Wait(reason=WaitReason.QUEUED_IN_REGION, next_ms=harness.clock.now().utc_ms + in_ms)
+    harness.update(task, RunState.QUEUED, harness.task(task).region, wait=wait)
+
+
+def test_task_that_waits_for_its_victims_preempts_in_no_second_region() -> None:
+    harness = CoreHarness()
+    waits_ms = {"eu": 60_000, "us": 60_000}
+    regions = Regions(harness, {"eu": 0, "us": 0}, True, waits_ms, preempting=("eu", "us"))
+    task = harness.submit()
+    regions.run(2)
+    _announce_start(harness, task, 60_000)
+    regions.run(58)
+    assert not messages(harness.effects, CancelRun)
+
+
+def test_region_cannot_keep_a_run_by_promising_that_it_starts_soon() -> None:
+    harness = CoreHarness()
+    regions = Regions(harness, {"eu": 0, "us": 0}, queues=True)
+    task = harness.submit()
+    regions.run(30)
+    regions.free["us" if harness.task(task).region == "eu" else "eu"] = 1
+    for _ in range(20):
+        _announce_start(harness, task, 9_000)
+        regions.run(5)
+    assert messages(harness.effects, CancelRun)
+
+
+def test_decision_for_a_preempting_region_replays() -> None:
+    harness = CoreHarness()
+    waits_ms = {"eu": 5_000, "us": 600_000}
+    regions = Regions(harness, {"eu": 0, "us": 0}, True, waits_ms, preempting=("us",))
+    harness.submit()
+    regions.run(1)
+    (decision,) = (w.value for w in all_of(harness.effects, Write) if isinstance(w.value, Decision))
+    assert replay_differences(decision) == ()

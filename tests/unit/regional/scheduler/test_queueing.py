@@ -367,3 +367,30 @@ def test_position_and_start_estimate_reach_run_updates_and_offers(pool: Region) 
     assert urgent.expected_wait_ms == pytest.approx(50 * MINUTE, abs=MINUTE)
     assert offer(pool, job(1, timeout=MINUTE)).units_now == 1
     assert offer(pool, job(1)).position == 3
+
+
+def test_network_delay_does_not_reorder_the_queue(pool: Region) -> None:
+    start(pool, job(8))
+    info = QueueInfo(project="vision", as_of_ms=pool.now.utc_ms)
+    pool.advance_ms(50)
+    first, _ = pool.assign(job(8), queue=info)
+    # The same age at the federation, but sent later and delivered at once.
+    second, _ = pool.assign(job(8), queue=changed(info, waited_ms=50, as_of_ms=pool.now.utc_ms))
+    assert [run.task for run in pool.core.queue_reporter.status().runs] == [first, second]
+
+
+def test_estimates_grow_while_no_run_ends(pool: Region) -> None:
+    start(pool, job(8))
+    for _ in range(3):
+        pool.assign(job(8))
+    wait(pool, HOUR)
+    waits = [run.next_ms - pool.now.utc_ms for run in pool.core.queue_reporter.status().runs]
+    assert waits == pytest.approx([HOUR, 2 * HOUR, 3 * HOUR], abs=MINUTE)
+
+
+def test_holder_of_the_first_reservation_has_the_first_position(pool: Region) -> None:
+    start(pool, job(4))
+    holder, _ = pool.assign(job(8))
+    wait(pool, MINUTE)
+    other, _ = pool.assign(job(1), task_name(99).replace("vision", "speech"))
+    assert [run.task for run in pool.core.queue_reporter.status().runs] == [holder, other]
