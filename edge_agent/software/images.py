@@ -202,7 +202,10 @@ class ImageStep:
         (entry / "process.json").write_bytes(msgspec.json.encode(process))
 
     def _verifies(self, source: _Source) -> bool:
-        return source.image.registry not in self._settings.insecure_registries
+        # As in Docker, a registry on the node itself needs no TLS: its traffic crosses no network.
+        registry = source.image.registry
+        is_local = registry.partition(":")[0] in ("localhost", "127.0.0.1")
+        return not is_local and registry not in self._settings.insecure_registries
 
     async def _inspect(self, source: _Source, what: str) -> bytes:
         options = (f"--tls-verify={self._verifies(source)}", "--authfile=/dev/stdin", "--no-tags")

@@ -25,7 +25,10 @@ class _WithCommand(TyperCommand):
         if "--" in args:
             at = args.index("--")
             ctx.meta[_COMMAND], args = args[at + 1 :], args[:at]
-        return super().parse_args(ctx, args)
+        ctx.allow_extra_args = True
+        if super().parse_args(ctx, args):
+            ctx.fail("Too many arguments. To run a command, write -- before it.")
+        return []
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:  # noqa: ANN401 - as in typer
         """Add the program to the usage line."""

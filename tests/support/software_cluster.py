@@ -74,7 +74,6 @@ def software_cluster(
         wheels.mkdir()
         added: Tables = {
             "sandbox": sandbox.settings(addresses, ()),
-            "images": {"insecure_registries": addresses},
             "python": {"index_url": "none", "wheel_dir": str(wheels)},
         }
 

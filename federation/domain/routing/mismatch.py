@@ -6,6 +6,7 @@ from federation.domain.routing.fitting import fits, format_count, has_link, larg
 from intertie.capability import software
 from intertie.capability.matching import device_share, model_matches, needs_link, vendor_matches
 from intertie.capability.topology import required_level
+from intertie.model.inputs import VOLUME
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.requires import (
     GANG_NETWORK,
@@ -19,6 +20,7 @@ from intertie.model.units import format_bytes, format_milli
 
 _MIB = 1 << 20
 _DOCTOR = "its operator can run `intertie agent doctor`."
+_VOLUME_ADVICE = "check the name, or ask its operator to offer that volume to your project."
 _SANDBOX_ADVICE = {
     IMAGES: f"The closest node cannot run images: remove `run.image`, or {_DOCTOR}",
     SANDBOX: (
@@ -70,7 +72,8 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
             yield f"{change} `{field}`: the closest node is not {' or '.join(accepted)}."
     for condition in request.software:
         if not software.satisfies_software((condition,), c.software):
-            yield f"The closest node lacks `{condition}`: add a variant without it."
+            remedy = _VOLUME_ADVICE if condition.startswith(VOLUME) else "add a variant without it."
+            yield f"The closest node lacks `{condition}`: {remedy}"
     for condition in request.requires:
         if not satisfies_requirements((condition,), c.tags):
             generic = f"The closest node does not satisfy `{condition}`: change `requires`."

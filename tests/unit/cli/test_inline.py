@@ -59,6 +59,8 @@ def test_credential_in_env_gets_a_warning(caplog: pytest.LogCaptureFixture) -> N
         ("secret set TOKEN hunter2", "must not be on the command line"),
         ("secret set TOKEN=hunter2", "must not be on the command line"),
         ("task exec train", "Give the command after --"),
+        ("task exec train nvidia-smi", "write -- before it"),
+        ("submit python train.py", "write -- before it"),
     ],
 )
 def test_mistake_is_explained_without_echoing_a_value(

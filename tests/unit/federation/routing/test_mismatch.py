@@ -45,3 +45,8 @@ def test_remedy_uses_closest_variant_and_keeps_accelerators() -> None:
     near = changed(SMALL, devices=1, cpu=4_000)
     remedy = capability_remedy([far, near], [CPU, GPU], "eu")
     assert remedy == "For `run.variants[1]`: Ask for `cpu: 2` or less."
+
+
+def test_remedy_for_missing_volume_does_not_suggest_a_variant() -> None:
+    remedy = capability_remedy([changed(SMALL, software=("volume:imagenet@demo",))], [CPU], "eu")
+    assert "offer that volume" in remedy
