@@ -193,7 +193,8 @@ class History:
 
 def counts_against(run: Run) -> bool:
     """Return whether a run failed because of its region rather than the user's program."""
-    return run.outcome in _FAILED and run.failure_class not in _USER_FAILURES
+    was_withdrawn = run.cause == "federation" and not run.started_ms
+    return run.outcome in _FAILED and run.failure_class not in _USER_FAILURES and not was_withdrawn
 
 
 def _typical(record: HistoryRecord | None) -> TypicalValue | None:

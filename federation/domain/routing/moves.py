@@ -78,10 +78,13 @@ class Moves:
     def withdraw(self, queue: ClassQueue, part: OfferPart) -> int:
         """Withdraw the runs of a class that an offer starts much sooner. Return how many."""
         now_ms, to, withdrawn = self._effects.now.utc_ms, part.region, []
+        first = self._tasks.live[next(iter(queue.tasks))] if queue.tasks else None
         for task_id in queue.movable:
             task = self._tasks.live[task_id]
             run = task.run
             assert run is not None, "a movable task has a run"
+            if first is not None and (first.created_ms, first.id) < (task.created_ms, task.id):
+                continue  # The offer is for the older task, which may have just been withdrawn.
             start_ms = run.wait.next_ms if run.wait is not None else 0
             starts_soon = (
                 -MAX_QUEUE_WAIT_MS <= start_ms - now_ms <= part.wait_ms + MAX_QUEUE_WAIT_MS

@@ -277,7 +277,7 @@ class OfferRounds:
     def _move_runs(
         self, queue: ClassQueue, parts: Sequence[OfferPart]
     ) -> tuple[list[OfferPart], int]:
-        """Give free resources to the movable runs first, because they are older than the tasks.
+        """Give free resources first to the movable runs that are older than the tasks.
 
         Returns:
             The remaining offer parts, and the number of withdrawn runs.

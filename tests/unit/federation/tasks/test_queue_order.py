@@ -8,6 +8,7 @@ import pytest
 from federation.domain.effects import SendAssignment
 from federation.domain.events import SetProject
 from federation.domain.routing.decisions import replay_differences
+from federation.domain.routing.history import counts_against
 from intertie.errors import Reason
 from intertie.model.decision import Decision
 from intertie.model.federation_session import CancelRun, OfferRequest
@@ -165,11 +166,12 @@ def test_first_task_queues_in_a_region_and_moves_when_another_is_free() -> None:
         regions.run(0.1)
     [(region, request)] = requests
     assert (region, request.task, request.if_queued) == (origin, str(first.name), True)
-    harness.update(first, RunState.ENDED, origin, outcome=Outcome.EVICTED)
+    harness.update(first, RunState.ENDED, origin, outcome=Outcome.EVICTED, cause="federation")
     regions.run(2)
 
     moved = harness.task(first)
     assert (moved.state, moved.region, moved.attempts) == (TaskState.RUNNING, other, 1)
+    assert not counts_against(moved.runs[0])
 
 
 def _announce_start(harness: CoreHarness, task: Task, in_ms: int) -> None:
