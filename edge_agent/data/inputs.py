@@ -148,7 +148,7 @@ class InputStep:
         size, available = tree_size(entries), self._cache.available_bytes(target)
         if size > available:
             raise cache_full_error(field, size, available)
-        await files.write(target, entries, None, available)
+        await files.write(target, entries, None, available, read_only=True)
         await asyncio.to_thread(_make_searchable, target)
 
     async def _place(

@@ -17,14 +17,15 @@ _PROJECT_FILES = ("pyproject.toml", "uv.toml", ".python-version")
 
 _INCLUDE = re.compile(r"^[ \t]*(?:-[rc]|--requirement|--constraint)[ \t=]*(\S+)", re.MULTILINE)
 _INDEX = re.compile(r"^[ \t]*(?:-i|--index-url)\b", re.MULTILINE)
+# These must take linear time, because `re` holds the GIL and would stop the whole agent.
 _LOCAL_PATH = re.compile(
-    r"^[ \t]*(?:(?:-[ef]|--editable|--find-links)[ \t=]*(?![\w+]+://)[\w.]|\.|[\w.-]+/"
+    r"^[ \t]*+(?:(?:-[ef]|--editable|--find-links)[ \t=]*(?![\w+]+://)[\w.]|\.|[\w.-]+/"
     r"|[\w.+-]+\.(?:whl|tar\.gz|zip)\b|[^#@\n]+@[ \t]*(?:\.|file:))",
     re.MULTILINE,
 )
 _LOCAL_SOURCE = re.compile(
     r"""\b(?:path|workspace|directory|editable|find-links)\s*=(?!\s*["']\.["'])"""
-    r"""|\bregistry = "(?!https?:)|\bdynamic\s*=[^\]]*["']dependencies"""
+    r"""|\bregistry = "(?!https?:)|\bdynamic\s*=[^\]=]*["']dependencies"""
 )
 _VARIABLE = re.compile(r"\$\{(\w+)\}")
 

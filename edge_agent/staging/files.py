@@ -66,9 +66,18 @@ class FileStager:
         return expanded
 
     async def write(
-        self, root: Path, entries: Sequence[FileRef], uid: int | None, max_bytes: int
+        self,
+        root: Path,
+        entries: Sequence[FileRef],
+        uid: int | None,
+        max_bytes: int,
+        *,
+        read_only: bool = False,
     ) -> None:
         """Write expanded entries below `root`, owned by `uid`.
+
+        A task with the agent's user could change the cache through a hard link. It therefore gets
+        copies, unless `root` is mounted `read_only`.
 
         Raises:
             IntertieError: An error of the download; INVALID_FIELD; TOO_LARGE over `max_bytes`.
@@ -83,7 +92,7 @@ class FileStager:
             )
         await self._fetch(ref for ref in writer.files if ref.sha256 not in self._bundled)
         self._progress(f"{self._label}: writing {len(entries)} files")
-        await asyncio.to_thread(self._write, writer)
+        await asyncio.to_thread(self._write, writer, link=read_only or uid is not None)
 
     def _read_header(self, sha256: str) -> Sequence[FileRef]:
         with self._cache.path(sha256).open("rb") as file:
@@ -93,14 +102,14 @@ class FileStager:
         }
         return entries
 
-    def _write(self, writer: TreeWriter) -> None:
+    def _write(self, writer: TreeWriter, *, link: bool) -> None:
         sources = ((ref, *self._bundled.get(ref.sha256, ("", 0))) for ref in writer.files)
         for bundle, group in groupby(sources, key=lambda source: source[1]):
             if bundle:
                 writer.extract(self._cache.path(bundle), ((ref, at) for ref, _, at in group))
             else:
                 for ref, _, _ in group:
-                    writer.copy(ref, self._cache.path(ref.sha256))
+                    writer.copy(ref, self._cache.path(ref.sha256), link=link)
         writer.finish()
 
     async def _fetch(self, refs: Iterable[FileRef]) -> None:

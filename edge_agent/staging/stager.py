@@ -5,6 +5,7 @@ the region is unreachable, because the run has already been accepted.
 """
 
 import asyncio
+import errno
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -35,6 +36,9 @@ from intertie.telemetry.logs import logger
 from intertie.values import changed
 
 _DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
+_BAD_FILES = frozenset({Reason.INVALID_FIELD, Reason.TOO_LARGE})
+_BAD_PATHS = frozenset({errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG})
+"""The content of a task's bundles can cause these errors, so they never count against the node."""
 
 _log = logger(__name__)
 
@@ -70,8 +74,12 @@ class Stager:
         except IntertieError as exc:
             is_external = request.command.checkpoint_uri and exc.message.startswith("checkpoint")
             evidence = "staging_transient" if is_external else "staging"
+            evidence = "staging_user" if exc.reason in _BAD_FILES else evidence
             return StagingFailed(key=request.key, message=str(exc), evidence=evidence)
         except OSError as exc:
+            if exc.errno in _BAD_PATHS:
+                message = f"a path of the task's files or inputs is unusable: {exc.strerror}"
+                return StagingFailed(key=request.key, message=message, evidence="staging_user")
             return StagingFailed(key=request.key, message=f"error on the node: {exc.strerror}")
 
     async def _stage(

@@ -8,7 +8,7 @@ extended attributes are checked too.
 Removal blocks on the disk, so it runs in a dedicated thread.
 """
 
-# ruff: noqa: PTH101, PTH102, PTH104, PTH108, PTH112, PTH208 - a Path costs more than the call
+# ruff: noqa: PTH101, PTH102, PTH104, PTH108, PTH112, PTH114, PTH208 - a Path costs more than the call
 
 import os
 import queue
@@ -164,6 +164,8 @@ def remove_tree(path: str) -> None:
 
     Falls back to `rm`, because a task can create a tree deeper than Python's recursion limit.
     """
+    if os.path.islink(path):  # A task may have put it there, and `chmod` would follow it.
+        os.unlink(path)
     with suppress(FileNotFoundError):
         try:
             shutil.rmtree(path)

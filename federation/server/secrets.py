@@ -55,6 +55,8 @@ class Secrets(pb_grpc.SecretServiceServicer):
         self._key = key
         self._clock = clock
         self._changing = asyncio.Lock()
+        self._submitted_bytes: dict[str, int] = {}
+        """By project. Deletions are not subtracted, so the values are upper bounds."""
 
     async def SetSecret(self, request: pb.SetSecretRequest, context: Context) -> pb.Secret:
         project = parse_project(request.parent)
@@ -81,7 +83,9 @@ class Secrets(pb_grpc.SecretServiceServicer):
         )
         async with self._changing:
             before = await self._get(key)
-            if before is None and not request.scope:
+            if request.scope:
+                await self._reserve(stored)
+            elif before is None:
                 await self._check_quota(project)
             is_replaced = before is not None and before.version != stored.version
             await self._change(stored, [before] if before and is_replaced else [])
@@ -252,10 +256,27 @@ class Secrets(pb_grpc.SecretServiceServicer):
             message = f"Project {project} has reached the limit of {limit} secrets."
             raise error(Reason.QUOTA_EXCEEDED, message, remedy="Delete some first.")
 
+    async def _reserve(self, new: StoredSecret) -> None:
+        """Count a value of `submit --secret` against its project's limit. Raises QUOTA_EXCEEDED."""
+        project, limit = new.project, rules.MAX_SUBMITTED_BYTES
+        used = self._submitted_bytes.get(project, limit) + _cost(new)
+        if used > limit:
+            others = self._list(TASK_SECRETS, f"{project}/", f"{project}/~")
+            used = _cost(new) + sum([_cost(each) async for each in others if each.key != new.key])
+        if used > limit:
+            message = f"Project {project} has reached its {limit >> 20} MiB for --secret values."
+            remedy = "Delete old tasks, or store the value once with `intertie secret set`."
+            raise error(Reason.QUOTA_EXCEEDED, message, remedy=remedy)
+        self._submitted_bytes[project] = used
+
     async def _change(self, put: StoredSecret | None, remove: Sequence[StoredSecret]) -> None:
         await self._commit_loop.call(
             lambda id_: ChangeSecrets(correlation_id=id_, put=put, remove=tuple(remove))
         )
+
+
+def _cost(stored: StoredSecret) -> int:
+    return max(len(stored.sealed), rules.MIN_COST_BYTES)
 
 
 def _check_set_request(request: pb.SetSecretRequest) -> None:

@@ -118,6 +118,14 @@ def substitute(command: Sequence[str], variables: Mapping[str, str]) -> tuple[st
     )
 
 
+def max_substituted_bytes(command: Sequence[str], matrix: Sequence[Parameter]) -> int:
+    """Return the most bytes that a matrix's values can add to a command, without building it."""
+    longest = {
+        p.name: max((len(v.encode(errors="replace")) for v in p.values), default=0) for p in matrix
+    }
+    return sum(longest.get(a or b, 0) for text in command for a, b in _REFERENCE.findall(text))
+
+
 def new_array_id(task_id: str) -> str:
     """Turn a new task ID into an array's ID, from which the IDs of its members are derived."""
     return array_id_of(task_id[: -2 * _DIGITS] + 2 * task_id[-_DIGITS:])

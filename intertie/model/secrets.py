@@ -9,6 +9,9 @@ from intertie.values import Value
 MAX_SECRETS_PER_TASK = 32
 MAX_SECRETS_PER_PROJECT = 1_000
 MAX_VALUE_BYTES = 32 << 10
+MAX_SUBMITTED_BYTES = 32 << 20
+"""The limit for a project's `submit --secret` values. Each counts as at least `MIN_COST_BYTES`."""
+MIN_COST_BYTES = 1 << 10
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
 OPAQUE_ID = re.compile(r"[0-9a-f]{32}")
 """The format of `run.secret_scope` and of the version of a value."""

@@ -98,9 +98,9 @@ class TreeWriter:
         if self._uid is not None:
             os.fchown(fd, self._uid, self._uid)
 
-    def copy(self, entry: FileRef, source: Path) -> None:
-        """Create a file from a cached blob. Read-only input data is hard-linked if possible."""
-        if entry.mode & 0o333 == 0 and not entry.mtime_ns:
+    def copy(self, entry: FileRef, source: Path, *, link: bool = False) -> None:
+        """Create a file from a cached blob. With `link`, a read-only one may be a hard link."""
+        if link and entry.mode & 0o333 == 0 and not entry.mtime_ns:
             with suppress(OSError), self._replacing(entry) as (parent, name):
                 os.link(source, name, dst_dir_fd=parent)
                 return

@@ -134,6 +134,8 @@ class InputServicer(InputServiceServicer):
                     )
                     for e in entries
                 ]
+                if len(outputs) > 2 * MAX_FILES:  # A task can write bundles of its own making.
+                    raise error(Reason.TOO_LARGE, f"{name} has over {2 * MAX_FILES} output files.")
         return merge_outputs(outputs)
 
     async def _list(

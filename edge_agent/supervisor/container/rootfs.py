@@ -32,6 +32,10 @@ def build(spec: ContainerSpec, owner: int) -> None:
         return
     for directory in ("rootfs", "lower", spec.writable_layer, f"{spec.state_dir}/work"):
         os.mkdir(directory)
+    # These directories replace links of the image, which could divert a mount that hides files.
+    for mount in spec.config["mounts"]:
+        if mount["type"] != "bind":
+            os.makedirs(spec.writable_layer + mount["destination"], exist_ok=True)
     _add_files(spec, spec.writable_layer, owner)
     # Overlay options cannot hold every path, so they name these links.
     os.symlink(spec.state_dir, "state")

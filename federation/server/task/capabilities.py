@@ -53,7 +53,9 @@ class Capabilities:
         if capability.scope is Scope.TASK:
             name = TaskName.parse(request.name)
             spec = (await self._tasks.get_for(name, caller, request.consumer)).spec
-            if spec is not None and spec.payload is not None:
+            # A region that runs a downstream task needs this task's results, but not its payload.
+            is_own = capability.consumer in ("", request.name)
+            if spec is not None and spec.payload is not None and is_own:
                 capability = changed(capability, payload=spec.payload.sha256)
         elif capability.scope is Scope.EXEC:
             task = await self._tasks.get_for(TaskName.parse(request.name), caller)

@@ -2,7 +2,7 @@
 
 import re
 
-from intertie.model.arrays import MAX_INDEX, combinations, parse_indexes
+from intertie.model.arrays import MAX_INDEX, combinations, max_substituted_bytes, parse_indexes
 from intertie.model.dependencies import TASK, references, split_task_uri
 from intertie.model.inputs import items_of
 from intertie.model.spec import TaskSpec
@@ -27,6 +27,10 @@ def check_array(spec: TaskSpec, violations: Violations) -> None:
     if not 0 <= spec.max_parallel <= MAX_SIZE:
         violations.add("max_parallel", f"is not between 0 (no limit) and {MAX_SIZE}")
     size, source = _check_matrix(spec, violations), "matrix"
+    if spec.matrix and not spec.run.shell:
+        command = [*spec.run.command, *(a for each in spec.run.variants for a in each.command)]
+        if max_substituted_bytes(command, spec.matrix) > limits.MAX_ARGV_BYTES:
+            violations.too_large("matrix", f"adds over {limits.MAX_ARGV_BYTES} bytes to commands")
     if spec.indexes:
         try:
             indexes = parse_indexes(spec.indexes)

@@ -45,6 +45,17 @@ class Node:
         self.site.region.send("n1", command)
         return command
 
+    def start_in(self, image: Image, command: StartRun) -> int:
+        """Start the node's only run in an unpacked image. Return its user on the host."""
+        directories = self.directories(command)
+        uid: int = self.agent.state.stat().st_uid or self.agent.settings["uid_base"]
+        for path in (directories.root, *directories.task_owned(), f"{directories.root}/logs"):
+            Path(path).mkdir()
+            os.chown(path, uid, uid)
+        Prepared(image=image).write(directories)
+        self.site.region.send("n1", command)
+        return uid
+
     async def run(self, script: str, **changes: Any) -> list[str]:
         """Run a script that must succeed, and return its lines."""
         command = self.start(script, **changes)
@@ -168,13 +179,7 @@ async def test_image_is_writable_for_one_run_and_is_not_root_on_the_host(
         "head -c 6000000 /dev/zero > /large; sleep 99"
     )
     command = node.site.command(script, shell=True, disk=8 << 20)
-    directories = node.directories(command)
-    uid = owner or node.agent.settings["uid_base"]
-    for path in (directories.root, *directories.task_owned(), f"{directories.root}/logs"):
-        Path(path).mkdir()
-        os.chown(path, uid, uid)
-    Prepared(image=image).write(directories)
-    node.site.region.send("n1", command)
+    directories, uid = node.directories(command), node.start_in(image, command)
     assert await node.site.wait_output("n1", command, b"\n") == f"{name} yes image /app\n".encode()
     written = Path(directories.out, "file")
     await eventually(written.exists, what="the task writes its output")
@@ -183,6 +188,27 @@ async def test_image_is_writable_for_one_run_and_is_not_root_on_the_host(
     Path(directories.scratch, "go").touch()
     assert "disk" in (await node.site.region.ended(command)).evidence
     await eventually(lambda: not Path(directories.root).exists(), what="the purge")
+
+
+@pytest.mark.parametrize("node", ["rootless"], indirect=True)
+async def test_links_in_an_image_cannot_uncover_the_agents_files(node: Node) -> None:
+    # /intertie leads to /real only until the run is mounted there, so later mounts would miss it.
+    root = node.site.root / "image"
+    (root / "real/a/b").mkdir(parents=True)
+    (root / "real/work").symlink_to("a/b")
+    (root / "intertie").symlink_to("real/work/../..")
+    command = node.site.command("echo /*/logs/*", shell=True)
+    node.start_in(busybox_image(root, unprivileged.NOBODY, ""), command)
+    assert await node.site.output(command) == b"/*/logs/*\n"
+
+
+@pytest.mark.parametrize("node", ["rootless"], indirect=True)
+async def test_task_with_the_agents_user_cannot_change_the_cache(node: Node) -> None:
+    blob = await node.site.region.blobs.put(b"good")
+    files = node.site.files(("weights", blob, 4, 0o444))
+    poison = "touch -r weights t; chmod u+w weights; printf evil > weights; touch -r t weights"
+    await node.run(poison, **files)
+    assert await node.run("cat weights", **files) == ["good"]
 
 
 def processes_in(namespace: str) -> list[int]:

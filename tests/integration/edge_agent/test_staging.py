@@ -1,7 +1,8 @@
 """Staging of files and checkpoints, and the failures that prevent a start."""
 
+from intertie.model.inputs import BLOB
 from intertie.model.manifest import Manifest, encode_manifest
-from intertie.model.spec import FileRef
+from intertie.model.spec import DataItem, FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
 from tests.support.edge_agent_harness import Agent, Site
@@ -80,7 +81,16 @@ async def test_path_traversal_is_rejected(site: Site, agent: Agent) -> None:
     command = site.command("/bin/true", **site.files(("../../x", digest, 1, 0o644)))
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert "files[0].path" in end.evidence["staging"]
+    assert "files[0].path" in end.evidence["staging_user"]
+
+
+async def test_unusable_path_does_not_count_against_the_node(site: Site, agent: Agent) -> None:
+    files = site.files(("data", await site.region.blobs.put(b"x"), 1, 0o644))
+    bundle = encode_manifest(Manifest(files=())) + b"\n"
+    uri = f"{BLOB}{await site.region.blobs.put(bundle)}/"
+    command = site.command("true", data=(DataItem(name="d", uri=uri, size=len(bundle)),), **files)
+    site.region.send("n1", command)
+    assert "is unusable" in (await site.region.ended(command)).evidence["staging_user"]
 
 
 async def test_checkpoint_is_restored_before_start(site: Site, agent: Agent) -> None:

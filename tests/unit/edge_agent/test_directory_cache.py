@@ -102,3 +102,12 @@ async def test_failed_build_is_kept_only_to_resume(node: Node, resume: bool) -> 
             await node.cache.get(node.run(), "data[0]", ["x"], build, resume=resume)
     assert found == [False, resume]
     assert any(node.directories.trees.iterdir()) == resume
+
+
+def test_removal_does_not_follow_a_link_that_a_build_left(tmp_path: Path) -> None:
+    (tmp_path / "host").mkdir()
+    (tmp_path / "host/key").touch(0o400)
+    (tmp_path / "build").symlink_to("host")
+    remove_tree(str(tmp_path / "build"))
+    assert not (tmp_path / "build").is_symlink()
+    assert (tmp_path / "host/key").stat().st_mode & 0o777 == 0o400

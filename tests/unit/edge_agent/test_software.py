@@ -123,6 +123,13 @@ def test_a_build_depends_on_the_code_only_for_local_packages(line: str, needs_al
     assert plan.files == ("req/base.txt", "req/dev.txt", *(["train.py"] if needs_all else []))
 
 
+def test_hostile_requirements_do_not_stall_the_agent() -> None:
+    # With quadratic patterns, each of these takes many minutes.
+    files = {"requirements.txt": " " * 2**21 + "x", "pyproject.toml": "dynamic=" * 2**18}
+    for name in files:
+        assert plan_build(PythonSpec(file=name), files, files.__getitem__).files == (name,)
+
+
 @pytest.mark.parametrize("system", ["skypilot", "dstack", "kubernetes", "slurm"])
 def test_typical_jobs_of_other_systems_can_be_expressed(system: str) -> None:
     run = load_spec(Path(__file__).parents[2] / "data" / "job_files" / f"{system}.yaml").run

@@ -32,6 +32,12 @@ def test_the_forms_of_an_array(text: str, indexes: list[int], max_parallel: int)
     assert (list(indexes_of(spec(text))), spec(text).max_parallel) == (indexes, max_parallel)
 
 
+def test_a_matrix_cannot_make_a_command_too_large_to_send() -> None:
+    text = f"run: {{command: [x, '{'${A}' * 10_000}']}}\nmatrix: {{A: [{'v' * 1_000}]}}"
+    with pytest.raises(IntertieError, match="matrix: adds over"):
+        parse_spec(text.encode())
+
+
 def test_matrix_values_keep_the_text_and_the_order_of_the_file() -> None:
     matrix = spec("matrix: {Z: [0.10, 0.00000001, 1e-3], A: [true, 007]}")
     assert list(parameters_of(matrix, 3).items()) == [("Z", "0.00000001"), ("A", "007")]
