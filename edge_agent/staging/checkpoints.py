@@ -14,7 +14,7 @@ from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import RunKey, SavedCheckpoint, TakeSnapshot
 from edge_agent.domain.snapshot import Exit, ObservedFile, Selection, SnapshotPolicy, is_log
 from edge_agent.staging.blobs import RegionBlobs
-from edge_agent.staging.directories import Directories, RunDirectories
+from edge_agent.staging.directories import INSIDE, Directories, RunDirectories
 from edge_agent.staging.observer import Observation, Observer
 from edge_agent.staging.sources import Bytes, task_files
 from edge_agent.supervisor.machine.process import NOTICE_FILE
@@ -115,7 +115,7 @@ class Snapshotter:
         self._blobs = blobs
         self._clock = clock
         self._notice = Path(directories.control, NOTICE_FILE)
-        self._tree = TreeReader(Path(directories.checkpoint), uid)
+        self._tree = TreeReader(Path(directories.checkpoint), uid, INSIDE.checkpoint)
         self._s3 = S3Snapshots(transfers, self._tree)
         self._restored = restored = Restored.read(directories)
         self._borrowed = {entry.path for entry in restored.borrowed}

@@ -13,7 +13,7 @@ from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import Collect, Collected
 from edge_agent.staging.blobs import RegionBlobs
 from edge_agent.staging.checkpoints import Checkpoints
-from edge_agent.staging.directories import Directories, RunDirectories
+from edge_agent.staging.directories import INSIDE, Directories, RunDirectories
 from edge_agent.staging.outputs import Outputs, read_outputs
 from edge_agent.staging.sources import log_pieces
 from edge_agent.supervisor.logs import LogReader
@@ -49,7 +49,7 @@ class Collector:
     async def collect(self, request: Collect) -> Collected:
         """Upload the run's files and return the event that lists them."""
         directories = self._directories.for_run(request.key)
-        tree = TreeReader(Path(directories.out), self._directories.uid(request.slot))
+        tree = TreeReader(Path(directories.out), self._directories.uid(request.slot), INSIDE.out)
         outputs = await self._export(tree, request)
         logs = await self._logs(directories, outputs.warnings)
         tail = await asyncio.to_thread(_tail_digest, directories)

@@ -29,7 +29,7 @@ from intertie.model.validate.violations import Violations
 from intertie.sdk.strictyaml import MAX_BYTES, Node, Scalar, from_python, parse, parse_documents
 from intertie.values import fields, is_value
 
-RESERVED = frozenset({"run.network", "data.credentials", "model_weights.credentials"})
+RESERVED = frozenset({"data.credentials", "model_weights.credentials"})
 """Field names reserved for features that are not supported yet."""
 
 _UNITS: Mapping[Unit, Callable[..., int]] = {

@@ -42,11 +42,13 @@ class TreeReader:
     """Reads below `root` and never follows a symbolic link.
 
     With a `uid`, only files of that user are read: a task must not obtain another user's file by
-    making a hard link to it.
+    making a hard link to it. `alias` is the path of `root` inside a sandbox, which absolute links
+    may use.
     """
 
     root: Path
     uid: int | None = None
+    alias: str = ""
 
     def scan(self, select: Select | None = None, max_entries: int = MAX_FILES) -> Listing:
         """List the tree without reading file contents.
@@ -131,10 +133,11 @@ class TreeReader:
             os.close(fd)
 
     def _link_entry(self, path: str, target: str) -> FileRef:
-        root, target = portable_name(str(self.root)), portable_name(target)
-        if f"{os.path.normpath(target)}/".startswith(f"{root}/"):
-            # The tree will have another absolute path where it arrives.
-            target = os.path.relpath(target, PurePosixPath(root, path).parent)
+        target = portable_name(target)
+        for root in filter(None, (portable_name(str(self.root)), self.alias)):
+            if f"{os.path.normpath(target)}/".startswith(f"{root}/"):
+                # The tree will have another absolute path where it arrives.
+                target = os.path.relpath(target, PurePosixPath(root, path).parent)
         return FileRef(path=path, symlink=target)
 
     def _problem(self, path: str, status: os.stat_result) -> str:

@@ -47,7 +47,7 @@ class RankPlacement(Value, frozen=True):
     devices: tuple[int, ...]
     share: int = WHOLE
     reason: str = ""
-    """Why this node and these devices were chosen, for `intertie explain`."""
+    """Why this node and these devices were chosen, for `intertie task explain`."""
 
 
 class _Search(Value, frozen=True):

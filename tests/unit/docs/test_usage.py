@@ -83,8 +83,12 @@ def usage_errors(line: str, command: Command = CLI, *, complete: bool = False) -
     words = re.sub(r"\"[^\"]*\"|'[^']*'", "X", line).replace("\\|", "|").split()
     params = command.get_params(typer.Context(command, help_option_names=["-h", "--help"]))
     options = {flag: param for param in params for flag in (*param.opts, *param.secondary_opts)}
-    while words:
+    while words and words[0] != "--":
         word = words.pop(0).strip("[]")
+        if re.fullmatch(r"-[a-z]{2,}", word) and all(
+            f"-{letter}" in options for letter in word[1:]
+        ):
+            continue
         if flag := re.match(r"--?[a-z][a-z0-9-]*", word):
             if flag[0] not in options:
                 yield f"no option {flag[0]}"
@@ -181,7 +185,8 @@ def test_every_configuration_example_fits_one_service() -> None:
             inner = {
                 f"{s}.{key}" for s in sections if isinstance(given[s], dict) for key in given[s]
             }
-            unknown.append((given.keys() | inner) - known)
+            named = {key for key in inner if key.startswith("volumes.") and "volumes" in known}
+            unknown.append((given.keys() | inner) - known - named)
         assert not min(unknown, key=len), file
 
 
@@ -202,6 +207,6 @@ def test_every_setting_and_task_field_in_the_documentation_exists() -> None:
 def test_every_task_file_and_fragment_is_valid() -> None:
     files = [(file, text) for file, text in texts().items() if file.endswith(".yaml")]
     for file, body in (*files, *blocks("yaml")):
-        given = yaml.safe_load(body)
-        if isinstance(given, dict) and given.keys() & set(_keys(TaskSpec)):
-            spec_from_dict(given | {"run": {"command": ["true"]} | given.get("run", {})}, file)
+        for given in yaml.safe_load_all(body):
+            if isinstance(given, dict) and given.keys() & set(_keys(TaskSpec)):
+                spec_from_dict(given | {"run": {"command": ["true"]} | given.get("run", {})}, file)

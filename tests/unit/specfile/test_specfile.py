@@ -200,7 +200,7 @@ def test_invalid_value_is_rejected_with_field_path(text: str, field: str, expect
 
 def test_reserved_fields_are_rejected() -> None:
     text = (
-        "run: {command: [a], network: none}\n"
+        "run: {command: [a]}\n"
         "data: [{name: a, credentials: x}]\nmodel_weights: [{name: a, credentials: x}]"
     )
     found = field_errors(text)
@@ -218,8 +218,8 @@ def test_contradiction_reports_field_line() -> None:
 
 
 def test_unsupported_field_is_rejected() -> None:
-    found = field_errors(RUN + "gang: {nodes: 2, rdma: true}\n")
-    assert "is not supported by this version" in found["gang.rdma"]
+    found = field_errors(RUN + "kind: service\n")
+    assert "is not supported by this version" in found["kind"]
 
 
 @pytest.mark.parametrize(
