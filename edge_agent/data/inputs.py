@@ -14,7 +14,7 @@ from edge_agent.staging.directory_cache import DirectoryCache, cache_full_error
 from edge_agent.staging.files import Download as DownloadBlob
 from edge_agent.staging.files import FileStager
 from edge_agent.staging.steps import Mount, Prepared, StagingContext
-from intertie.errors import Reason, error
+from intertie.errors import CallerError, Reason, error
 from intertie.model import inputs
 from intertie.model.dependencies import INPUT_ROOT, TASK
 from intertie.model.manifest import tree_size
@@ -96,9 +96,18 @@ class InputStep:
         for uri, field in uris.items():
             run.progress(f"{field}: checking the destination")
             prefix = expand_uri(field, uri, command.execution.env)
-            probe = f"{prefix}{'/' * (prefix.count('/') == 2)}.intertie-probe"
-            job = PutObjects(objects=(Object(uri=probe),), delete=(probe,))
-            await self._transfers.run(command, f"{field}.uri", job)
+            inside = f"{prefix.removesuffix('/')}/.intertie-probe"
+            # Without a slash, the URI names a file or a directory. Some stores cannot have both
+            # under one name, so the probe goes inside only if it cannot go beside it.
+            is_directory = prefix.endswith("/") or prefix.count("/") == 2
+            for probe in (inside,) if is_directory else (f"{prefix}.intertie-probe", inside):
+                job = PutObjects(objects=(Object(uri=probe),), delete=(probe,))
+                try:
+                    await self._transfers.run(command, f"{field}.uri", job)
+                    break
+                except CallerError:
+                    if probe == inside:
+                        raise
 
     async def _fetch(self, run: StagingContext, field: str, item: DataItem) -> Path:
         """Ask the source for its version every time, so that nothing stale or revoked is served."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from edge_agent.drivers.devices import share_variables
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import resolve
+from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV
 from edge_agent.staging.directories import INSIDE, RunDirectories
 from edge_agent.staging.steps import Image, Prepared
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
@@ -24,6 +25,9 @@ FIRST_PORT = 10_000
 PORTS = 20_000
 """The range stays below the ephemeral ports of Linux (32768), which outgoing connections use."""
 _SETUP = (
+    # In a subshell, because the shell would remember the path of this python3 for the command.
+    f"([ -f {SETUP_SCRIPT} ] && command -v python3 >/dev/null && "
+    f"python3 -I {SETUP_SCRIPT} {SETUP_VENV}); "
     '"$0" -e -c "$1" || { set -- $?; echo "run.setup failed with exit code $1" >&2; exit $1; }; '
     'shift; exec "$@"'
 )

@@ -39,6 +39,11 @@ _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 _ENTRY = "/intertie/image"
 _HOST_CONFIGURATION = ("registries.conf", "registries.conf.d", "certs.d")
 _FATAL = re.compile(r'level=fatal msg="(?:Error parsing image name \\"\S*\\": )?(.*)"')
+_LIST_ESCAPES = (
+    f'for blob in {_ENTRY}/layout/blobs/*/*; do tar -tf "$blob"; done 2>/dev/null'
+    ' | grep -Em1 "(^|/)[.][.](/|$)" & "$@" >&2; code=$?; wait; exit $code'
+)
+"""Prints the first path with `..` while its arguments run. umoci confines such a path silently."""
 _WRONG_ARCHITECTURE = "Use a multi-architecture image, or set resources.architecture."
 _USER_ERRORS = (
     (
@@ -47,7 +52,7 @@ _USER_ERRORS = (
         "Check the name. For a private image, check the secret of run.image_pull_secret.",
     ),
     (
-        r"manifest unknown|name unknown|not found|404 \(|no such host",
+        r"manifest unknown|name unknown|not found|404 \(",
         Reason.NOT_FOUND,
         "Check the registry, the name and the tag.",
     ),
@@ -189,9 +194,13 @@ class ImageStep:
                         raise
                 await asyncio.sleep(delay_s)
             helper = self._sandbox.run_helper(
-                (*unpack, f"{_ENTRY}/rootfs"), mounts=mounts, network=False
+                ("sh", "-c", _LIST_ESCAPES, "sh", *unpack, f"{_ENTRY}/rootfs"),
+                mounts=mounts,
+                network=False,
             )
             result = await limit(helper, files / "rootfs", run, "run.image: unpacking")
+            if path := result.stdout.decode(errors="replace").strip()[:200]:
+                raise invalid("run.image", f"has a layer with the unsafe path {path!r}")
             if result.code:
                 detail = error_output(result, "run.image: umoci").lstrip("\u2a2f ")[-500:]
                 raise invalid("run.image", f"has a layer that cannot be unpacked: {detail}")
@@ -239,6 +248,8 @@ def registry_error(image: ImageReference, output: str) -> IntertieError:
     for pattern, reason, remedy in _USER_ERRORS:
         if re.search(pattern, detail.replace(f"/{image.path}", "")):
             return error(reason, message, remedy=remedy)
+    if "no such host" in detail:  # A private name may resolve on other nodes.
+        return error(Reason.UNREACHABLE, message, remedy="Check the name of the registry.")
     remedy = "If the registry has a private address, the operator must allow it in allow_egress."
     return error(Reason.UNREACHABLE, message, remedy=remedy if "refused" in detail else "")
 

@@ -38,6 +38,8 @@ ROOT = "/intertie/python"
 VENV = f"{ROOT}/venv"
 _BUILD = f"{ROOT}/build"
 _TOOLS = "/intertie/tools"
+SETUP_SCRIPT = f"{_TOOLS}/setup_venv.py"
+SETUP_VENV = "/intertie/scratch/.venv"
 _WORK = "/intertie/work"
 _GLIBC_LOADERS = ("/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1")
 _PIP_VARIABLES = {
@@ -73,9 +75,34 @@ class PythonStep:
 
     async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
         """Build the environment unless it is cached, and put it first in PATH."""
-        python = run.command.execution.python
-        if python is None:
-            return prepared
+        execution = run.command.execution
+        if execution.python is not None:
+            prepared = await self._add_environment(run, execution.python, prepared)
+        if execution.setup and not self._sandbox.unavailable:
+            is_writable = prepared.image is not None and execution.python is None
+            prepared = self._allow_pip(prepared, is_writable=is_writable)
+        return prepared
+
+    def _allow_pip(self, prepared: Prepared, *, is_writable: bool) -> Prepared:
+        """Give pip in `run.setup` the operator's packages, and a place that it can write to."""
+        settings = self._settings
+        mounts, env, path = list(prepared.mounts), dict(prepared.env), prepared.path
+        if settings.wheel_dir:
+            mounts.append(Mount(source=settings.wheel_dir, target=f"{_TOOLS}/wheels"))
+            env["PIP_FIND_LINKS"] = f"{_TOOLS}/wheels"
+        if settings.index_url == "none":
+            env["PIP_NO_INDEX"] = "1"
+        elif settings.index_url:
+            env["PIP_INDEX_URL"] = settings.index_url
+        if not is_writable:
+            script = Path(__file__).with_name("setup_venv.py")
+            mounts.append(Mount(source=str(script), target=SETUP_SCRIPT))
+            env["VIRTUAL_ENV"], path = SETUP_VENV, (f"{SETUP_VENV}/bin", *path)
+        return changed(prepared, mounts=tuple(mounts), env=env, path=path)
+
+    async def _add_environment(
+        self, run: StagingContext, python: PythonSpec, prepared: Prepared
+    ) -> Prepared:
         build, identity = await asyncio.to_thread(self._describe, run, python, prepared.image)
         entry = await self._cache.get(run, "run.python", identity, partial(self._build, build))
         return changed(

@@ -1,8 +1,8 @@
 """All output of the CLI: aligned columns, JSON, YAML, lines, notices on stderr, and task logs.
 
 Every function here escapes its text (`intertie.terminal`), so commands pass untrusted text as it
-is and never write to stdout or stderr themselves. Piped output has no colour and is not
-shortened; NO_COLOR is honoured.
+is and never write to stdout or stderr themselves. Piped output has no colour and its lines are
+not shortened; NO_COLOR is honoured.
 """
 
 import atexit
@@ -45,6 +45,7 @@ class Column(Generic[T]):
     """A table column. `text` formats a value, and a `wide` column appears only with `-o wide`.
 
     A `brief` column contains free text, which the default table on a terminal shortens with "...".
+    Every table shows only its first line.
     """
 
     title: str
@@ -55,6 +56,8 @@ class Column(Generic[T]):
     def cell(self, value: T, *, shorten: bool) -> str:
         """Return the text of this column for one row."""
         text = self.text(value)
+        if self.brief and "\n" in text.strip():
+            text = text.strip().partition("\n")[0] + " ..."
         if shorten and self.brief and len(text) > _BRIEF_WIDTH:
             return text[: _BRIEF_WIDTH - 3] + "..."
         return text

@@ -14,6 +14,10 @@ from intertie.residency.policy import Policy
 
 _DEFAULT_RESIDENCY = Residency()
 _POLICY_REMEDY = "Run `intertie policy get` to list the zones and data classes."
+_ZONE_REMEDY = (
+    "Name countries, such as [DE, FR], or a zone from `intertie policy get`. An administrator "
+    "defines zones with `intertie policy set FILE`; examples/policy.yaml defines EU."
+)
 
 
 def check_against(policy: Policy, spec: TaskSpec) -> None:
@@ -31,7 +35,7 @@ def check_against(policy: Policy, spec: TaskSpec) -> None:
                     f"{area[:80]!r} is neither a zone of the policy nor a jurisdiction path{hint}"
                 )
                 violations.add(
-                    f"residency.{field}[{i}]", f"{message} ({problem})", remedy=_POLICY_REMEDY
+                    f"residency.{field}[{i}]", f"{message} ({problem})", remedy=_ZONE_REMEDY
                 )
     _check_classes(policy, spec, violations)
     _check_contradictions(residency, zones, violations)

@@ -166,8 +166,30 @@ async def test_a_python_environment_is_read_only(
       python: requirements.txt
       setup: alpha
       shell: true
-      command: python -c 'import alpha; alpha.main()'; ! touch $VIRTUAL_ENV/x"""
+      command: python -c 'import alpha; alpha.main()'; ! touch /intertie/python/venv/x"""
     assert await output(user, await submit(user, text, tmp_path)) == "alpha 1.0\n" * 2
+
+
+@pytest.mark.parametrize(
+    ("python", "install"),
+    [("", "pip install plugin"), ("python: [tool]", "python -m pip install plugin")],
+)
+async def test_pip_in_the_setup_installs_for_one_run(
+    site: SoftwareCluster, user: User, python: str, install: str
+) -> None:
+    write_wheel(site.wheels, "tool")
+    write_wheel(site.wheels, "plugin", requires=["tool"])
+    text = f"""run:
+      {python}
+      setup: {install} >&2; plugin; head -qn1 $(command -v tool pip)
+      command: [python3, -c, "import plugin, tool; print(plugin.__file__, tool.__file__)"]"""
+    *printed, plugin, tool = (await output(user, await submit(user, text))).split()
+    assert printed[:2] == ["plugin", "1.0"]
+    assert [line.rstrip("3") for line in printed[2:]] == [
+        "#!/intertie/scratch/.venv/bin/python"
+    ] * 2
+    assert plugin.startswith("/intertie/scratch/")
+    assert tool.startswith("/intertie/python/" if python else "/intertie/scratch/")
 
 
 @pytest.mark.heavy
@@ -175,7 +197,8 @@ async def test_a_python_environment_on_a_variants_image(site: SoftwareCluster, u
     write_wheel(site.wheels, "beta")
     site.registry.push("python", busybox_layer(), python_layer())
     variant = f"{{when: {{}}, image: '{site.registry.address}/python'}}"
-    text = f"run: {{variants: [{variant}], python: [beta], command: [busybox, env, beta]}}"
+    run = "python: [beta], setup: 'true', command: [busybox, env, beta]"
+    text = f"run: {{variants: [{variant}], {run}}}"
     assert await output(user, await submit(user, text)) == "beta 1.0\n"
 
 

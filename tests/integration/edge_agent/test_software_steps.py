@@ -32,6 +32,7 @@ from edge_agent.staging.directory_cache import DirectoryCache, disk_usage
 from edge_agent.staging.steps import Prepared, StagingContext
 from edge_agent.staging.tree_pool import TreePool, remove_tree
 from intertie.errors import CallerError, IntertieError, Reason
+from intertie.model.images import parse_image
 from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.token import Epoch, Token
 from intertie.values import changed
@@ -163,6 +164,7 @@ async def test_bad_images_are_the_users_error(node: Node, registry: Registry) ->
     foreign = registry.push("bad:foreign", marker(""), architecture=FOREIGN)
     registry.push_index("bad:index", {FOREIGN: foreign})
     registry.push("bad:link", layer(entry("x", type=tarfile.LNKTYPE, linkname="../../etc/passwd")))
+    registry.push("bad:up", marker(""), layer(entry("a/../../up")))
     registry.push("bad:bomb", layer(entry("zeros", bytes(32 * MIB))))
     node.images["max_size"] = 8 * MIB
     for tag, message in {
@@ -170,6 +172,7 @@ async def test_bad_images_are_the_users_error(node: Node, registry: Registry) ->
         "foreign": f"is for linux/{FOREIGN}, but the node is",
         "index": "no image found",
         "link": "has a layer that cannot be unpacked",
+        "up": "has a layer with the unsafe path 'a/../../up'",
         "bomb": "exceeded this node's limit of 8",
     }.items():
         with pytest.raises(CallerError, match=f"run.image: .*{message}"):
@@ -179,11 +182,18 @@ async def test_bad_images_are_the_users_error(node: Node, registry: Registry) ->
 
 async def test_a_layer_cannot_write_outside_its_root(node: Node, registry: Registry) -> None:
     link = entry("link", type=tarfile.SYMTYPE, linkname=str(node.directories.state))
-    registry.push("escape", layer(entry("../../up"), link, entry("link/through")))
+    registry.push("escape", layer(link, entry("link/through")))
     image = (await node.stage(image=f"{registry.address}/escape")).image
     assert image is not None
-    found = [path for name in ("up", "through") for path in node.directories.state.rglob(name)]
-    assert [path.is_relative_to(image.rootfs) for path in found] == [True, True]
+    found = node.directories.state.rglob("through")
+    assert [path.is_relative_to(image.rootfs) for path in found] == [True]
+
+
+def test_an_unknown_registry_host_gets_another_attempt() -> None:
+    image = parse_image("registry.lan/app")
+    assert image is not None
+    failure = images.registry_error(image, "dial tcp: lookup registry.lan: no such host")
+    assert (failure.reason, "Check the name" in failure.remedy) == (Reason.UNREACHABLE, True)
 
 
 async def test_a_full_cache_is_not_the_users_error(node: Node, registry: Registry) -> None:

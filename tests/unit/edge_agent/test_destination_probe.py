@@ -1,0 +1,26 @@
+"""The write test of an S3 destination, with credentials that are limited to a prefix."""
+
+from contextlib import nullcontext
+from unittest.mock import Mock
+
+import pytest
+
+from edge_agent.data.inputs import InputStep
+from edge_agent.data.jobs import PutObjects
+from edge_agent.staging.steps import Prepared
+from intertie.errors import CallerError, Reason, error
+from intertie.model.spec import OutputSpec
+
+
+@pytest.mark.parametrize("uri", ["s3://b/run", "s3://b/run/", "s3://b/run/file", "s3://b/other"])
+async def test_only_the_destination_must_be_writable(uri: str) -> None:
+    async def put(_command: object, _field: str, job: PutObjects) -> None:
+        if not job.objects[0].uri.startswith("s3://b/run/"):
+            raise error(Reason.PERMISSION_DENIED, "the server answered 403.")
+
+    step = InputStep(Mock(), Mock(), Mock(), Mock(run=put), {}, Mock())
+    exports = [OutputSpec(path="adapter", uri=uri)]
+    command = Mock(exports=exports, checkpoint_uri="", data=(), model_weights=())
+    command.execution.env = {}
+    with pytest.raises(CallerError, match="403") if "other" in uri else nullcontext():
+        await step.prepare(Mock(command=command), Prepared())
