@@ -196,9 +196,14 @@ class Connection:
     async def stream(
         self, stub_class: StubFactory, method: str, request: object
     ) -> AsyncGenerator[Any, None]:
-        """Call a server-streaming method, without retries. Closing the iterator cancels it."""
+        """Call a server-streaming method, without retries. Closing the iterator cancels it.
+
+        For a bidirectional method, `request` is an async iterator of messages.
+        """
         stub, metadata = await self._open(stub_class)
         call = getattr(stub, method)(request, metadata=metadata)
+        if isinstance(request, AsyncIterator):
+            preserve_status(call)
         try:
             async for message in call:
                 yield message

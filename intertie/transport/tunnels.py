@@ -26,6 +26,7 @@ from intertie.model.debug import DialBack
 from intertie.runtime.background import cancel_and_wait, wait_first
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context
+from intertie.transport.rpc_errors import preserve_status
 from intertie.transport.status import error_of, status_of
 
 TIMEOUT_S = 15.0
@@ -143,7 +144,7 @@ class DialBacks:
         await cancel_and_wait(*self._tasks)
 
     async def _serve(self, tunnel: int) -> None:
-        call: Any = self._stub().DialBack()  # The type stubs lack `write`.
+        call: Any = preserve_status(self._stub().DialBack())  # The type stubs lack `write`.
         # Cancelling a read cancels the whole call, so the handler must not read from it directly.
         queue: asyncio.Queue[DebugRequest] = asyncio.Queue(_QUEUED_REQUESTS)
 

@@ -134,6 +134,7 @@ class JoinHarness:
         flags = [
             "timing.kill=500ms",
             "uid_base=0",
+            "sandbox.guests_without_sandbox=true",  # root with uid_base=0 has no sandbox
             "task.cgroup=none",
             f"state_dir={self.short_state_dir()}",
         ]

@@ -22,10 +22,13 @@ import pytest
 
 from intertie.devcluster.cluster import supervisor_pids
 from intertie.devcluster.layout import FIRST_PORT, LAST_PORT
+from intertie.sdk.membership.sandbox_probe import sandbox_problems
 
 PAGE = Path(__file__).parents[3] / "docs" / "joining.md"
-PORTS = ("7443", "7444", "7171", "7172")
+PORTS = ("7443", "7444", "7171", "7172", "7174")
 COMMAND_S = 60
+FIRST_UID = 190_000
+"""Not the default, because two agents on a machine must not share user IDs."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +62,7 @@ class Hosts:
 
     root: Path
     ports: dict[str, str]
+    agent_settings: dict[str, str]
     token: str = "none yet"
     services: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
@@ -70,6 +74,7 @@ class Hosts:
         if "--jurisdiction" in text:
             agents, joiners = self.ports["7171"], self.ports["7172"]
             text += f" --listen 0.0.0.0:{agents} --join-listen 0.0.0.0:{joiners}"
+            text += f" --gateway-listen 0.0.0.0:{self.ports['7174']}"
         text = re.sub(r"(fed|eu|n1)\.example\.net", "localhost", text)
         return text.replace("0.0.0.0:", "127.0.0.1:").replace("TOKEN", self.token)
 
@@ -118,9 +123,8 @@ class Hosts:
 
     def _environment(self, host: str) -> dict[str, str]:
         kept = {k: v for k, v in os.environ.items() if not k.startswith("INTERTIE_")}
-        tasks = {"INTERTIE_AGENT_UID_BASE": "0", "INTERTIE_AGENT_TASK__CGROUP": "none"}
         path = f"{Path(sys.executable).parent}:{kept['PATH']}"
-        return kept | tasks | {"HOME": str(self.directory(host)), "PATH": path}
+        return kept | self.agent_settings | {"HOME": str(self.directory(host)), "PATH": path}
 
     def end(self) -> None:
         supervisors = supervisor_pids(self.root / "n1" / "node" / "state")
@@ -155,13 +159,22 @@ def free_ports() -> dict[str, str]:
 
 @pytest.fixture
 def hosts() -> Iterator[Hosts]:
-    hosts = Hosts(Path(tempfile.mkdtemp(prefix="three-")), free_ports())
+    agent = {"INTERTIE_AGENT_UID_BASE": str(FIRST_UID), "INTERTIE_AGENT_TASK__CGROUP": "none"}
+    if sandbox_problems()["sandbox"]:
+        agent["INTERTIE_AGENT_SANDBOX__GUESTS_WITHOUT_SANDBOX"] = "true"
+    hosts = Hosts(Path(tempfile.mkdtemp(prefix="three-")), free_ports(), agent)
     yield hosts
     hosts.end()
 
 
+@pytest.mark.timeout(300)
 def test_documented_commands_work_in_order(hosts: Hosts) -> None:
     done = list(steps())
     assert len(done) > 20
     for step in done:
         hosts.do(step)
+    # The federation is outside this area, so the task runs only if `--gateway-listen` took effect.
+    hello = next(step for step in done if step.file == "hello.yaml")
+    text = hello.text.replace("name: hello", "name: local") + "residency: {within: [DE/DE-HE/fra1]}"
+    hosts.do(Step(hello.host, file="local.yaml", text=text))
+    hosts.do(Step(hello.host, command="intertie submit local.yaml --wait"))

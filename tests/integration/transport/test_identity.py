@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 
+import grpc.aio
 import pytest
 
 from intertie.clock import SystemClock
@@ -11,6 +12,7 @@ from intertie.pki.issue import issue
 from intertie.pki.load import write_identity
 from intertie.pki.profile import HOUR_MS, MINUTE_MS
 from intertie.transport.credentials import anonymous_credentials
+from intertie.transport.rpc_errors import error_from_rpc
 from tests.support.pki import FederationPki, Forgery, federation_pki
 from tests.support.transport_harness import TransportHarness
 
@@ -179,10 +181,12 @@ async def test_clocks_eleven_minutes_apart_report_skew(
     assert "11.0 minutes" in text
 
 
-async def test_malformed_clock_metadata_is_rejected(harness: TransportHarness, call: Say) -> None:
-    channel = harness.channel(await harness.serve())
-    reason, _ = await reason_of(call(channel, metadata=(("intertie-utc-ms", "noon"),)))
-    assert reason is Reason.INVALID_FIELD
+async def test_malformed_clock_metadata_is_rejected(harness: TransportHarness) -> None:
+    # This must be a stream, because the client replaces the value on unary calls.
+    count = harness.channel(await harness.serve()).unary_stream("/test.Echo/Count")
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        await count(b"1", metadata=(("intertie-utc-ms", "noon"),)).read()
+    assert error_from_rpc(caught.value).reason is Reason.INVALID_FIELD
 
 
 @pytest.mark.parametrize(
