@@ -115,7 +115,7 @@ class TimingSection(Section):
     transfer_stall: Millis = Field(
         default=millis("1m"),
         gt=0,
-        description="How long to retry an S3 or web server that fails. Outputs get five times this.",
+        description="How long to retry a failing S3 or web server. Outputs get five times this.",
     )
     reconnect: Millis = Field(
         default=millis("200ms"),

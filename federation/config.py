@@ -292,7 +292,8 @@ class Config(ServiceSettings):
         default={},
         description=(
             "Jurisdiction paths where users upload data and read results, keyed by project, "
-            "PROJECT/USER or admin/NAME. Users who are not listed cannot read results of tasks with a residency."
+            "PROJECT/USER or admin/NAME. Users who are not listed cannot read results of tasks "
+            "with a residency."
         ),
     )
     prices_file: Path | None = Field(

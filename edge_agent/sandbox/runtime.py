@@ -165,9 +165,11 @@ class Sandbox:
         hidden = []
         for mount in mounts if self._private else ():
             source = os.path.realpath(mount["source"])
-            for path in self._private:
-                if mount["type"] == "bind" and path.is_relative_to(source):
-                    hidden.append(oci.empty(str(mount["destination"] / path.relative_to(source))))
+            hidden += [
+                oci.empty(str(mount["destination"] / path.relative_to(source)))
+                for path in self._private
+                if mount["type"] == "bind" and path.is_relative_to(source)
+            ]
         return hidden
 
     def host_mounts(self, *, writable: bool) -> list[oci.Config]:

@@ -56,6 +56,6 @@ class BlobCollector:
         return uploads + deleted
 
     async def collect(self, sha256: str, before_ms: int) -> bool:
-        """Delete a blob if it is unreferenced and unused since the cutoff. Return whether it was."""
+        """Delete a blob that is unreferenced and unused since the cutoff, and return True if so."""
         async with self._blobs.lock(sha256):
             return await self._release_blob(sha256, before_ms) and await self._blobs.delete(sha256)

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 from intertie.clock import SystemClock
 from intertie.model.units import format_milli, format_millis
-from intertie.model.units import format_size as format_size  # noqa: PLC0414 - a re-export
+from intertie.model.units import format_size as format_size
 
 
 def format_time(ms: int) -> str:

@@ -189,7 +189,7 @@ class Client(ServiceClient):
     # --- submit ----------------------------------------------------------------------------------
 
     async def upload(self, packed: Packed, on_progress: OnProgress | None = None) -> int:
-        """Upload the files of a packed spec: to regions if it is restricted, else to the federation.
+        """Upload the files of a packed spec to the federation, or to regions if it is restricted.
 
         Args:
             packed: The result of `pack`.

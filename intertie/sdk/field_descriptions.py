@@ -155,7 +155,9 @@ FIELDS: Mapping[str, str] = {
         "Data class, which selects the transfer rules for moving the data from the federation. "
         "Defaults to residency.data_class."
     ),
-    "DataItem.mode": "read (default): read-only. copy: a private, writable copy. write: a writable volume.",
+    "DataItem.mode": (
+        "read (default): read-only. copy: a private, writable copy. write: a writable volume."
+    ),
     "DataItem.path": "Location in the work directory. Defaults to data/NAME.",
     "CheckpointSpec.uri": "An s3:// prefix for the checkpoints. By default the region stores them.",
     "CheckpointSpec.interval": "Minimum time between snapshots of a running task. Defaults to 10m.",

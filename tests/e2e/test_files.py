@@ -1,5 +1,6 @@
 """Work directories, outputs and logs arrive complete, or the user learns what is missing."""
 
+import asyncio
 import json
 import re
 import subprocess
@@ -114,4 +115,5 @@ async def test_many_small_files_travel_in_bundles_on_every_hop(user: User, tmp_p
     await user.client.download_checkpoint(checkpoint, tmp_path / "checkpoint")
     await user.client.download_outputs(str(second.name), tmp_path / "outputs")
     for copy in ("checkpoint", "outputs"):
-        subprocess.run(["diff", "-r", "--no-dereference", "work", copy], cwd=tmp_path, check=True)
+        diff = ["diff", "-r", "--no-dereference", "work", copy]
+        await asyncio.to_thread(subprocess.run, diff, cwd=tmp_path, check=True)

@@ -218,7 +218,7 @@ class Site:
             async for chunk in read(sha256, offset, limit):
                 yield chunk
 
-        self.region.blobs.read = blocking_read  # type: ignore[method-assign] # the fault that is tested
+        self.region.blobs.read = blocking_read  # type: ignore[assignment,method-assign] # the fault that is tested
 
     async def output(self, command: StartRun, stream: str = "stdout") -> bytes:
         """Wait for a run to end and return its log from the region's blob store."""

@@ -99,7 +99,12 @@ def cgroup_mounts(cgroups: Iterable[str]) -> list[dict[str, object]]:
             mounts.append(
                 {"type": "bind", "source": cgroup, "destination": hierarchy, "options": options}
             )
-    parent = {"type": "tmpfs", "source": "tmpfs", "destination": _CGROUPS, "options": ["size=4k"]}
+    parent: dict[str, object] = {
+        "type": "tmpfs",
+        "source": "tmpfs",
+        "destination": _CGROUPS,
+        "options": ["size=4k"],
+    }
     return [parent, *mounts] if mounts else []
 
 

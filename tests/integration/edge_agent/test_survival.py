@@ -56,7 +56,7 @@ async def test_run_ended_during_agent_downtime_is_reported(site: Site) -> None:
     end = await site.region.ended(command)
     assert end.exit_code == 5
     assert 1_000 <= end.boot_ms < 10_000
-    assert b"begun\n" == await site.output(command)
+    assert await site.output(command) == b"begun\n"
 
 
 async def test_repeated_agent_crashes_lose_no_run(site: Site) -> None:

@@ -26,7 +26,7 @@ def test_workdir_becomes_sorted_file_list(tmp_path: Path) -> None:
         ("a.sh", 0o755),
         ("b.py", 0o644),
     ]
-    assert {path.name for path in packed.blobs.values()} == {"a.sh", "b.py"}
+    assert {Path(str(path)).name for path in packed.blobs.values()} == {"a.sh", "b.py"}
 
 
 def test_listed_file_overrides_workdir_file(
@@ -65,7 +65,7 @@ def test_local_data_becomes_blob_with_size(tmp_path: Path) -> None:
     digest = hashlib.sha256(b"words").hexdigest()
     assert packed.spec.data == (changed(here, uri=f"sha256:{digest}", size=5),)
     assert packed.spec.model_weights == (there,)
-    assert [(ref.sha256, file.name) for ref, file in packed.blobs.items()] == [
+    assert [(ref.sha256, Path(str(file)).name) for ref, file in packed.blobs.items()] == [
         (digest, "corpus.bin")
     ]
 
