@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from federation.domain.core import FederationCore
+from federation.domain.deletions import DELETION
 from federation.domain.effects import (
     CloseSession,
     FederationAlarm,
@@ -66,6 +67,7 @@ class FederationService:
         LIVE,
         SPEC,
         REGION,
+        DELETION,
         DRAIN,
         PROJECT,
         HISTORY,
