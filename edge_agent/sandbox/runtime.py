@@ -298,8 +298,9 @@ def _agent_directories() -> list[str]:
 
 def _etc_files(user: User, rootfs: str | None) -> dict[str, str]:
     """Return the files that give the user a name, which whoami, git and getpass need."""
+    account = f"{user.uid}:{user.gid}:{user.name}:{user.home}"  # git needs the full-name field.
     entries = {
-        "/etc/passwd": (user.uid, f"{user.name}:x:{user.uid}:{user.gid}::{user.home}:/bin/sh\n"),
+        "/etc/passwd": (user.uid, f"{user.name}:x:{account}:/bin/sh\n"),
         "/etc/group": (user.gid, f"{user.name}:x:{user.gid}:\n"),
     }
     files = {}
