@@ -112,10 +112,11 @@ def add_region_restore(rng: random.Random, plan: Plan) -> Plan:
         partition_ms = rng.randint(1_000, min(for_ms, 15_000))
         before = replace(partition, at_ms=partition.at_ms - partition_ms, for_ms=partition_ms)
         faults += [replace(before, other=replica) for replica in plan.federations]
+        submit_ms = max(0, before.at_ms - 1_500)
         requests.append(
-            ClientRequest(kind="submit", at_ms=before.at_ms - 500, spec=_oversized_array(region))
+            ClientRequest(kind="submit", at_ms=submit_ms, spec=_oversized_array(region))
         )
-    if rng.random() < 0.5:
+    if rng.random() < 0.5 or requests:  # The late node may have a run that started unrecorded.
         faults.append(
             replace(partition, for_ms=rng.randint(2_000, 20_000), other=rng.choice(nodes))
         )
