@@ -85,7 +85,11 @@ async def test_exec_has_a_terminal_that_follows_the_window(user: User) -> None:
         while True:
             yield await typed.get()
 
-    script = 'stty size; until [ "$(stty size)" = "50 132" ]; do sleep 0.1; done; echo resized; cat'
+    # cat prints the marker itself, because a shell can lose a Ctrl-C while it starts a program.
+    script = (
+        'stty size; until [ "$(stty size)" = "50 132" ]; do sleep 0.1; done; '
+        "echo resized > marker; exec cat marker -"
+    )
     steps: list[tuple[bytes, bytes | Terminal]] = [
         (b"30 100\r\n", Terminal(50, 132)),
         (b"resized\r\n", b"\x03"),
