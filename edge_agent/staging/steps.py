@@ -49,7 +49,7 @@ class Prepared(Value, frozen=True, kw_only=True):
     path: tuple[str, ...] = ()
 
     def write(self, directories: RunDirectories) -> None:
-        """Store this value where the run's user cannot read or change it."""
+        """Save the staging results in the run's directory, in a file only the agent can use."""
         Path(directories.prepared).write_bytes(msgspec.json.encode(self))
 
     @classmethod

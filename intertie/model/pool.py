@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from intertie.values import Value, field
 
 WHOLE = 1_000
-"""One device, in thousandths."""
+"""The share of a whole device. Shares are in thousandths, so 250 is a quarter of a device."""
 LEVELS = ("nvlink", "rack", "block")
 """The network domains that can span nodes, smallest first. Each is a field of `Location`."""
 

@@ -11,7 +11,7 @@ OVERHEAD_BYTES = _NONCE_BYTES + 16
 
 
 def new_key() -> bytes:
-    """Return a random key."""
+    """Return a random AES-256 key of 32 bytes."""
     return os.urandom(KEY_BYTES)
 
 

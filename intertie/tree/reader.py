@@ -114,7 +114,10 @@ class TreeReader:
             return self._read(parents, entry, offset, limit)
 
     def read_ranges(self, ranges: Iterable[tuple[FileRef, int, int]]) -> Iterator[bytes]:
-        """Yield `read` of each entry, offset and limit. Faster than separate calls."""
+        """Yield the bytes of each (file, offset, limit) range. Raises the same errors as `read`.
+
+        This is faster than one `read` per range, because it keeps the parent directories open.
+        """
         with ParentCache(self.root) as parents:
             for entry, offset, limit in ranges:
                 yield self._read(parents, entry, offset, limit)

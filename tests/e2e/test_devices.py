@@ -113,7 +113,7 @@ async def test_shares_use_one_device_and_are_billed_as_fractions(
     assert fractions == pytest.approx([0.5, 0.25], rel=0.05)
 
 
-async def test_gang_runs_in_one_rack_and_a_larger_one_is_told_the_largest(user: User) -> None:
+async def test_gang_runs_in_one_rack_and_plan_names_the_largest_rack(user: User) -> None:
     gang = {"nodes": 2, "rdma": True, "topology": {"required": "rack"}}
     task = await _submit(user, SHOW, {"count": 4, "min_bandwidth": 600}, gang=gang)
     ended = await user.wait(task)

@@ -180,7 +180,7 @@ class NodePool:
         """Nodes that have disconnected, or that have runs and have not connected yet."""
         self.placed_runs = 0
         self.size = Quantity()
-        """The total resources of `nodes`."""
+        """The summed capacity of all nodes in the pool, whether free or allocated."""
         self.guest_usage: dict[str, Quantity] = {}
         """The resources of placed guest runs by project. Devices are in thousandths."""
         self.rendezvous = Counter[str]()

@@ -1,4 +1,4 @@
-"""The limit on the values that a project submits with `--secret`."""
+"""The federation limits the total size of a project's `submit --secret` values."""
 
 import pytest
 
