@@ -36,7 +36,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     """Send the primary run of a task to its region.
 
     The adapter encodes the spec and signs `grant`, which holds canonical bytes. See `Assignment`
-    for `places`, `deadline_ms` and `last_seen`, and `Send` for `session`.
+    for `payer`, `places`, `deadline_ms` and `last_seen`, and `Send` for `session`.
     """
 
     task: Task
@@ -49,6 +49,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     last_seen: LastSeenRun | None = None
     image_digests: Mapping[int, str] = field(default_factory=dict)
     queue: QueueInfo = QueueInfo()
+    payer: str = ""
     session: int = 0
 
     def to_assignment(self, spec: bytes) -> Assignment:
@@ -70,7 +71,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             index=task.index,
             spec=spec,
             principal=task.principal,
-            payer=task.project,
+            payer=self.payer or task.project,
             excluded=tuple(sorted(excluded)),
             checkpoint=task.checkpoint,
             checkpoint_origin=task.checkpoint_origin if task.checkpoint else None,

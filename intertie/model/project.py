@@ -11,6 +11,7 @@ class Project(Value, frozen=True, kw_only=True):
 
     Attributes:
         id: The project's name, as in the certificates of its users.
+        payer: The ID of the billing account that pays for new runs. The default is `id`.
         weight: Busy projects get resources in proportion to their weights.
         max_priority: The highest priority class that the project's tasks may use.
         created_ms: When an administrator created the project, or it submitted its first task.
@@ -19,6 +20,7 @@ class Project(Value, frozen=True, kw_only=True):
     """
 
     id: str
+    payer: str = ""
     weight: int = 1
     max_priority: Priority = Priority.NORMAL
     created_ms: int = 0

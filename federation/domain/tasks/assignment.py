@@ -20,7 +20,7 @@ from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.queue import DelayedTask, TaskQueue
 from federation.domain.tasks.store import TaskStore
-from intertie.metering.grant import Grant, grant_sha256, resources_of
+from intertie.metering.grant import Grant, grant_sha256, parse_grant, resources_of
 from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.names import shard_of_id
 from intertie.model.spec import TaskSpec
@@ -104,7 +104,7 @@ class Assigner:
         self._tasks.update(task, after, "ASSIGNED", _assigned_message(after))
         encoded = grant.encode()
         store_grant(self._effects, task.id, encoded)
-        self._send(after, offer.id, encoded)
+        self._send(after, offer.id, encoded, grant.payer)
         return True
 
     def resend(self, task: Task, run: Run) -> None:
@@ -129,7 +129,8 @@ class Assigner:
         if run is None:
             return
         if self._is_resyncing(run.region) or task.state is not TaskState.CANCELLING:
-            self._send(lifecycle.with_primary_run(task, run), "", event.grant, last_seen_run(run))
+            primary, payer = lifecycle.with_primary_run(task, run), parse_grant(event.grant).payer
+            self._send(primary, "", event.grant, payer, last_seen_run(run))
 
     def _wait_for_budget_or_fail(self, task: Task, shortfall: Shortfall) -> None:
         now = self._effects.now
@@ -157,7 +158,7 @@ class Assigner:
             epoch=str(run.token.epoch),
             region=run.region,
             project=task.project,
-            payer=task.project,
+            payer=self._projects.get(task.project).payer,
             spec_sha256=self._spec_digest(spec),
             resources=resources,
             price_version=regional.version if regional is not None else self._default_price_version,
@@ -168,7 +169,7 @@ class Assigner:
         )
 
     def _send(
-        self, task: Task, offer: str, grant: bytes, last_seen: LastSeenRun | None = None
+        self, task: Task, offer: str, grant: bytes, payer: str, last_seen: LastSeenRun | None = None
     ) -> None:
         now = self._effects.now
         checkpoint = self._router.checkpoint_for(task, task.region, now)
@@ -178,6 +179,7 @@ class Assigner:
             SendAssignment(
                 task=task if checkpoint == task.checkpoint else changed(task, checkpoint=None),
                 grant=grant,
+                payer=payer,
                 offer=offer,
                 local_retries=_local_retries(task),
                 shard_epoch=self._shard_epochs.get(shard_of_id(task.id), 0),

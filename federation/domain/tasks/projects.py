@@ -66,13 +66,16 @@ class Projects:
 
     def load(self, project: Project) -> None:
         """Put a stored record into memory."""
-        self._records[project.id] = project
+        self._records[project.id] = changed(project, payer=project.payer or project.id)
         self._usage.restore(project.id, project.usage_ms, project.updated_ms)
 
     def get(self, name: str) -> Project:
         """Return a project's record, or the defaults if it has none yet."""
         return self._records.get(name) or Project(
-            id=name, max_priority=self._default_max_priority, created_ms=self._effects.now.utc_ms
+            id=name,
+            payer=name,
+            max_priority=self._default_max_priority,
+            created_ms=self._effects.now.utc_ms,
         )
 
     def with_usage(self, project: Project, now_ms: int) -> Project:

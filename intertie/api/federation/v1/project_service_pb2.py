@@ -26,7 +26,7 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/project_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xd5\x01\n\x07Project\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12/\n\x0b\x63reate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08usage_ms\x18\x05 \x01(\x03\x12/\n\x0bupdate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"!\n\x11GetProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"<\n\x13ListProjectsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"f\n\x14ListProjectsResponse\x12\x35\n\x08projects\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Project\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x80\x01\n\x14\x43reateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12\x0e\n\x06reason\x18\x04 \x01(\t\"\x80\x01\n\x14UpdateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12\x0e\n\x06reason\x18\x04 \x01(\t2\xb5\x03\n\x0eProjectService\x12`\n\nGetProject\x12-.intertie.api.federation.v1.GetProjectRequest\x1a#.intertie.api.federation.v1.Project\x12q\n\x0cListProjects\x12/.intertie.api.federation.v1.ListProjectsRequest\x1a\x30.intertie.api.federation.v1.ListProjectsResponse\x12\x66\n\rCreateProject\x12\x30.intertie.api.federation.v1.CreateProjectRequest\x1a#.intertie.api.federation.v1.Project\x12\x66\n\rUpdateProject\x12\x30.intertie.api.federation.v1.UpdateProjectRequest\x1a#.intertie.api.federation.v1.Projectb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/project_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xe5\x01\n\x07Project\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12/\n\x0b\x63reate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08usage_ms\x18\x05 \x01(\x03\x12/\n\x0bupdate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x05payer\x18\xc8\x01 \x01(\t\"!\n\x11GetProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"<\n\x13ListProjectsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"f\n\x14ListProjectsResponse\x12\x35\n\x08projects\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Project\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x80\x01\n\x14\x43reateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12\x0e\n\x06reason\x18\x04 \x01(\t\"\x80\x01\n\x14UpdateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12\x0e\n\x06reason\x18\x04 \x01(\t2\xb5\x03\n\x0eProjectService\x12`\n\nGetProject\x12-.intertie.api.federation.v1.GetProjectRequest\x1a#.intertie.api.federation.v1.Project\x12q\n\x0cListProjects\x12/.intertie.api.federation.v1.ListProjectsRequest\x1a\x30.intertie.api.federation.v1.ListProjectsResponse\x12\x66\n\rCreateProject\x12\x30.intertie.api.federation.v1.CreateProjectRequest\x1a#.intertie.api.federation.v1.Project\x12\x66\n\rUpdateProject\x12\x30.intertie.api.federation.v1.UpdateProjectRequest\x1a#.intertie.api.federation.v1.Projectb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,17 +34,17 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_PROJECT']._serialized_start=158
-  _globals['_PROJECT']._serialized_end=371
-  _globals['_GETPROJECTREQUEST']._serialized_start=373
-  _globals['_GETPROJECTREQUEST']._serialized_end=406
-  _globals['_LISTPROJECTSREQUEST']._serialized_start=408
-  _globals['_LISTPROJECTSREQUEST']._serialized_end=468
-  _globals['_LISTPROJECTSRESPONSE']._serialized_start=470
-  _globals['_LISTPROJECTSRESPONSE']._serialized_end=572
-  _globals['_CREATEPROJECTREQUEST']._serialized_start=575
-  _globals['_CREATEPROJECTREQUEST']._serialized_end=703
-  _globals['_UPDATEPROJECTREQUEST']._serialized_start=706
-  _globals['_UPDATEPROJECTREQUEST']._serialized_end=834
-  _globals['_PROJECTSERVICE']._serialized_start=837
-  _globals['_PROJECTSERVICE']._serialized_end=1274
+  _globals['_PROJECT']._serialized_end=387
+  _globals['_GETPROJECTREQUEST']._serialized_start=389
+  _globals['_GETPROJECTREQUEST']._serialized_end=422
+  _globals['_LISTPROJECTSREQUEST']._serialized_start=424
+  _globals['_LISTPROJECTSREQUEST']._serialized_end=484
+  _globals['_LISTPROJECTSRESPONSE']._serialized_start=486
+  _globals['_LISTPROJECTSRESPONSE']._serialized_end=588
+  _globals['_CREATEPROJECTREQUEST']._serialized_start=591
+  _globals['_CREATEPROJECTREQUEST']._serialized_end=719
+  _globals['_UPDATEPROJECTREQUEST']._serialized_start=722
+  _globals['_UPDATEPROJECTREQUEST']._serialized_end=850
+  _globals['_PROJECTSERVICE']._serialized_start=853
+  _globals['_PROJECTSERVICE']._serialized_end=1290
 # @@protoc_insertion_point(module_scope)
