@@ -32,9 +32,10 @@ from intertie.enrollment.registry import Bearer
 from intertie.enrollment.requests import JoinRequest
 from intertie.enrollment.tokens import Token, invalid_token_error
 from intertie.errors import Reason, error, invalid
+from intertie.model.pilots import is_pilot
 from intertie.pki.authority import Authority, region_trust_pem, root_pin
 from intertie.pki.issue import public_key_of_csr
-from intertie.pki.profile import HOUR_MS
+from intertie.pki.profile import DAY_MS, HOUR_MS
 from intertie.pki.spiffe import Role, SpiffeId, parse
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
@@ -104,6 +105,29 @@ class NodeEnrollment(BaseEnrollment):
         """Return the SPIFFE ID of a node. Raises IDENTITY_INVALID for an invalid node ID."""
         domain = f"{self.site.region}.{self.site.trust_domain}"
         return parse(f"spiffe://{domain}/node/{id_}", self.site.trust_domain)
+
+    async def issue_pilot_token(self, name: str, ttl_ms: int = DAY_MS) -> str:
+        """Return a join string that admits one pilot, once, under this name. Never log it.
+
+        Args:
+            name: The pilot's node ID. It starts with `PILOT_PREFIX` and is never used again.
+            ttl_ms: How long the pilot may wait in the other scheduler's queue; at most a day.
+        """
+        assert is_pilot(name), "the prefix makes a node a pilot"
+        join_string = new_join_string(Purpose.NODE, self.pin, self.ids, region=self.site.region)
+        now_ms = self.clock.now().utc_ms
+        token = Token(
+            id=join_string.token_id,
+            purpose=Purpose.NODE,
+            secret_sha256=hash_secret(join_string.secret),
+            subject=str(self.node(name)),
+            creator="pilot controller",
+            created_ms=now_ms,
+            expires_ms=now_ms + ttl_ms,
+            pre_approved=True,
+        )
+        await self.registry.create_token(token)
+        return join_string.reveal()
 
     def resolve_member(self, name: str) -> str:
         """Resolve `nodes/ID` or a SPIFFE ID to a node or operator of this region.
