@@ -35,6 +35,7 @@ from regional.domain.settings import (
     Site,
     Timing,
 )
+from regional.provider_config import AnyProviderSection, ProviderName
 
 _KEY_BYTES = 32
 
@@ -549,6 +550,10 @@ class Config(ServiceSettings):
     blob: BlobSection = BlobSection()
     beacon: BeaconSection = BeaconSection()
     gateway: GatewaySection = GatewaySection()
+    providers: dict[ProviderName, AnyProviderSection] = Field(
+        default_factory=dict,
+        description="Clusters on which the region starts pilots, by name (docs/providers.md).",
+    )
 
     def as_site(self, incarnation: str, software: str) -> Site:
         """Describe this region and process for the domain."""

@@ -122,6 +122,29 @@ def simulated_devices(text: str, node: str = "") -> tuple[Device, ...]:
     )
 
 
+def nominal_devices(text: str) -> tuple[Device, ...]:
+    """Return the real devices that `text` describes, or none if it is empty.
+
+    The syntax is that of `simulated_devices`. Any other model counts as NVIDIA's, and needs the
+    suffix with its memory.
+
+    Raises:
+        ValueError: The text is invalid.
+    """
+    if not text:
+        return ()
+    match = _SYNTAX.fullmatch(text)
+    if match is None or match[1].upper() in _MODELS:
+        devices = simulated_devices(text)
+        return tuple(changed(d, model=d.model.removesuffix(f" ({LABEL})")) for d in devices)
+    if not match[4]:
+        raise ValueError(f"the memory of {match[1][:40]} is unknown; add it, as in {text}@24GiB")
+    return tuple(
+        Device(index=i, uuid=str(i), vendor="nvidia", model=match[1], memory=int(match[4]) * _GIB)
+        for i in range(int(match[2]))
+    )
+
+
 def is_simulated(device: Device) -> bool:
     """Return whether a device exists only in the advertisement."""
     return device.model.endswith(f"({LABEL})")

@@ -1,0 +1,1 @@
+"""Providers: the cluster managers on which a region starts pilots (docs/providers.md)."""

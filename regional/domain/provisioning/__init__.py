@@ -1,0 +1,1 @@
+"""Start and release pilots as the demand changes (docs/providers.md)."""

@@ -1,0 +1,40 @@
+"""What a provider reports about its cluster."""
+
+from enum import StrEnum
+
+from intertie.values import Value
+
+
+class JobState(StrEnum):
+    """The state of a pilot's job. No state proves that the pilot's tasks are dead."""
+
+    PENDING = "pending"
+    RUNNING = "running"
+    ENDED = "ended"
+
+
+class PilotJob(Value, frozen=True, kw_only=True):
+    """The job of one pilot.
+
+    Attributes:
+        name: The pilot's name, which is also the ID of its node.
+        job_id: The ID by which the cluster's own tools know the job.
+        detail: Why it is pending, or how it ended, with its last output if that is available.
+    """
+
+    name: str
+    state: JobState
+    job_id: str = ""
+    detail: str = ""
+
+
+class Capacity(Value, frozen=True, kw_only=True):
+    """How many pilots of the configured size a cluster can hold.
+
+    Attributes:
+        total: If it had no other jobs.
+        free: In addition to its current jobs, without waiting. This is an estimate.
+    """
+
+    total: int
+    free: int

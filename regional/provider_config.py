@@ -1,0 +1,127 @@
+"""The `[providers.NAME]` tables of a region's configuration (docs/providers.md)."""
+
+from pathlib import Path
+from typing import Annotated, Literal, Self
+
+from pydantic import AfterValidator, Field, model_validator
+
+from intertie.capability.simulated import nominal_devices
+from intertie.config import Bytes, Millis, Section, millis
+from intertie.model.requires import requirement_error
+
+
+def _accelerators(text: str) -> str:
+    nominal_devices(text)
+    return text
+
+
+def _tags(tags: dict[str, str]) -> dict[str, str]:
+    for name, value in tags.items():
+        if problem := requirement_error(f"{name}=={value}"):
+            raise ValueError(problem)
+    return tags
+
+
+class ProviderSection(Section):
+    """The settings that all kinds of providers have. Sizes are those of one pilot."""
+
+    cpu: int = Field(ge=1, le=4_096, description="Cores of one pilot.")
+    memory: Bytes = Field(ge=64 << 20, description="Memory of one pilot.")
+    disk: Bytes = Field(default=10 << 30, gt=0, description="Scratch space of one pilot.")
+    accelerators: Annotated[str, AfterValidator(_accelerators)] = Field(
+        default="",
+        description="Devices of one pilot, such as `H100:8`, or `RTX4090:2@24GiB` with the memory.",
+    )
+    architecture: str = Field(default="x86_64", description="CPU architecture of the nodes.")
+    software: dict[str, str] = Field(
+        default_factory=dict,
+        description='Versions to advertise until a pilot has joined, such as {cuda = "12.4"}.',
+    )
+    tags: Annotated[dict[str, str], AfterValidator(_tags)] = Field(
+        default_factory=dict,
+        description='Tags to advertise until a pilot has joined, such as {images = "true"}.',
+    )
+    max_pilots: int = Field(default=4, ge=0, le=2_000, description="Maximum number of pilots.")
+    wall_time: Millis = Field(
+        default=millis("4h"), ge=millis("1m"), description="How long one pilot may run."
+    )
+    grace: Millis = Field(
+        default=millis("30s"),
+        ge=millis("1s"),
+        description="Time that the cluster allows between SIGTERM and SIGKILL.",
+    )
+    idle_timeout: Millis = Field(
+        default=millis("5m"), ge=0, description="Time after which an unneeded pilot is released."
+    )
+    pending_timeout: Millis = Field(
+        default=millis("1h"),
+        gt=0,
+        le=millis("23h"),
+        description="Time after which a pilot that waits in the cluster's queue is cancelled.",
+    )
+    start_timeout: Millis = Field(
+        default=millis("5m"),
+        gt=0,
+        description="Time after which a running pilot that has not connected is cancelled.",
+    )
+    poll_interval: Millis = Field(
+        default=millis("10s"), ge=100, description="Interval between queries of the cluster."
+    )
+    agent: tuple[str, ...] = Field(
+        default=(),
+        description=(
+            'The command that starts a pilot on a node, such as ["intertie", "agent", "pilot"]. '
+            "Default: the region's own installation, at the same path."
+        ),
+    )
+    scratch: str = Field(default="", description="A node's directory for pilots. Default: TMPDIR.")
+    environment: dict[Annotated[str, Field(pattern=r"^[A-Za-z_]\w*$")], str] = Field(
+        default_factory=dict,
+        description="Environment of the agent. `INTERTIE_AGENT_*` variables configure it.",
+    )
+
+    @property
+    def devices(self) -> int:
+        """The number of accelerators of one pilot."""
+        return len(nominal_devices(self.accelerators))
+
+    @model_validator(mode="after")
+    def _check_grace(self) -> Self:
+        if 2 * self.grace > self.wall_time:
+            raise ValueError("wall_time must be at least twice as long as grace")
+        return self
+
+
+class SlurmSection(ProviderSection):
+    """Pilots are batch jobs of the user that runs the region."""
+
+    kind: Literal["slurm"] = Field(description="`slurm`.")
+    partition: str = Field(pattern=r"^[^\s,]+$", description="The partition for pilots.")
+    account: str = Field(default="", description="The account to charge. Default: the user's.")
+    qos: str = Field(default="", description="The quality of service. Default: the account's.")
+    gres: str = Field(
+        default="", description="Generic resources. Default: `gpu:N` for N `accelerators`."
+    )
+    sbatch_options: tuple[str, ...] = Field(
+        default=(), description="More options for sbatch, such as `--constraint=ib`."
+    )
+    setup: str = Field(
+        default="", description="Shell commands that run before the agent, such as `module load`."
+    )
+    log_dir: Path = Field(
+        description="Directory for the output of pilots, which the region and the nodes share."
+    )
+
+
+class CommandSection(ProviderSection):
+    """A program of the operator starts and stops pilots, for example as virtual machines."""
+
+    kind: Literal["command"] = Field(description="`command`.")
+    command: tuple[str, ...] = Field(
+        min_length=1,
+        description="The program. It gets `check`, `capacity`, `submit`, `list` or `cancel`.",
+    )
+
+
+AnyProviderSection = Annotated[SlurmSection | CommandSection, Field(discriminator="kind")]
+ProviderName = Annotated[str, Field(pattern=r"^[a-z][a-z0-9-]{0,19}$")]
