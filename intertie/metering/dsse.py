@@ -65,14 +65,16 @@ def pae(payload_type: str, payload: bytes) -> bytes:
     return b"DSSEv1 %d %b %d %b" % (len(kind), kind, len(payload), payload)
 
 
-def open_envelope(envelope: bytes, payload_type: str, keys: Iterable[StatementKey]) -> bytes:
+def open_envelope(
+    envelope: bytes, payload_type: str, keys: Iterable[StatementKey], max_bytes: int = MAX_BYTES
+) -> bytes:
     """Verify an envelope and return its payload.
 
     Raises:
         PeerError: GRANT_INVALID if the envelope is malformed, has another payload type, or is not
             signed by one of `keys`.
     """
-    payload, kind, signatures = _parse(envelope)
+    payload, kind, signatures = _parse(envelope, max_bytes)
     if kind != payload_type:
         raise _invalid(f"envelope: expected a {payload_type}, got {kind[:80]!r}")
     known = {key.id: key for key in keys}
@@ -84,6 +86,11 @@ def open_envelope(envelope: bytes, payload_type: str, keys: Iterable[StatementKe
     raise _invalid(f"envelope: no valid signature by any of {len(known)} known keys")
 
 
+def payload_of(envelope: bytes) -> bytes:
+    """Return the payload of an envelope of any size, without verifying the signature."""
+    return _parse(envelope, len(envelope))[0]
+
+
 def _verify_signature(key: StatementKey, signed: bytes, message: bytes) -> bool:
     try:
         Ed25519PublicKey.from_public_bytes(key.public).verify(signed, message)
@@ -92,9 +99,9 @@ def _verify_signature(key: StatementKey, signed: bytes, message: bytes) -> bool:
     return True
 
 
-def _parse(envelope: bytes) -> tuple[bytes, str, list[tuple[str, bytes]]]:
-    if len(envelope) > MAX_BYTES:
-        raise _invalid(f"envelope: {len(envelope)} bytes, at most {MAX_BYTES} are allowed")
+def _parse(envelope: bytes, max_bytes: int) -> tuple[bytes, str, list[tuple[str, bytes]]]:
+    if len(envelope) > max_bytes:
+        raise _invalid(f"envelope: {len(envelope)} bytes, at most {max_bytes} are allowed")
     try:
         obj: Any = json.loads(envelope)
         signatures = obj["signatures"][:MAX_SIGNATURES]
