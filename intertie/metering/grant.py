@@ -9,7 +9,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
-from typing import Any
+from typing import Annotated, Any
+
+import msgspec
 
 from intertie.errors import IntertieError, PeerError, Reason
 from intertie.metering import canonical
@@ -17,6 +19,7 @@ from intertie.metering.dsse import StatementKey, StatementSigner, open_envelope
 from intertie.metering.log.merkle import inclusion_proofs, leaf_hash, verify_inclusion
 from intertie.model.meters import CU_METER, DEVICE_METER, METERS
 from intertie.model.pool import ResourceRequest
+from intertie.values import Value
 
 TYPE = "intertie.grant/v2"
 PAYLOAD_TYPE = "application/vnd.intertie.grants+json"
@@ -39,6 +42,24 @@ _TYPES: Mapping[str, type] = dict.fromkeys(_STRING_FIELDS, str) | {
 }
 
 
+class Terms(Value, frozen=True):
+    """What selects the rates of a tariff for a run, apart from the time of day.
+
+    Attributes:
+        models: The tariff's names of the device models that the run may be placed on. An empty name
+            stands for the models that the tariff does not list.
+        priority: The priority class.
+        shared: Whether the run holds a fraction of a device.
+    """
+
+    models: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)] = ("",)
+    priority: str = "normal"
+    shared: bool = False
+
+
+DEFAULT_TERMS = Terms()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grant:
     """The federation's authorization for a region to bill a run.
@@ -51,13 +72,15 @@ class Grant:
         payer: The account that is billed.
         spec_sha256: Digest of the canonical spec. The grant is valid only for that spec.
         resources: Resources of all ranks together, by meter, in base units per second. Other meters
-            must not be billed.
+            must not be billed. For storage and egress, this is a cap on what is measured.
         price_version: Version of the price list to use.
         policy_sha256: Digest of the residency policy under which the region was chosen.
         not_after_ms: UTC time after which a region must not accept the assignment.
         assigned_ms: UTC time of the assignment.
         budget_ms: Run time after which the run must have stopped unless the grant is renewed. 0
             means no limit.
+        terms: Select the rates of the tariff.
+        nodes: The number of ranks.
     """
 
     task: str
@@ -72,12 +95,18 @@ class Grant:
     not_after_ms: int
     assigned_ms: int
     budget_ms: int = 0
+    terms: Terms = DEFAULT_TERMS
+    nodes: int = 1
 
     def encode(self) -> bytes:
         """Encode the grant as canonical JSON."""
         meters = sorted(self.resources)
+        optional: dict[str, Any] = {"nodes": self.nodes} if self.nodes != 1 else {}
+        if self.terms != DEFAULT_TERMS:
+            optional["terms"] = msgspec.json.decode(msgspec.json.encode(self.terms))
         return canonical.encode(
-            {
+            optional
+            | {
                 "type": TYPE,
                 "task": self.task,
                 "epoch": self.epoch,
@@ -173,10 +202,14 @@ def parse_grant(data: bytes) -> Grant:
         for name, kind in _TYPES.items():
             if type(fields[name]) is not kind:
                 raise _invalid(f"grant: {name}: expected {kind.__name__}, got {fields[name]!r}")
+        if "terms" in fields:
+            fields["terms"] = msgspec.convert(fields["terms"], Terms)
         grant = Grant(**fields)
+        if type(grant.nodes) is not int or grant.nodes < 1:
+            raise _invalid(f"grant: nodes: expected a count, got {grant.nodes!r}")
         if grant.encode() != data:
             raise _invalid("grant: meters are not sorted")
-    except (IntertieError, KeyError, TypeError, ValueError) as exc:
+    except (IntertieError, KeyError, TypeError, ValueError, msgspec.ValidationError) as exc:
         raise _invalid(f"grant: {exc}") from None
     return grant
 

@@ -74,6 +74,9 @@ COUNTS = frozenset(
         "useful_ms",
         "reclaimed_ms",
         "lost_ms",
+        "hardware_ms",
+        "lost_end_ms",
+        "share",
         "first_seq",
         "last_seq",
         "record_count",
@@ -102,7 +105,8 @@ REQUIRED: Mapping[str, frozenset[str]] = {
 }
 OPTIONAL: Mapping[str, frozenset[str]] = {
     "usage": _USAGE_EXTRA,
-    "run_end": frozenset({"failure_class", "checkpoint", "grant_sha256", "evidence_sha256", *SPAN}),
+    "run_end": frozenset({"failure_class", "checkpoint", "grant_sha256", "evidence_sha256", *SPAN})
+    | {"hardware_ms", "lost_end_ms", "model", "share"},
     "placement": frozenset({"grant_sha256", "evidence_sha256", "relay"}),
     "adjustment": _USAGE_EXTRA,
     "void": _USAGE_EXTRA,
@@ -219,8 +223,8 @@ def _check_run_end(record: Mapping[str, Any]) -> None:
     if record["useful_ms"] + lost != ran:
         got = record["useful_ms"] + lost
         raise _field_error("useful_ms", f"useful + lost: expected {ran} ms, got {got}")
-    if record["reclaimed_ms"] > lost:
-        raise _field_error("reclaimed_ms", f"must not exceed lost_ms ({lost})")
+    if record["reclaimed_ms"] + record.get("hardware_ms", 0) > lost:
+        raise _field_error("reclaimed_ms", f"with hardware_ms, must not exceed lost_ms ({lost})")
 
 
 def _check_correction(record: Mapping[str, Any]) -> None:

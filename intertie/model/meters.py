@@ -11,6 +11,11 @@ from intertie.values import Value
 HOUR_MS = 3_600_000
 DEVICE_METER = "accelerator.held_device_ms"
 CU_METER = "cu.held_ms"
+STORAGE_METER = "storage.held_mib_ms"
+EGRESS_METER = "net.egress_bytes"
+ENERGY_METER = "energy.used_mj"
+TIME_METERS = (DEVICE_METER, CU_METER, "cpu.held_core_ms", "mem.held_mib_ms")
+"""The billable meters whose quantity follows from the request and the run time alone."""
 
 
 class Meter(Value, frozen=True):
