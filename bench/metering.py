@@ -5,41 +5,25 @@
   per CPU second, which other load does not affect.
 - root: hashing all leaves up to the cosigned root, which proves inclusion and order.
 - verify: full verification, including schema, overlaps, duplicates, times, grants and caps.
-- statement: one payer's statement from a mirrored log of `--statement N` records (0 skips it), and
-  the memory that it needs.
 """
 
 import asyncio
-import json
-import resource
-import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import cast
 
 import uvloop
 
 from bench.harness import Figure, Report, report
-from federation.adapters.mirror.log import PAGE
-from federation.adapters.mirror.reader import MirrorReader
-from federation.adapters.mirror.rows import SHARD as SHARD_OF_LOGS
-from federation.adapters.mirror.rows import put_entry
-from federation.domain.rows import GRANT
-from federation.domain.tasks.ledger import SETTLEMENT, Reservation
-from federation.server.metering.logs import LogDirectory, MeteringLogs
-from federation.server.metering.statements import Statements
-from intertie.billing.prices import PriceList
 from intertie.clock import SystemClock, SystemIds
 from intertie.metering import records
 from intertie.metering.cursor import Cursor
 from intertie.metering.grant import Grant
 from intertie.metering.intervals import RunTime
 from intertie.metering.log import checkpoint
-from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.metering.log.tiles import TreeEdge
 from intertie.metering.log.trust import Trust
@@ -48,11 +32,8 @@ from intertie.metering.records import Body, RunKey, Span
 from intertie.metering.sequence import LogState, sequence
 from intertie.metering.verify import check_head, verify_hashes, verify_log
 from intertie.model.meters import HOUR_MS
-from intertie.model.money import Money
 from intertie.model.states import Outcome
-from intertie.model.token import Epoch
-from intertie.ports import Change, Put, ShardCommit, ShardHead, Store
-from intertie.store.codec import encode
+from intertie.ports import Put, ShardCommit, ShardHead, Store
 from intertie.store.open import open_store
 from regional.domain.rows import PENDING, SHARD
 from regional.metering.sequencer import Sequencer
@@ -239,110 +220,9 @@ def read(out: Report) -> None:
     out.add(Figure("verify_per_s", size / took, "records/s", "target 40,000"))
 
 
-class MirroredLog:
-    """A stand-in for the mirror that reads entries from a store, without cosigning."""
-
-    def __init__(self, store: Store, size: int) -> None:
-        self._reads = MirrorReader(store)
-        self._size = size
-
-    async def proven(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
-        """Yield pages of entries, hashing them as the mirror does."""
-        tree = CompactRange()
-        while tree.size < self._size:
-            end = min(self._size, tree.size + PAGE)
-            found = await self._reads.entries(origin, tree.size, end)
-            tree = tree.absorb(found)
-            yield found
-
-
-class OneOrigin:
-    """A registry with a single log."""
-
-    def known(self) -> list[str]:
-        """Return the log's origin."""
-        return [ORIGIN]
-
-
-async def mirrored(store: Store, count: int) -> None:
-    """Store `count` log entries and their grants. Each task has six records and one grant."""
-    shards = {SHARD_OF_LOGS, *range(64)}
-    heads = {shard: await store.acquire(shard) for shard in shards}
-    seq = number = 0
-    while seq < count:
-        entries: list[Change] = []
-        grants: dict[int, list[Change]] = {}
-        while len(entries) < GROUP and seq < count:
-            grant = grant_of(number)
-            shard = number % 64
-            grants.setdefault(shard, []).append(Put(GRANT, grant.sha256, grant.encode()))
-            settled = Reservation(
-                task=grant.task,
-                epoch=Epoch(1, 1),
-                region=grant.region,
-                grant_sha256=grant.sha256,
-                assigned_ms=START_MS,
-                granted_ms=HOUR_MS,
-                ended_ms=START_MS + HOUR_MS,
-            )
-            grants[shard].append(Put(SETTLEMENT, grant.sha256, encode(settled)))
-            for body in bodies_of(number, grant.sha256)[: count - seq]:
-                leaf = records.seal(
-                    body, seq=seq, recorded_ms=START_MS + HOUR_MS, salt=f"{seq:032x}"
-                )
-                entries.append(put_entry(ORIGIN, seq, leaf))
-                seq += 1
-            number += 1
-        commits = [ShardCommit(SHARD_OF_LOGS, heads[SHARD_OF_LOGS].epoch, 0, entries)]
-        commits += [ShardCommit(s, heads[s].epoch, 0, puts) for s, puts in grants.items()]
-        await store.commit(commits)
-
-
-async def statement(out: Report, count: int) -> None:
-    """Measure a statement over a log of `count` records."""
-    prices = {"p1": PriceList("p1", "EUR", 2, {"cpu.held_core_ms": Money("EUR", 0, 40_000_000)})}
-    with tempfile.TemporaryDirectory(prefix="intertie-bench-") as name:
-        store = open_store(f"sqlite:///{Path(name) / 'store.sqlite'}")
-        await mirrored(store, count)
-        logs = cast("MeteringLogs", MirroredLog(store, count))
-        statements = Statements(
-            logs, cast("LogDirectory", OneOrigin()), store, prices, SystemClock()
-        )
-        before, started = _peak_memory(), time.perf_counter()
-        result = await statements.build("vision", 0, 0, frozenset())
-        took = time.perf_counter() - started
-        body = json.loads(result)
-        assert body["unpriced_records"] == 0, body["refused_records"]
-        assert sum(line["records"] for line in body["lines"]) >= count // 3, (
-            "two of each task's six records must be billed"
-        )
-        grown = _peak_memory() - before
-        await store.close()
-    out.add(Figure("statement_per_s", count / took, "records/s", f"{count} records, {took:.1f} s"))
-    out.add(Figure("statement_memory", grown / 2**20, "MiB", f"{grown / count:.0f} B per record"))
-
-
-def _peak_memory() -> int:
-    """Return the peak resident memory of this process, in bytes."""
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
-
-
-def _wanted() -> int:
-    """Parse and remove `--statement`, leaving the options that all benchmarks share."""
-    if "--statement" not in sys.argv:
-        return RECORDS
-    at = sys.argv.index("--statement")
-    count = int(sys.argv[at + 1])
-    del sys.argv[at : at + 2]
-    return count
-
-
 async def main() -> None:
     """Report all figures."""
-    count = _wanted()
     out = report("metering", __doc__ or "")
-    if count:  # First, before other work raises the peak memory.
-        await statement(out, count)
     await append(out)
     read(out)
 

@@ -39,6 +39,8 @@ from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.server.blob_access import BlobAccess
 from federation.server.enrollment.context import EnrollmentContext, FederationAccess
 from federation.server.enrollment.issuer import CertificateIssuer
+from federation.server.metering.billing import RATING_INTERVAL_S, Billing
+from federation.server.metering.grants import Grants
 from federation.server.metering.logs import LogDirectory
 from federation.server.policy.egress import Egress
 from federation.server.policy.ingress import Ingress
@@ -56,8 +58,11 @@ from federation.server.task.lists import decode_event
 from federation.server.task.payloads import rank_regions
 from federation.server.task.reader import TaskReader
 from intertie.audit.wiring import Auditing
-from intertie.billing.prices import SignedPrices
+from intertie.billing.prices import PriceList, SignedPrices
 from intertie.blobs.store import BlobStore
+from intertie.charges.closing import Issuer
+from intertie.charges.rater import Rater
+from intertie.charges.store import ChargeStore
 from intertie.enrollment.listener import JoinListener
 from intertie.enrollment.registry import Registry
 from intertie.enrollment.renewal import Renewal, self_renewal
@@ -116,6 +121,7 @@ class Application(BaseApplication):
         self.config = config
         self._replica_conditions = replica_conditions
         self._store: Store | None = None
+        self._charges: ChargeStore | None = None
         self._commit_loop: CommitLoop | None = None
         self._server: Server | None = None
         self._join_listener: JoinListener | None = None
@@ -181,6 +187,9 @@ class Application(BaseApplication):
             await self._grant_reader.stop()
         if self._commit_loop is not None:
             await self._commit_loop.stop()
+        if self._charges is not None:
+            await self._charges.close()
+            self._charges = None
         if self._store is not None:
             await self._store.close()
         self._server = self._join_listener = self._telemetry = self._ban_publisher = None
@@ -220,6 +229,7 @@ class Application(BaseApplication):
             max_uncosigned=config.mirror.max_uncosigned,
         )
         await mirror.start()
+        self._charges = await ChargeStore.open(config.store_url)
         tasks = TaskReader(commit_loop, self._clock)
         blobs = BlobStore(config.blobs_url, limits=config.blob.as_limits())
         egress = self._egress()
@@ -281,6 +291,7 @@ class Application(BaseApplication):
             Sweeper("secrets of tasks", deps.secrets.sweep),
             Sweeper("deletions at regions", resend, RESEND_DELETIONS_S),
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
+            Sweeper("rating", deps.billing.sweep, RATING_INTERVAL_S),
             auditing,
         )
         for sweeper in self._sweepers:
@@ -457,6 +468,24 @@ class Application(BaseApplication):
             session_forwarded_by=self._sessions.forwarded_by,
         )
 
+    def _make_billing(
+        self, tasks: TaskReader, keys: Keys, mirror: Mirror, prices: Mapping[str, SignedPrices]
+    ) -> Billing:
+        store, charges, clock = self._store, self._charges, self._clock
+        assert store is not None, "store is not open"
+        assert charges is not None, "charge store is not open"
+
+        def is_synced(record: RegionRecord) -> bool:
+            is_resynced = record.resynced_generation >= tasks.core.generations.current.number
+            return is_resynced and self._sessions.get(record.id) is not None
+
+        def tariff(version: str) -> PriceList | None:
+            return prices[version].prices if version in prices else None
+
+        rater = Rater(charges, Grants(store, keys.statements, clock).find, tariff, clock)
+        issuer = Issuer(self.config.trust_domain, keys.statements)
+        return Billing(charges, rater, mirror, self._regions, is_synced, issuer, clock)
+
     def _make_deps(
         self,
         commit_loop: CommitLoop,
@@ -501,6 +530,7 @@ class Application(BaseApplication):
             principal_of=lambda identity: keys.principal_of(str(identity)),
             logs=mirror,
             origins=origins,
+            billing=self._make_billing(tasks, keys, mirror, prices),
             prices=prices,
             current_prices=self._prices,
             signer=keys.statements,

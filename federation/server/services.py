@@ -12,11 +12,11 @@ from federation.server.enrollment.approvals import Admit, Approvals
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.join import JoinHandler
 from federation.server.enrollment.service import EnrollmentServicer
+from federation.server.metering.billing import Billing
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import LogDirectory, MeteringLogs
 from federation.server.metering.price_lists import PriceLists
 from federation.server.metering.service import MeteringServicer
-from federation.server.metering.statements import Statements
 from federation.server.policy.egress import Egress
 from federation.server.policy.ingress import Ingress
 from federation.server.policy.service import PolicyServicer
@@ -100,6 +100,7 @@ class ServiceDeps:
     principal_of: Callable[[Identity], str]
     logs: MeteringLogs
     origins: LogDirectory
+    billing: Billing
     prices: Mapping[str, SignedPrices]
     current_prices: Prices
     signer: StatementSigner
@@ -155,14 +156,12 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
 
 
 def _metering_servicer(deps: ServiceDeps) -> MeteringServicer:
-    lists = {version: signed.prices for version, signed in deps.prices.items()}
-    statements = Statements(deps.logs, deps.origins, deps.commit_loop.store, lists, deps.clock)
     grants = Grants(deps.commit_loop.store, deps.signer, deps.clock)
     prices = PriceLists(deps.prices, deps.current_prices)
     return MeteringServicer(
         deps.logs,
         deps.origins,
-        statements,
+        deps.billing,
         grants,
         prices,
         deps.signer,

@@ -74,6 +74,9 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _REGIONAL + "PoolService/AcknowledgeCircuitBreaker": _DEFAULT,
     _REGIONAL + "PoolService/CreateNativeTask": AuditRule("task"),
     _REGIONAL + "PoolService/EvictRun": AuditRule("task"),
+    "/intertie.api.metering.v1.MeteringService/ClosePeriod": AuditRule(
+        "period", details=("early",)
+    ),
     _REGIONAL + "PoolService/CreateAdjustment": AuditRule("rid", details=("seq", "quantity")),
     _REGIONAL + "PoolService/SetLendingPolicy": AuditRule(details=("policy",)),
     _REGIONAL + "PoolService/CreateReclaim": AuditRule(

@@ -32,7 +32,7 @@ class Charge(Value, frozen=True, kw_only=True, omit_defaults=False):
     Attributes:
         period: The billing period, `YYYY-MM`. It is later than `month` for late usage.
         part: Counts from 1. Each early close of a period starts its next part.
-        payer: The account that is billed. Empty for refused records without a valid grant.
+        payer: The account that is billed. A refused record may name any payer, or none.
         month: The UTC month of the usage.
         price_nanos: The price of one pricing unit of the meter, in 1e-9 of the currency.
         hour_ms: The start of the UTC hour of the usage.

@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
 
+from msgspec.json import Decoder
+
 from intertie.billing import rating
 from intertie.billing.charges import Charge, Kind
 from intertie.billing.packages import Draw
@@ -93,26 +95,29 @@ class Invoice(Value, frozen=True, kw_only=True, omit_defaults=False):
     """
 
     type: str = "intertie.invoice/v1"
-    number: str
+    number: str = ""
     issuer: str
     payer: str
     bill_to: tuple[str, ...] = ()
     currency: str
     close: Close
     previous: Close | None
-    lines: tuple[Line, ...]
-    exact: str
-    total: str
+    lines: tuple[Line, ...] = ()
+    exact: str = "0"
+    total: str = "0"
     packages: tuple[Package, ...] = ()
     drawn_before: Mapping[str, Decimal] = field(default_factory=dict)
     draws: tuple[Draw, ...] = ()
-    prepaid: str
-    due: str
+    prepaid: str = "0"
+    due: str = "0"
 
     @property
-    def title(self) -> str:
-        """`Credit note` if the total is negative, and otherwise `Invoice`."""
-        return "Credit note" if Decimal(self.total) < 0 else "Invoice"
+    def is_credit_note(self) -> bool:
+        """Whether corrections and credits outweigh the usage."""
+        return Decimal(self.exact) < 0
+
+
+decode_invoice = Decoder(Invoice).decode
 
 
 def minor_digits(currency: str) -> int:

@@ -18,7 +18,12 @@ _EXACT = Context(prec=96, traps=[Inexact])
 
 def pricing_quantity(meter: str, quantity: int) -> Decimal:
     """Convert a quantity from base units to pricing units."""
-    return Decimal(f"{_half_even(quantity * 10**9, METERS[meter].per_pricing_unit)}E-9")
+    return Decimal(f"{pricing_nanos(meter, quantity)}E-9")
+
+
+def pricing_nanos(meter: str, quantity: int) -> int:
+    """Convert a quantity from base units to 1e-9 of the pricing unit."""
+    return _half_even(quantity * 10**9, METERS[meter].per_pricing_unit)
 
 
 def cost(pricing: Decimal, price: Decimal) -> Decimal:

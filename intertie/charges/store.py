@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from intertie.billing.charges import BILLED, Charge, Kind
-from intertie.billing.invoice import Close, Invoice
+from intertie.billing.invoice import Close, Invoice, decode_invoice
 from intertie.charges.database import Database, Write, open_database
 from intertie.metering.dsse import payload_of
 from intertie.metering.log.merkle import CompactRange
@@ -65,7 +65,6 @@ _ADD = """
     last_seq = CASE WHEN excluded.records = 0 THEN t.last_seq ELSE excluded.last_seq END
 """
 _decode_close, _decode_tree = decoder(Close), decoder(CompactRange)
-decode_invoice = decoder(Invoice)
 
 
 class ChargeStore:
@@ -131,10 +130,12 @@ class ChargeStore:
                 yield decode_invoice(payload_of(envelope.encode())), envelope.encode()
             after = rows[-1][0]
 
-    async def rated(self) -> dict[str, CompactRange]:
+    async def rated(self, region: str = "") -> dict[str, CompactRange]:
         """Return the part of each region's log that is rated. Its `size` counts the entries."""
-        rows = await self._database.fetch("SELECT region, tree FROM charge_logs")
-        return {region: _decode_tree(tree.encode()) for region, tree in rows}
+        rows = await self._database.fetch(
+            "SELECT * FROM charge_logs WHERE $1 IN ('', region)", region
+        )
+        return {name: _decode_tree(tree.encode()) for name, tree in rows}
 
     async def closed_sizes(self) -> dict[str, int]:
         """Return, by region, how many entries at the start of its log are in closed periods."""

@@ -65,7 +65,9 @@ COMMANDS: Mapping[str, Entry] = {
         "Pull metering logs and verify them offline.",
         _BILLING,
     ),
-    "bill": Entry("intertie.cli.billing.bill", "app", "Show statements and prices.", _BILLING),
+    "bill": Entry(
+        "intertie.cli.billing.bill", "app", "Show statements, invoices and prices.", _BILLING
+    ),
     "demo": Entry(
         "intertie.cli.setup.demo", "demo", "Run the end-to-end demo from a checkout.", _SETUP
     ),

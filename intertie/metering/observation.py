@@ -4,8 +4,8 @@ A grant names resources but no quantity. The quantity follows from the observati
 without one allows nothing. See docs/billing.md, "Limits on usage".
 """
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 
 from intertie.errors import PeerError, Reason
 from intertie.metering import canonical
@@ -35,12 +35,14 @@ class Observation:
         until_ms: UTC time at which the federation learned of the end, or made this observation.
         ended: Whether the run has ended. If not, a later observation replaces this one.
         billable_ms: The longest time for which the resources may be billed.
+        labels: The task's labels, for reports. They are not signed.
     """
 
     grant: Grant
     until_ms: int
     ended: bool
     billable_ms: int
+    labels: Mapping[str, str] = field(default_factory=dict, compare=False)
 
     def limit(self, meter: str) -> int:
         """Return the largest net quantity of a granted meter, in its base unit."""

@@ -62,6 +62,11 @@ class Report:
         return self.total == 0
 
 
+def hash_of(leaf: Leaf) -> bytes:
+    """Return the hash of a leaf."""
+    return leaf_hash(leaf) if isinstance(leaf, bytes) else leaf.digest
+
+
 def region_of(origin: str) -> str | None:
     """Return the region ID in `<trust domain>/region/<id>/metering`, or None for other origins."""
     match = _ORIGIN.fullmatch(origin)

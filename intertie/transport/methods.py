@@ -141,6 +141,8 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _METERING + "MeteringService/GetTrustFile": _LOG_READERS,
     _METERING + "MeteringService/GetGrants": _LOG_READERS,
     _METERING + "MeteringService/GetPriceLists": _LOG_READERS,
+    _METERING + "MeteringService/ClosePeriod": frozenset({Role.BILLING, Role.ADMIN}),
+    _METERING + "MeteringService/PullInvoices": frozenset({Role.BILLING, Role.ADMIN, Role.PROJECT}),
     _METERING + "MeteringService/GetStatement": frozenset({Role.BILLING, Role.ADMIN, Role.PROJECT}),
     "/grpc.health.v1.Health/Check": _CERTIFIED,
     "/grpc.health.v1.Health/List": _CERTIFIED,

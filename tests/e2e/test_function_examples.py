@@ -75,7 +75,7 @@ async def test_embeddings_from_two_regions_are_on_a_verified_bill(
         command = ("--context", "dev-billing", "bill", "statement", "--payer", "demo")
         statement = cluster.cli(*command).stdout
         assert all(region in statement for region in REGIONS), statement
-        return "the lines add up to the total" in statement
+        return "cpu.held_core_ms" in statement
 
     await eventually(is_billed, 120, 1)
     pulled = tmp_path / "pulled"

@@ -3,7 +3,7 @@
 - Every change is committed before the call returns. Each log has its own lock.
 - Readers see only a cosigned checkpoint whose entries are all present.
 - Entries beyond the last cosigned checkpoint are unverified, and the region may replace them.
-- The store is not trusted either. Entries for statements and receipts are hashed again and compared
+- The store is not trusted either. Entries for rating and receipts are hashed again and compared
   with the root that the region signed.
 
 The mirror treats entries as opaque bytes.
@@ -11,21 +11,19 @@ The mirror treats entries as opaque bytes.
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 
 from federation.adapters.mirror.reader import MirrorReader
 from federation.adapters.mirror.rows import HEAD, SHARD, LogHead, delete_entry, put_entry, put_tile
 from intertie.errors import IntertieError, Reason, error
-from intertie.metering.cursor import Cursor
 from intertie.metering.errors import MeteringError
-from intertie.metering.log.merkle import CompactRange, leaf_hash
+from intertie.metering.log.merkle import CompactRange, leaf_hash, verify_consistency
 from intertie.metering.log.note import Key, Signer
 from intertie.metering.log.receipt import Receipt, check_receipt
 from intertie.metering.log.tiles import TreeEdge, tiles_after_append
 from intertie.metering.log.trust import Trust, open_checkpoint
 from intertie.metering.log.witness import Decision, decide, request_origin
-from intertie.metering.verify import check_root
 from intertie.ports import (
     Change,
     Clock,
@@ -55,6 +53,7 @@ class _Log:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     head: LogHead | None = None
     edge: TreeEdge = field(default_factory=TreeEdge)
+    fork: str = ""
 
 
 class Mirror:
@@ -111,8 +110,7 @@ class Mirror:
                 LOG_FORK if the entries differ from cosigned ones; RATE_LIMITED if too many entries
                 are not yet cosigned.
         """
-        log = self._log(origin)
-        async with log.lock:
+        async with self._writing(origin) as log:
             head = await self._load(log)
             if start > head.mirrored or start < 0:
                 raise error(
@@ -133,8 +131,7 @@ class Mirror:
         origin = request_origin(body)
         if not origin:
             return self._decide("", LogHead(), body)
-        log = self._log(origin)
-        async with log.lock:
+        async with self._writing(origin) as log:
             head = await self._load(log)
             decision = self._decide(origin, head, body)
             if decision.state != head.witness:
@@ -151,22 +148,24 @@ class Mirror:
                 yield start, page
                 start += len(page)
 
-    async def verified_entries(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
-        """Yield all published entries in pages. They are verified only when iteration completes.
+    async def verified_entries(
+        self, origin: str, tree: CompactRange
+    ) -> AsyncIterator[Sequence[bytes]]:
+        """Yield the published entries that follow `tree`, in pages.
 
         Raises:
-            IntertieError: LOG_CHANGED if they do not hash to the cosigned root.
+            IntertieError: LOG_CHANGED if the next page is not part of the cosigned tree.
         """
         head = await self.head(origin)
-        if not head.published:
+        if head.published_size <= tree.size:
             return
         with self._reporting_corruption(origin):
-            opened = open_checkpoint(head.published, self._trust(origin))
-            tree = CompactRange()
-            async for _, leaves in self.entries(origin, 0, opened.checkpoint.size):
+            signed = open_checkpoint(head.published, self._trust(origin)).checkpoint
+            async for _, leaves in self.entries(origin, tree.size, signed.size):
                 tree = tree.absorb(leaves)
+                proof = await self._reader.consistency(origin, tree.size, signed.size)
+                verify_consistency(tree.size, tree.root(), signed.size, signed.root, proof)
                 yield leaves
-            check_root(Cursor(origin, tree, head.published), opened)
 
     async def receipt(self, origin: str, seq: int) -> Receipt:
         """Return the inclusion proof of a published entry. Raises NOT_COSIGNED or LOG_CHANGED."""
@@ -223,6 +222,21 @@ class Mirror:
             )
 
     # --- writes ----------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def _writing(self, origin: str) -> AsyncIterator[_Log]:
+        """Lock a log. Store a fork that the caller finds, so that `bill reconcile` reports it."""
+        log = self._log(origin)
+        async with log.lock:
+            try:
+                yield log
+            finally:
+                fork, log.fork = log.fork, ""
+                if fork:
+                    head = replace(
+                        await self._load(log), fork=fork, fork_ms=self._clock.now().utc_ms
+                    )
+                    await self._commit(log, head, log.edge, [])
 
     async def _first_new(
         self, log: _Log, head: LogHead, start: int, entries: Sequence[bytes]
@@ -294,6 +308,7 @@ class Mirror:
 
     def _alarm(self, origin: str, what: str) -> None:
         _log.error("ALARM: metering log fork", origin=origin, error=what)
+        self._log(origin).fork = what
         self._on_fork()
 
     async def _store_checkpoint(self, log: _Log, head: LogHead, decision: Decision) -> None:

@@ -5,7 +5,7 @@ from typing import TypeVar
 
 from federation.adapters.mirror.rows import ENTRY, SHARD, TILE, sort_key, tile_key
 from intertie.metering.errors import ErrorCode, MeteringError
-from intertie.metering.log.merkle import CompactRange, inclusion_proof
+from intertie.metering.log.merkle import CompactRange, consistency_proof, inclusion_proof
 from intertie.metering.log.tiles import (
     TileReader,
     TreeEdge,
@@ -56,6 +56,12 @@ class MirrorReader:
         """Return the inclusion proof of entry `seq` in the tree of `size` entries."""
         return await self._with_tiles(
             origin, lambda tiles: inclusion_proof(stored_nodes(tiles, size), seq, size)
+        )
+
+    async def consistency(self, origin: str, old: int, size: int) -> Sequence[bytes]:
+        """Return the proof that the tree of `size` entries extends that of `old` entries."""
+        return await self._with_tiles(
+            origin, lambda tiles: consistency_proof(stored_nodes(tiles, size), old, size)
         )
 
     async def _with_tiles(self, origin: str, compute: Callable[[TileReader], T]) -> T:

@@ -21,6 +21,7 @@ class LogHead:
         mirrored: Number of stored entries.
         witnessed: The latest cosigned checkpoint.
         published: The latest cosigned checkpoint whose entries are all stored and verified.
+        fork: How the region last contradicted its cosigned history, at the UTC time `fork_ms`.
     """
 
     mirrored: int = 0
@@ -29,6 +30,8 @@ class LogHead:
     witnessed: bytes = b""
     published_size: int = 0
     published: bytes = b""
+    fork: str = ""
+    fork_ms: int = 0
 
     @property
     def witness(self) -> WitnessState:

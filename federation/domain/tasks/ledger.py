@@ -5,7 +5,7 @@ bill no more than a reservation allows, so keeping spent plus reserved money wit
 the bill within it. All runs of a task, and all members of an array, share one account.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from federation.domain.effects import EffectBuffer
@@ -51,6 +51,7 @@ class Reservation(Value, frozen=True, kw_only=True):
         hourly_nanos: price of one hour, if there is an account.
         limited: whether `budget.total` applies. Other runs are granted time retroactively.
         resynced: whether it was rebuilt from a region's report after a restore.
+        labels: the task's labels, if it has any. Reports need them after the task is deleted.
     """
 
     task: str
@@ -67,6 +68,7 @@ class Reservation(Value, frozen=True, kw_only=True):
     hourly_nanos: int = 0
     limited: bool = False
     resynced: bool = False
+    labels: Mapping[str, str] | None = None
 
     @property
     def nanos(self) -> int:
@@ -94,6 +96,7 @@ class Reservation(Value, frozen=True, kw_only=True):
             until_ms=self.ended_ms or now.utc_ms,
             ended=bool(self.ended_ms),
             billable_ms=billable_ms,
+            labels=self.labels or {},
         )
 
 
@@ -269,6 +272,7 @@ class Ledger:
             account=_account_of(task) if hourly_nanos else "",
             hourly_nanos=hourly_nanos,
             limited=bool(grant.budget_ms),
+            labels=spec_of(task).labels or None,
         )
         self._write(reservation)
         if reservation.account:

@@ -12,6 +12,7 @@ from federation.server.metering.grant_cache import observe
 from intertie.errors import Reason, error, invalid
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import Grant, SignedGrant, grant_sha256, parse_grant, sign_grants
+from intertie.metering.observation import Observation
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock, Store
@@ -62,6 +63,11 @@ class Grants:
                 observations[data] = observed.sign(self._signer)
         signed = sign_grants(list(observations), self._signer)
         return [(each, observations[each.grant]) for each in signed]
+
+    async def find(self, digest: str) -> Observation | None:
+        """Return a grant with its observation, or None if it is unknown."""
+        data = await self._find(digest)
+        return await observe(self._store, self._clock, parse_grant(data), digest) if data else None
 
     async def _find(self, digest: str) -> bytes | None:
         rows = await self._store.list_rows(GRANT, digest, limit=1)

@@ -12,6 +12,7 @@ from federation.server.region.validation import origin_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering import canonical
 from intertie.metering.errors import MeteringError
+from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import Key
 from intertie.metering.log.receipt import Receipt
 from intertie.metering.log.witness import Decision
@@ -46,6 +47,16 @@ class Head(Protocol):
         """Number of entries that `published` covers."""
         ...
 
+    @property
+    def fork(self) -> str:
+        """How the region last contradicted its cosigned history, if it ever did."""
+        ...
+
+    @property
+    def fork_ms(self) -> int:
+        """The UTC time of `fork`."""
+        ...
+
 
 class MeteringLogs(Protocol):
     """The mirror. See `federation.adapters.mirror.log.Mirror`."""
@@ -68,8 +79,8 @@ class MeteringLogs(Protocol):
         """Yield published entries in pages."""
         ...
 
-    def verified_entries(self, origin: str) -> AsyncIterator[Sequence[bytes]]:
-        """Yield all published entries. Raises at the end if they do not match the cosigned root."""
+    def verified_entries(self, origin: str, tree: CompactRange) -> AsyncIterator[Sequence[bytes]]:
+        """Yield the published entries after `tree`, checking each page against the signed root."""
         ...
 
     async def receipt(self, origin: str, seq: int) -> Receipt:

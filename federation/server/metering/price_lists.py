@@ -18,7 +18,7 @@ class PriceLists:
     """
 
     def __init__(self, all_versions: Mapping[str, SignedPrices], current: Prices) -> None:
-        self._cache = all_versions
+        self.all_versions = all_versions
         self._current = current
         self._regions: dict[str, list[str]] = defaultdict(list)
         for region, own in sorted(current.by_region.items()):
@@ -30,7 +30,7 @@ class PriceLists:
         Raises:
             IntertieError: NOT_FOUND for an unknown version.
         """
-        if version and version not in self._cache:
+        if version and version not in self.all_versions:
             raise error(
                 Reason.NOT_FOUND,
                 f"There is no price list {version[:80]!r}.",
@@ -40,7 +40,7 @@ class PriceLists:
         versions = [version] if version else [common, *sorted(self._regions.keys() - {common})]
         return [
             pb.SignedPriceList(
-                envelope=self._cache[each].envelope,
+                envelope=self.all_versions[each].envelope,
                 common=each == common,
                 regions=self._regions.get(each, ()),
             )

@@ -1,14 +1,15 @@
 """The federation's MeteringService (docs/billing.md)."""
 
 import json
+import re
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from federation.domain.tasks.payers import project_name_error
+from federation.server.metering import statements
+from federation.server.metering.billing import Billing
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import LogDirectory, MeteringLogs, is_visible
 from federation.server.metering.price_lists import PriceLists
-from federation.server.metering.statement_json import PAYLOAD_TYPE
-from federation.server.metering.statements import Statements
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1 import metering_service_pb2_grpc as pb_grpc
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -18,6 +19,8 @@ from intertie.metering.log.note import Key
 from intertie.metering.log.tiles import MAX_ENTRY
 from intertie.metering.log.trust import Trust, format_trust
 from intertie.metering.log.witness import request_origin
+from intertie.metering.rids import MONTH
+from intertie.model.meters import HOUR_MS
 from intertie.model.names import PROJECT
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
@@ -37,7 +40,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     Args:
         logs: The mirror.
         origins: Lists the logs and checks access.
-        statements: Builds statements.
+        billing: Holds the charges and invoices.
         grants: Finds grants.
         prices: Finds price lists.
         signer: Signs statements.
@@ -49,7 +52,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         self,
         logs: MeteringLogs,
         origins: LogDirectory,
-        statements: Statements,
+        billing: Billing,
         grants: Grants,
         prices: PriceLists,
         signer: StatementSigner,
@@ -58,7 +61,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     ) -> None:
         self._logs = logs
         self._origins = origins
-        self._statements = statements
+        self._billing = billing
         self._grants = grants
         self._prices = prices
         self._signer = signer
@@ -138,17 +141,53 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         self, request: pb.GetStatementRequest, context: Context
     ) -> pb.GetStatementResponse:
         payer = _payer(request.payer, caller(), self._origins)
-        if request.start_ms < 0 or request.end_ms < 0:
-            raise invalid("start_ms" if request.start_ms < 0 else "end_ms", "is negative")
+        for name in ("start_ms", "end_ms"):
+            if getattr(request, name) < 0 or getattr(request, name) % HOUR_MS:
+                raise invalid(name, "must be a full hour in UTC, because usage is summed by hour")
         if 0 < request.end_ms <= request.start_ms:
             raise invalid("end_ms", "must be after start_ms")
-        groups = frozenset(request.groups)
-        statement = await self._statements.build(payer, request.start_ms, request.end_ms, groups)
+        # A project sees its own charges, even if another account pays them.
+        who = ("", payer) if caller().role is Role.PROJECT and not request.payer else (payer, "")
+        of = statements.Selection(*who, request.start_ms, request.end_ms, frozenset(request.groups))
+        await self._billing.catch_up()
+        for problem in self._billing.errors.values():
+            raise problem.with_traceback(None)
+        statement = await statements.build(self._billing.store, self._prices.all_versions, of)
         # Look for usage first: after a restore, the store may lack a project that has usage.
         if payer not in self._origins.regions and not json.loads(statement)["lines"]:
             self._check_payer(payer, caller())
-        envelope = self._signer.sign(PAYLOAD_TYPE, statement)
+        envelope = self._signer.sign(statements.PAYLOAD_TYPE, statement)
         return pb.GetStatementResponse(statement=statement, envelope=envelope)
+
+    async def ClosePeriod(
+        self, request: pb.ClosePeriodRequest, context: Context
+    ) -> pb.ClosePeriodResponse:
+        serial, warnings = await self._billing.close(request.period, early=request.early)
+        return pb.ClosePeriodResponse(
+            closed=serial >= 0, previous_serial=max(serial, 0), warnings=warnings
+        )
+
+    async def PullInvoices(
+        self, request: pb.PullInvoicesRequest, context: Context
+    ) -> AsyncIterator[pb.PullInvoicesResponse]:
+        payer, after, number = request.payer, request.after_serial, request.number
+        if payer or caller().role is Role.PROJECT:
+            payer = _payer(payer, caller(), self._origins)
+        if request.period and not MONTH.fullmatch(request.period):
+            raise invalid("period", f"{request.period[:40]!r} is not a month such as 2026-11")
+        if match := re.fullmatch(r"[A-Z]+-([0-9]{1,15})", number):
+            after = int(match[1]) - 1
+        async for invoice, data in self._billing.store.invoices(request.period, payer, after=after):
+            if number not in ("", invoice.number):
+                break
+            for at in range(0, len(data), MAX_MESSAGE_BYTES):
+                end = at + MAX_MESSAGE_BYTES
+                yield pb.PullInvoicesResponse(data=data[at:end], last=end >= len(data))
+            if number:
+                return
+        if number:
+            message = f"There is no invoice {number[:40]!r} that you may read."
+            raise error(Reason.NOT_FOUND, message, remedy="List them: intertie bill invoices")
 
     # --- regions ---------------------------------------------------------------------------------
 
@@ -206,7 +245,7 @@ def _payer(named: str, identity: Identity, origins: LogDirectory) -> str:
         if named and named != identity.project:
             raise error(
                 Reason.PERMISSION_DENIED,
-                f"{identity} may not read the statement of {named[:80]}.",
+                f"{identity} may not read the bills of {named[:80]}.",
                 remedy="Omit the payer.",
             )
         name_clash = project_name_error(identity.project, origins.regions)

@@ -1,139 +1,89 @@
-"""Build a payer's statement from published records, grants and price lists.
+"""Builds a statement: the charges of a payer so far, whether or not they are invoiced."""
 
-`intertie.billing` does the arithmetic. Records are summed as they are read, so memory use does not
-grow with the log. The entries must hash to the cosigned root, or the statement fails. Malformed
-records, and records that their grant does not allow, are counted but not billed.
-"""
-
-from collections import Counter
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 
-from federation.server.metering.grant_cache import GrantCache
-from federation.server.metering.logs import LogDirectory, MeteringLogs
-from federation.server.metering.statement_json import encode
-from intertie.billing.prices import PriceList
-from intertie.billing.statement import Account
-from intertie.metering.audit.grants import GrantMismatch, find_mismatch
-from intertie.metering.audit.reader import RecordReader
-from intertie.metering.errors import MeteringError
-from intertie.metering.verify import region_of
+from msgspec import to_builtins
+
+from intertie.billing.charges import BILLED, Charge, Kind, sum_by_line
+from intertie.billing.invoice import to_lines
+from intertie.billing.prices import SignedPrices
+from intertie.charges.store import ChargeStore
+from intertie.charges.usage import RUN_TIMES
 from intertie.model.arrays import array_id_of
-from intertie.model.meters import METERS
-from intertie.ports import Clock, Store
+from intertie.model.money import Money
+from intertie.store.codec import encode
 
-FOREVER_MS = 2**53 - 1
-_METERED = ("usage", "adjustment", "void")
+PAYLOAD_TYPE = "application/vnd.intertie.statement+json"
 
 
-@dataclass(slots=True)
-class _Totals:
-    """The running totals of one statement."""
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The charges of a statement: the hours in [start_ms, end_ms). Empty values match all."""
 
     payer: str
-    account: Account
-    grants: GrantCache
-    reader: RecordReader = field(default_factory=RecordReader)
-    refused: Counter[str] = field(default_factory=Counter)
-    unreadable: Counter[str] = field(default_factory=Counter)
+    project: str
+    start_ms: int
+    end_ms: int
+    groups: frozenset[str]
 
 
-class Statements:
-    """Builds statements.
-
-    Args:
-        logs: The mirror.
-        origins: Lists the logs.
-        store: Holds the grants.
-        prices: Every price list that was ever used, by version.
-        clock: Limits the billable time of runs that have not ended.
-    """
-
-    def __init__(
-        self,
-        logs: MeteringLogs,
-        origins: LogDirectory,
-        store: Store,
-        prices: Mapping[str, PriceList],
-        clock: Clock,
-    ) -> None:
-        self._clock = clock
-        self._logs = logs
-        self._origins = origins
-        self._store = store
-        self._prices = prices
-
-    async def build(self, payer: str, start_ms: int, end_ms: int, groups: frozenset[str]) -> bytes:
-        """Return a payer's statement for [start_ms, end_ms) as JSON. An `end_ms` of 0 is open.
-
-        With `groups`, it covers only the members of those arrays.
-        """
-        account = Account(payer, start_ms, end_ms or FOREVER_MS)
-        totals = _Totals(payer, account, GrantCache(self._store, self._clock))
-        sizes: dict[str, int] = {}
-        for origin in self._origins.all_origins():
-            sizes[origin] = await self._read(origin, totals, groups)
-        return encode(
-            account.statement(self._prices),
-            sizes=sizes,
-            refused=totals.refused,
-            unreadable=totals.unreadable,
-            groups=sorted(groups),
-        )
-
-    async def _read(self, origin: str, totals: _Totals, groups: frozenset[str]) -> int:
-        """Add the payer's records from one log, and return the number of entries in the log."""
-        size = 0
-        mark = f'"payer":"{totals.payer}"'.encode()  # Canonical JSON has only this spelling.
-        region = region_of(origin)
-        async for leaves in self._logs.verified_entries(origin):
-            size += len(leaves)
-            for leaf in leaves:
-                if mark not in leaf:
-                    continue
-                try:
-                    record = totals.reader.read(leaf)
-                except MeteringError:
-                    totals.unreadable[origin] += 1
-                    continue
-                is_selected = not groups or array_id_of(str(record.get("task"))) in groups
-                if is_selected and record.get("payer") == totals.payer:
-                    await _add_record(record, region, totals)
-        return size
+async def build(store: ChargeStore, prices: Mapping[str, SignedPrices], of: Selection) -> bytes:
+    """Return a statement as JSON. Each currency is rounded to the digits of its tariffs."""
+    sums: dict[object, Charge] = {}
+    async for charge in _select(store, of):
+        sums[charge.line] = sums[charge.line].plus(charge) if charge.line in sums else charge
+    charges = sum_by_line(sums.values())
+    body = {"type": "intertie.statement/v3", **to_builtins(of), "lines": [], "totals": []}
+    for currency in sorted({charge.currency for charge in charges if charge.kind in BILLED}):
+        billed = [c for c in charges if c.kind in BILLED and c.currency == currency]
+        digits = max(prices[charge.price_version].prices.minor_digits for charge in billed)
+        lines, exact, total = to_lines(billed, digits)
+        body["lines"] += [to_builtins(n) | {"amount": _money(currency, n.amount)} for n in lines]
+        body["totals"] += [
+            {"amount": _money(currency, total), "exact": exact, "minor_digits": digits}
+        ]
+    body["logs"] = {region: tree.size for region, tree in (await store.rated()).items()}
+    return encode(body | _not_billed(charges))
 
 
-async def _add_record(record: Mapping[str, Any], region: str | None, totals: _Totals) -> None:
-    metered = record["kind"] in _METERED
-    if record["region"] == totals.payer or (metered and not METERS[record["meter"]].billable):
-        return  # Native work and informational meters are not billed.
-    if metered or record["kind"] == "run_end":
-        reason = await _bill_record(record, region, totals)
-        if reason is not None:
-            totals.refused[reason.value] += 1
+async def _select(store: ChargeStore, of: Selection) -> AsyncIterator[Charge]:
+    is_detailed = bool(of.start_ms or of.end_ms or of.groups)
+    periods = set()
+    async for total in store.totals(payer=of.payer, kinds=Kind):
+        if of.project in ("", total.project):
+            periods.add((total.period, total.payer))
+            if not is_detailed:
+                yield total
+    for period, payer in sorted(periods) if is_detailed else ():
+        async for charge in store.charges(period, payer, kinds=Kind):
+            is_in_time = of.start_ms <= charge.hour_ms < (of.end_ms or charge.hour_ms + 1)
+            is_member = not of.groups or array_id_of(charge.task) in of.groups
+            if is_in_time and is_member and of.project in ("", charge.project):
+                yield charge
 
 
-async def _bill_record(
-    record: Mapping[str, Any], region: str | None, totals: _Totals
-) -> GrantMismatch | None:
-    """Add a record to the account, or return why it is rejected."""
-    if record["region"] != region:
-        return GrantMismatch.OTHER_LOG
-    if record["kind"] == "run_end":
-        # It cites no grant, and each invented project would add a row to the statement.
-        if record["project"] != totals.payer:
-            return GrantMismatch.OTHER_PROJECT
-        totals.account.add_run_end(record)
-        return None
-    grant_digest = record.get("grant_sha256")
-    observed = (
-        await totals.grants.find(record["task"], grant_digest) if grant_digest is not None else None
-    )
-    if observed is None:
-        return GrantMismatch.NO_GRANT
-    reason = find_mismatch(observed.grant, record)
-    if reason is None:
-        totals.account.add_usage(
-            record, observed.grant.price_version, observed.limit(record["meter"])
-        )
-    return reason
+def _not_billed(charges: list[Charge]) -> dict[str, Any]:
+    """Return the run times by project, the refused records by reason, and the excess by meter."""
+    times: dict[str, Counter[str]] = defaultdict(lambda: Counter(dict.fromkeys(RUN_TIMES, 0)))
+    found: dict[str, Counter[str]] = {k: Counter() for k in ("over_grant", "below_zero")}
+    refused = Counter[str]()
+    for charge in charges:
+        if charge.kind is Kind.INFO and charge.sku in RUN_TIMES:
+            times[charge.project][charge.sku] += charge.quantity
+            times[charge.project]["ranks"] += charge.records * (charge.sku == "useful_ms")
+        elif charge.kind is Kind.REFUSED and charge.sku in found:
+            found[charge.sku][charge.meter] += charge.quantity
+        elif charge.kind is Kind.REFUSED:
+            refused[charge.sku] += charge.records
+    rows = [{"project": project, **spent} for project, spent in times.items()]
+    return {"times": rows, "refused_records": dict(refused)} | {
+        k: dict(v) for k, v in found.items()
+    }
+
+
+def _money(currency: str, amount: str) -> dict[str, Any]:
+    money = Money.parse(currency, amount)
+    return {"currency": currency, "units": money.units, "nanos": money.nanos}

@@ -1,55 +1,51 @@
-"""`intertie bill ...`: show a payer's statement.
-
-The command recomputes the totals and rejects a statement whose lines do not add up.
-"""
+"""`intertie bill ...`: the command group, and the statement of a payer's charges so far."""
 
 import json
 from base64 import b64encode
 from datetime import UTC, datetime
-from decimal import Decimal
 from typing import Annotated, Any
 
 import typer
 
+from intertie.cli.billing.invoices import close, invoice, invoices, trace, verify
 from intertie.cli.billing.prices import prices
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_fields, print_lines, print_structured, print_table
 from intertie.clock import SystemClock
-from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.money import MAX_PLACES, Money
+from intertie.errors import invalid
+from intertie.model.money import Money
 from intertie.model.units import format_millis
 from intertie.sdk.calls.names import quoted
 from intertie.sdk.client import Client
 from intertie.sdk.metering.client import SignedStatement
 
-app = typer.Typer(no_args_is_help=True, help="Show statements and prices.")
-_FOREVER_MS = 2**53 - 1
+app = typer.Typer(no_args_is_help=True, help="Show statements, invoices and prices.")
 
 
 app.command()(prices)
+for _command in (close, invoices, invoice, verify, trace):
+    app.command()(_command)
 
 
 @app.callback()
 def bill() -> None:
-    """Show statements and prices."""
+    """Show statements, invoices and prices."""
 
 
 @app.command()
 def statement(
     ctx: typer.Context,
-    payer: Annotated[
-        str, typer.Option("--payer", help="Project to bill. Default: your project.")
-    ] = "",
+    payer: Annotated[str, typer.Option("--payer", help="The payer. Default: your project.")] = "",
     start: Annotated[
-        str, typer.Option("--from", help="Start date or time in UTC, such as 2026-11-01.")
+        str, typer.Option("--from", help="Start date or hour in UTC, such as 2026-11-01.")
     ] = "",
-    end: Annotated[str, typer.Option("--to", help="End date or time in UTC, exclusive.")] = "",
+    end: Annotated[str, typer.Option("--to", help="End date or hour in UTC, exclusive.")] = "",
     service: Annotated[str, typer.Option(help="Only the replicas of this service.")] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Show the statement for a period. It includes only cosigned records.
+    """Show the charges so far, whether or not they are invoiced.
 
     Example: intertie bill statement --from 2026-11-01 --to 2026-12-01
     """
@@ -68,7 +64,7 @@ def statement(
         )
 
     signed = call_api(open_client(ctx, payer if service else ""), fetch)
-    body = _parse_and_check(signed)
+    body = json.loads(signed.statement)
     if output in (Format.JSON, Format.YAML):
         envelope = b64encode(signed.envelope).decode()
         print_structured({"statement": body, "envelope": envelope}, output)
@@ -89,43 +85,8 @@ def _parse_time(option: str, text: str) -> int:
     return int(at.timestamp() * 1000)
 
 
-def _parse_and_check(signed: SignedStatement) -> dict[str, Any]:
-    """Parse a statement and check that its lines add up to the total in each currency."""
-    try:
-        body: dict[str, Any] = json.loads(signed.statement)
-        totals = {total["amount"]["currency"]: total for total in body["totals"]}
-        for currency in totals.keys() | {line["amount"]["currency"] for line in body["lines"]}:
-            _check_total(currency, totals[currency], body["lines"])
-    except (ValueError, KeyError, TypeError, ArithmeticError, IntertieError) as exc:
-        raise _statement_error(f"is inconsistent: {exc}") from None
-    if len(totals) != len(body["totals"]):
-        raise _statement_error("has two totals in the same currency")
-    return body
-
-
-def _check_total(currency: str, stated: dict[str, Any], all_lines: list[dict[str, Any]]) -> None:
-    if not 0 <= stated["minor_digits"] <= MAX_PLACES:
-        raise ValueError(f"{stated['minor_digits']} decimal places")
-    total, exact_total = _money(stated["amount"]), Decimal(stated["exact"])
-    currency_lines = [line for line in all_lines if line["amount"]["currency"] == currency]
-    summed = sum(_money(line["amount"]).total_nanos for line in currency_lines)
-    exact = sum((Decimal(line["cost"]) for line in currency_lines), Decimal(0))
-    if summed != total.total_nanos:
-        raise ValueError(f"lines of {Money.of_nanos(currency, summed)}, but a total of {total}")
-    if exact != exact_total:
-        raise ValueError(f"exact costs of {exact}, but an exact total of {exact_total}")
-
-
 def _money(amount: dict[str, Any]) -> Money:
     return Money(amount["currency"], amount["units"], amount["nanos"])
-
-
-def _statement_error(what: str) -> IntertieError:
-    return error(
-        Reason.INTERNAL,
-        f"The statement {what}.",
-        remedy="Report this to the federation's administrator.",
-    )
 
 
 def _print(body: dict[str, Any], output: Format) -> None:
@@ -134,50 +95,33 @@ def _print(body: dict[str, Any], output: Format) -> None:
     if output is Format.NAME:
         print_lines([str(total) for total in totals])
         return
-    end_ms = body["end_ms"]
     total_rows = [("total", total.text(digits[total.currency])) for total in totals]
     print_fields(
         [
             ("payer", body["payer"]),
+            ("project", body["project"]),
             ("only", ", ".join(body.get("groups", ()))),
             ("from", format_time(body["start_ms"]) or "the beginning"),
-            ("to", format_time(end_ms) if end_ms < _FOREVER_MS else "now"),
+            ("to", format_time(body["end_ms"]) or "now"),
             *(total_rows or [("total", "nothing is billed")]),
         ]
     )
     print_lines([""])
     wide = output is Format.WIDE
-    titles = ["PROJECT", "REGION", "METER", "QUANTITY", "UNIT", "PRICE", "AMOUNT"]
+    titles = ["PROJECT", "REGION", "MONTH", "KIND", "SKU", "QUANTITY", "UNIT", "PRICE", "AMOUNT"]
     rows = _rows(body, digits, wide=wide)
     print_table(titles + (["RECORDS", "SEQS", "PRICES"] if wide else []), rows)
     if body["times"]:
         print_lines([""])
         titles = ["PROJECT", "RUNS", "USEFUL", "LOST", "LOST TO RECLAIM"]
         print_table(titles, [_times(time) for time in body["times"]])
-    if increases := body["upward_adjustments"]:
-        print_lines(
-            ["", "Upward adjustments by operators (included above, up to the observed usage):"]
-        )
-        keys = ["region", "seq", "task", "meter", "quantity", "reason"]
-        print_table(
-            [key.upper() for key in keys], [[str(i[key]) for key in keys] for i in increases]
-        )
-        if omitted := body["upward_adjustments_omitted"]:
-            print_lines(
-                [f"{omitted} more are not listed; `intertie metering pull` fetches all records"]
-            )
     _print_unbilled(body)
-    print_lines(["", "the lines add up to the total"])
 
 
 def _print_unbilled(body: dict[str, Any]) -> None:
     """Print the usage that regions recorded but that is not billed."""
     refused = sorted(body["refused_records"].items())
-    messages = [f"{count} records are not priced: {reason}" for reason, count in refused]
-    messages += [
-        f"{count} entries of {origin} cannot be read"
-        for origin, count in sorted(body["unreadable_records"].items())
-    ]
+    messages = [f"{count} records are not billed: {reason}" for reason, count in refused]
     messages += [
         f"{meter}: {quantity} exceeds the grants and is not billed"
         for meter, quantity in sorted(body["over_grant"].items())
@@ -194,8 +138,13 @@ def _rows(body: dict[str, Any], digits: dict[str, int], *, wide: bool) -> list[l
     rows = []
     for line in body["lines"]:
         amount = _money(line["amount"])
-        row = [line["project"], line["region"], line["meter"], line["pricing_quantity"]]
-        row += [line["pricing_unit"], line["price"], amount.text(digits[amount.currency])]
+        row = [line[name] for name in ("project", "region", "month", "kind", "sku")]
+        row += [
+            line["pricing_quantity"],
+            line["pricing_unit"],
+            line["price"],
+            amount.text(digits[amount.currency]),
+        ]
         if wide:
             span = f"{line['first_seq']}-{line['last_seq']}"
             row += [str(line["records"]), span, line["price_version"]]

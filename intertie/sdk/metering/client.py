@@ -10,16 +10,28 @@ from typing import Any
 
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
+from intertie.billing.invoice import Invoice, decode_invoice
 from intertie.billing.prices import PAYLOAD_TYPE, PriceList
 from intertie.errors import Reason, error
 from intertie.metering import canonical
-from intertie.metering.dsse import StatementKey, open_envelope
+from intertie.metering.dsse import StatementKey, open_envelope, payload_of
 from intertie.metering.grant import SignedGrant
 from intertie.metering.verify import HiddenLeaf, Leaf
 from intertie.sdk.connection import Connection
 
 MAX_GRANTS = 1_000
 """Maximum number of grants per call."""
+CLOSE_S = 3_600.0
+"""Timeout of a close, which first rates any backlog."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClosedPeriod:
+    """The invoices that a close has issued or, unless `is_new`, those that the period has."""
+
+    is_new: bool
+    invoices: list[Invoice]
+    warnings: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +162,33 @@ class MeteringClient:
         )
         response = await self._unary("GetStatement", request)
         return SignedStatement(bytes(response.statement), bytes(response.envelope))
+
+    async def close_period(self, period: str, *, early: bool = False) -> ClosedPeriod:
+        """Close a month (`YYYY-MM`). With `early`, it need not have ended (docs/invoices.md)."""
+        request = pb.ClosePeriodRequest(period=period, early=early)
+        done = await self._connection.unary(MeteringServiceStub, "ClosePeriod", request, CLOSE_S)
+        issued = [each async for each, _ in self.invoices(period, after=done.previous_serial)]
+        return ClosedPeriod(done.closed, issued, list(done.warnings))
+
+    async def invoices(
+        self, period: str = "", payer: str = "", *, number: str = "", after: int = 0
+    ) -> AsyncGenerator[tuple[Invoice, bytes], None]:
+        """Yield invoices and credit notes after a serial number, each with its unverified envelope.
+
+        Raises:
+            IntertieError: NOT_FOUND for an unknown `number`.
+        """
+        request = pb.PullInvoicesRequest(
+            period=period, payer=payer, number=number, after_serial=after
+        )
+        envelope = b""
+        opened = self._connection.stream(MeteringServiceStub, "PullInvoices", request)
+        async with aclosing(opened) as responses:
+            async for response in responses:
+                envelope += response.data
+                if response.last:
+                    yield decode_invoice(payload_of(envelope)), envelope
+                    envelope = b""
 
     async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self._connection.unary(MeteringServiceStub, method, request)

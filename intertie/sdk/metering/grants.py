@@ -15,13 +15,15 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
+from intertie.billing.prices import PriceList
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.dsse import StatementKey
 from intertie.metering.grant import SignedGrant, grant_sha256, verify_grant
 from intertie.metering.observation import Observation, verify_observation
 from intertie.pki.files import make_private_directory, write_private
-from intertie.sdk.metering.client import MAX_GRANTS, MeteringClient
+from intertie.sdk.metering.client import MAX_GRANTS, MeteringClient, PublishedPrices
 from intertie.sdk.metering.directory import GRANTS, LogDirectory, read_file
 
 KEYS = "grant.keys"
@@ -64,6 +66,11 @@ async def _fetch(
         if digest not in requested:
             continue
         observed = verify_observation(envelope, verify_grant(signed, keys), keys)
+        if not (path := prices_file(directory, observed.grant.price_version)).exists():
+            make_private_directory(path.parent)
+            write_private(
+                path, (await client.price_lists(observed.grant.price_version))[0].envelope
+            )
         marker = _file(directory, digest).with_suffix(".open")
         if not observed.ended:
             write_private(marker, b"")
@@ -103,16 +110,39 @@ def load_grants(directory: Path, keys: Iterable[StatementKey]) -> dict[str, Obse
     Raises:
         IntertieError: GRANT_INVALID or CONFIG_INVALID naming the file.
     """
-    grants: dict[str, Observation] = {}
     known = tuple(keys)
-    for path in sorted((directory / GRANTS).glob("*.json")):
-        try:
-            signed, envelope = _parse(read_file(path))
-            observed = verify_observation(envelope, verify_grant(signed, known), known)
-        except IntertieError as exc:
-            raise error(exc.reason, f"{path}: {exc.message}") from None
-        grants[grant_sha256(signed.grant)] = observed
-    return grants
+    found = (
+        load_grant(directory, path.stem, known) for path in (directory / GRANTS).glob("*.json")
+    )
+    return {observed.grant.sha256: observed for observed in found if observed is not None}
+
+
+def load_grant(directory: Path, digest: str, keys: Sequence[StatementKey]) -> Observation | None:
+    """Like `load_grants`, for one grant. Return None if the directory does not have it."""
+    path = _file(directory, digest)
+    if not path.exists():
+        return None
+    try:
+        signed, envelope = _parse(read_file(path))
+        if grant_sha256(signed.grant) != digest:
+            raise error(Reason.GRANT_INVALID, "the grant does not match the name of the file.")
+        return verify_observation(envelope, verify_grant(signed, keys), keys)
+    except IntertieError as exc:
+        raise error(exc.reason, f"{path}: {exc.message}") from None
+
+
+def load_prices(directory: Path, version: str, keys: Sequence[StatementKey]) -> PriceList:
+    """Verify and return a tariff of a pulled directory. Raises NOT_FOUND or GRANT_INVALID."""
+    path = prices_file(directory, version)
+    prices = PublishedPrices(read_file(path), False, ()).open(keys)
+    if prices.version != version:
+        raise error(Reason.GRANT_INVALID, f"{path}: contains the version {prices.version}.")
+    return prices
+
+
+def prices_file(directory: Path, version: str) -> Path:
+    """Return the file for the signed envelope of a tariff."""
+    return directory / "prices" / f"{quote(version, safe='')}.json"
 
 
 def read_keys(path: Path) -> tuple[StatementKey, ...]:

@@ -11,9 +11,8 @@ from typing import Protocol
 
 from intertie.errors import Reason, error
 from intertie.metering.cursor import Cursor
-from intertie.metering.log.merkle import leaf_hash
 from intertie.metering.log.trust import Trust, VerifiedCheckpoint
-from intertie.metering.verify import Leaf, check_head, check_root
+from intertie.metering.verify import Leaf, check_head, check_root, hash_of
 from intertie.sdk.metering.client import MeteringClient
 
 OnPullProgress = Callable[[int, int], None]
@@ -75,14 +74,10 @@ async def pull(
         entries = client.entries(cursor.origin, cursor.size, size)
         async with aclosing(entries) as pulling:
             async for leaves in pulling:
-                tree = tree.extend(_digest(leaf) for leaf in leaves)
+                tree = tree.extend(map(hash_of, leaves))
                 sink.write(leaves)
                 if on_pulled is not None:
                     on_pulled(tree.size, size)
     reached = check_root(Cursor(cursor.origin, tree, opened.signed), opened)
     sink.commit(reached)
     return PullResult(reached, opened, size - cursor.size)
-
-
-def _digest(leaf: Leaf) -> bytes:
-    return leaf_hash(leaf) if isinstance(leaf, bytes) else leaf.digest

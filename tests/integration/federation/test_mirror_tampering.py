@@ -60,7 +60,6 @@ async def test_statement_fails_if_an_entry_was_modified(
     harness: FederationHarness, replica: Application, billing: MeteringServiceStub
 ) -> None:
     req = pb.GetStatementRequest(payer="eu")
-    await billing.GetStatement(req)
     original = read(harness)
     write(
         harness,

@@ -158,6 +158,44 @@ class GetStatementResponse(_message.Message):
     envelope: bytes
     def __init__(self, statement: _Optional[bytes] = ..., envelope: _Optional[bytes] = ...) -> None: ...
 
+class ClosePeriodRequest(_message.Message):
+    __slots__ = ("period", "early")
+    PERIOD_FIELD_NUMBER: _ClassVar[int]
+    EARLY_FIELD_NUMBER: _ClassVar[int]
+    period: str
+    early: bool
+    def __init__(self, period: _Optional[str] = ..., early: bool = ...) -> None: ...
+
+class ClosePeriodResponse(_message.Message):
+    __slots__ = ("closed", "previous_serial", "warnings")
+    CLOSED_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_SERIAL_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    closed: bool
+    previous_serial: int
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, closed: bool = ..., previous_serial: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class PullInvoicesRequest(_message.Message):
+    __slots__ = ("period", "payer", "number", "after_serial")
+    PERIOD_FIELD_NUMBER: _ClassVar[int]
+    PAYER_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    AFTER_SERIAL_FIELD_NUMBER: _ClassVar[int]
+    period: str
+    payer: str
+    number: str
+    after_serial: int
+    def __init__(self, period: _Optional[str] = ..., payer: _Optional[str] = ..., number: _Optional[str] = ..., after_serial: _Optional[int] = ...) -> None: ...
+
+class PullInvoicesResponse(_message.Message):
+    __slots__ = ("data", "last")
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    data: bytes
+    last: bool
+    def __init__(self, data: _Optional[bytes] = ..., last: bool = ...) -> None: ...
+
 class GetPriceListsRequest(_message.Message):
     __slots__ = ("version",)
     VERSION_FIELD_NUMBER: _ClassVar[int]

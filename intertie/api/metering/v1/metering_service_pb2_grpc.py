@@ -86,6 +86,16 @@ class MeteringServiceStub(object):
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetStatementRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetStatementResponse.FromString,
                 _registered_method=True)
+        self.ClosePeriod = channel.unary_unary(
+                '/intertie.api.metering.v1.MeteringService/ClosePeriod',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodResponse.FromString,
+                _registered_method=True)
+        self.PullInvoices = channel.unary_stream(
+                '/intertie.api.metering.v1.MeteringService/PullInvoices',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesResponse.FromString,
+                _registered_method=True)
 
 
 class MeteringServiceServicer(object):
@@ -163,6 +173,20 @@ class MeteringServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ClosePeriod(self, request, context):
+        """Closes a billing period and issues its invoices. A repeated call changes nothing.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PullInvoices(self, request, context):
+        """Streams signed invoices and credit notes, in the order of their numbers.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MeteringServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -215,6 +239,16 @@ def add_MeteringServiceServicer_to_server(servicer, server):
                     servicer.GetStatement,
                     request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetStatementRequest.FromString,
                     response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetStatementResponse.SerializeToString,
+            ),
+            'ClosePeriod': grpc.unary_unary_rpc_method_handler(
+                    servicer.ClosePeriod,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodResponse.SerializeToString,
+            ),
+            'PullInvoices': grpc.unary_stream_rpc_method_handler(
+                    servicer.PullInvoices,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -489,6 +523,60 @@ class MeteringService(object):
             '/intertie.api.metering.v1.MeteringService/GetStatement',
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetStatementRequest.SerializeToString,
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetStatementResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ClosePeriod(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.metering.v1.MeteringService/ClosePeriod',
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ClosePeriodResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PullInvoices(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/intertie.api.metering.v1.MeteringService/PullInvoices',
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesResponse.FromString,
             options,
             channel_credentials,
             insecure,

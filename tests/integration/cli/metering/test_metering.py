@@ -164,7 +164,6 @@ def test_trust_prints_trust_file_with_fingerprints(metered: CliHarness) -> None:
 def test_statement_lines_add_up_to_total(metered: CliHarness) -> None:
     text = metered.ok("bill", "statement")
     assert "cpu.held_core_ms" in text
-    assert "the lines add up to the total" in text
     output = metered.json("bill", "statement", "--payer", "demo", identity="billing/acme")
     (line,) = output["statement"]["lines"]
     assert (line["quantity"], line["pricing_quantity"]) == (900, "0.000250000")
@@ -172,6 +171,28 @@ def test_statement_lines_add_up_to_total(metered: CliHarness) -> None:
     assert total["amount"] == {"currency": "EUR", "units": 0, "nanos": 0}
     assert total["exact"].rstrip("0") == "0.0009"
     assert output["envelope"]
+
+
+def test_invoice_is_issued_printed_verified_and_traced(metered: CliHarness, tmp_path: Path) -> None:
+    billing = {"identity": "billing/acme"}
+    assert metered.cli("bill", "close", "--early").exit_code == 6
+    for is_new in (True, False):
+        closed = metered.json("bill", "close", "--early", **billing)
+        assert (closed["closed"], closed["warnings"]) == (is_new, [])
+        assert [(each["number"], each["due"]) for each in closed["invoices"]] == [
+            ("INV-000001", "0.00")
+        ]
+    assert "INV-000001" in metered.ok("bill", "invoices")
+    assert "INV-000001" not in metered.ok("bill", "invoices", identity="project/other/bob")
+    assert metered.cli("bill", "invoice", "INV-000001", identity="project/other/bob").exit_code == 3
+    assert "0.0009 EUR" in metered.ok("bill", "invoice", "INV-000001")
+    page, file, logs = tmp_path / "invoice.html", tmp_path / "invoice.json", tmp_path / "logs"
+    file.write_text(metered.ok("bill", "invoice", "INV-000001", "--html", str(page), "-o", "json"))
+    assert "<h1>Invoice INV-000001</h1>" in page.read_text()
+    pull(metered, logs, "project/demo/ann")
+    assert "OK: INV-000001" in metered.ok("bill", "verify", str(file), "--logs", str(logs))
+    traced = metered.ok("bill", "trace", str(file), "1", "--logs", str(logs)).splitlines()
+    assert [json.loads(line)["seq"] for line in traced] == [1, 2, 3]
 
 
 def test_prices_prints_lists_and_verifies_signatures(metered: CliHarness, tmp_path: Path) -> None:

@@ -1,0 +1,237 @@
+"""`intertie bill close`, `invoices`, `invoice`, `verify` and `trace` (docs/invoices.md)."""
+
+import json
+from collections.abc import Sequence
+from importlib.resources import files
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from msgspec import to_builtins
+
+from intertie.billing.charges import Charge
+from intertie.billing.invoice import Invoice, Line
+from intertie.charges.usage import Record
+from intertie.cli.clients import call_api, fetch_all, open_client, run
+from intertie.cli.formatting import format_time
+from intertie.cli.options import Format, Output
+from intertie.cli.printing import (
+    print_fields,
+    print_json_line,
+    print_lines,
+    print_notice,
+    print_structured,
+    print_table,
+    should_show_progress,
+)
+from intertie.clock import SystemClock
+from intertie.errors import Exit, invalid
+from intertie.metering.intervals import month_of
+from intertie.metering.log.trust import parse_trust
+from intertie.model.days import day_of
+from intertie.sdk.metering.directory import TRUST, read_file
+from intertie.sdk.metering.grants import KEYS, read_keys
+from intertie.sdk.metering.invoices import Verifier, read_invoice
+
+File = Annotated[Path, typer.Argument(metavar="FILE", help="From `bill invoice NUMBER -o json`.")]
+Logs = Annotated[Path, typer.Option("--logs", metavar="DIR", help="From `metering pull`.")]
+Policy = Annotated[
+    Path | None, typer.Option(metavar="TRUST", help="Trust file. Default: DIR/trust.policy.")
+]
+Keys = Annotated[
+    Path | None, typer.Option(metavar="KEYS", help="Signing keys. Default: DIR/grant.keys.")
+]
+_STRUCTURED = (Format.JSON, Format.YAML)
+
+
+def close(
+    ctx: typer.Context,
+    month: Annotated[
+        str,
+        typer.Argument(metavar="[MONTH]", help="Default: last month, or this one with --early."),
+    ] = "",
+    early: Annotated[
+        bool, typer.Option("--early", help="Invoice a month that has not ended, as far as it goes.")
+    ] = False,
+    output: Output = Format.TABLE,
+) -> None:
+    """Close a month (UTC) and issue its invoices. This cannot be undone, but is safe to repeat.
+
+    Example: intertie bill close 2026-11
+    """
+    now_ms = SystemClock().now().utc_ms
+    month = month or month_of(now_ms - (0 if early else int(day_of(now_ms)[-2:]) * 86_400_000))
+    closed = call_api(open_client(ctx), lambda c: c.metering.close_period(month, early=early))
+    if not closed.is_new:
+        print_notice(f"{month} has no usage left to invoice; nothing was changed.")
+    for warning in closed.warnings:
+        print_notice(f"warning: {warning}")
+    extra = {"period": month, "closed": closed.is_new, "warnings": closed.warnings}
+    _print_list(closed.invoices, output, extra)
+
+
+def invoices(
+    ctx: typer.Context,
+    month: Annotated[str, typer.Option(help="Only this period, such as 2026-11.")] = "",
+    payer: Annotated[str, typer.Option(help="Only this payer.")] = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """List invoices and credit notes.
+
+    Example: intertie bill invoices --month 2026-11
+    """
+    found = fetch_all(open_client(ctx), lambda client: client.metering.invoices(month, payer))
+    _print_list([each for each, _ in found], output, {})
+
+
+def _print_list(found: Sequence[Invoice], output: Format, extra: dict[str, object]) -> None:
+    names = ("number", "period", "payer", "currency", "total", "prepaid", "due", "exact")
+    rows = [[getattr(each.close if n == "period" else each, n) for n in names] for each in found]
+    if output in _STRUCTURED:
+        print_structured(
+            extra | {"invoices": [dict(zip(names, r, strict=True)) for r in rows]}, output
+        )
+    elif output is Format.NAME:
+        print_lines(each.number for each in found)
+    else:
+        print_table([name.upper() for name in names], [[*r[:-1], _trim(r[-1])] for r in rows])
+
+
+def invoice(
+    ctx: typer.Context,
+    number: Annotated[str, typer.Argument(metavar="NUMBER", help="Such as INV-000001.")],
+    html: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="Write a printable page to this file.")
+    ] = None,
+    output: Output = Format.TABLE,
+) -> None:
+    """Show an invoice or credit note. `-o json` includes the signature, for `bill verify`.
+
+    Example: intertie bill invoice INV-000001 --html invoice.html
+    """
+    ((found, envelope),) = fetch_all(open_client(ctx), lambda c: c.metering.invoices(number=number))
+    if html is not None:
+        html.write_text(_render_html(found, envelope), encoding="utf-8")
+        print_notice(f"wrote {html}")
+    if output in _STRUCTURED:
+        print_structured({"invoice": to_builtins(found), "envelope": json.loads(envelope)}, output)
+    elif output is Format.NAME:
+        print_lines([found.number])
+    elif html is None:
+        print_fields(_heading(found))
+        print_lines([""])
+        print_table(*_line_table(found, wide=output is Format.WIDE))
+        print_lines([""])
+        print_fields(_totals(found))
+
+
+def _heading(of: Invoice) -> list[tuple[str, str]]:
+    part = f", part {of.close.part}" if of.close.early or of.close.part > 1 else ""
+    return [
+        ("credit note" if of.is_credit_note else "invoice", of.number),
+        ("issuer", of.issuer),
+        ("payer", of.payer),
+        ("bill to", ", ".join(of.bill_to)),
+        ("period", of.close.period + part),
+        ("issued", format_time(of.close.closed_ms)),
+    ]
+
+
+def _line_table(of: Invoice, *, wide: bool) -> tuple[list[str], list[list[str]]]:
+    titles = ["LINE", "PROJECT", "REGION", "MONTH", "KIND", "SKU", "QUANTITY", "UNIT", "PRICE"]
+    titles += ["AMOUNT", "TARIFF", "RECORDS", "INDEXES"]
+    rows = [
+        [
+            *(str(number), line.project, line.region, line.month, line.kind.value, line.sku),
+            *(_trim(line.pricing_quantity), line.pricing_unit, _trim(line.price), line.amount),
+            *(line.price_version, str(line.records)),
+            f"{line.first_seq}-{line.last_seq}" if line.records else "",
+        ]
+        for number, line in enumerate(of.lines, 1)
+    ]
+    width = None if wide else -3
+    return titles[:width], [row[:width] for row in rows]
+
+
+def _totals(of: Invoice) -> list[tuple[str, str]]:
+    amounts = [("before rounding", _trim(of.exact)), ("total", of.total)]
+    amounts += [("prepaid", of.prepaid)] if of.packages else []
+    return [(name, f"{amount} {of.currency}") for name, amount in (*amounts, ("due", of.due))]
+
+
+def _trim(number: str) -> str:
+    return number.rstrip("0").rstrip(".") if "." in number else number
+
+
+def _render_html(of: Invoice, envelope: bytes) -> str:
+    from jinja2 import Template  # slow to import
+
+    source = files(__package__).joinpath("invoice.html.j2").read_text(encoding="utf-8")
+    titles, rows = _line_table(of, wide=False)
+    (signature,) = json.loads(envelope)["signatures"]
+    parts = {"heading": _heading(of), "titles": titles, "rows": rows, "totals": _totals(of)}
+    return str(Template(source, autoescape=True).render(parts, invoice=of, signature=signature))
+
+
+def verify(
+    file: File,
+    logs: Logs,
+    policy: Policy = None,
+    grant_keys: Keys = None,
+    output: Output = Format.TABLE,
+) -> None:
+    """Recompute an invoice offline from the logs, grants and tariffs. Exits with 1 if it differs.
+
+    Example: intertie bill verify invoice.json --logs ./logs
+    """
+    verifier = _verifier(file, logs, policy, grant_keys)
+    verdict, of = run(verifier.verify()), verifier.invoice
+    if output in _STRUCTURED:
+        result = {"ok": not verdict.errors, "number": of.number, **to_builtins(verdict)}
+        print_structured(result, output)
+    else:
+        confirmed = f"OK: {of.number} over {of.total} {of.currency} follows from the logs"
+        print_lines([*verdict.refused, *verdict.errors, "NOT OK" if verdict.errors else confirmed])
+    raise typer.Exit(Exit.ERROR if verdict.errors else Exit.OK)
+
+
+def trace(
+    file: File,
+    line: Annotated[int, typer.Argument(metavar="LINE", min=1, help="Number of the line.")],
+    logs: Logs,
+    policy: Policy = None,
+    grant_keys: Keys = None,
+) -> None:
+    """Print the records behind a line of an invoice, one JSON object each, and verify the invoice.
+
+    Example: intertie bill trace invoice.json 1 --logs ./logs
+    """
+    verifier = _verifier(file, logs, policy, grant_keys)
+    of = verifier.invoice
+    if line > len(of.lines):
+        raise invalid("LINE", f"{of.number} has {len(of.lines)} lines")
+
+    def key(each: Line | Charge) -> tuple[str, ...]:
+        return each.project, each.region, each.month, each.kind, each.sku, each.price_version
+
+    def on_record(seq: int, record: Record, charge: Charge) -> None:
+        is_in_period = (charge.period, charge.part) == (of.close.period, of.close.part)
+        if is_in_period and key(charge) == key(of.lines[line - 1]):
+            print_json_line({**record, "seq": seq})
+
+    verifier.on_record = on_record
+    verdict = run(verifier.verify())
+    for message in (*verdict.refused, *verdict.errors):
+        print_notice(message)
+    raise typer.Exit(Exit.ERROR if verdict.errors else Exit.OK)
+
+
+def _verifier(file: Path, logs: Path, policy: Path | None, grant_keys: Path | None) -> Verifier:
+    keys = read_keys(grant_keys or logs / KEYS)
+    trust = parse_trust(read_file(policy or logs / TRUST).decode("utf-8", "replace"))
+
+    def on_progress(region: str, done: int, size: int) -> None:
+        if should_show_progress() and done < size:
+            print_notice(f"{region}: {done} of {size} entries")
+
+    return Verifier(read_invoice(file, keys), logs, trust, keys, on_progress=on_progress)

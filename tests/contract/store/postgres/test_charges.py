@@ -1,0 +1,48 @@
+"""The charge store gives the same results on PostgreSQL as on SQLite."""
+
+import pytest
+
+from intertie.billing.charges import Kind
+from intertie.charges import store as tables
+from intertie.charges.closing import close_period
+from intertie.charges.store import ChargeStore
+from intertie.ports import StoreUnavailableError
+from tests.support.month import DAY_MS, Month
+
+
+async def results(url: str) -> list[object]:
+    # The refused quantities add up to more than 64 bits.
+    month = Month(
+        tasks=8,
+        minutes=600,
+        regions=("eu",),
+        payers=("acme", "Beta"),
+        tamper=lambda _, bodies: (
+            b | {"quantity": 2**53 - 1} if "meter" in b else b for b in bodies
+        ),
+    )
+    store = await ChargeStore.open(url)
+    try:
+        await month.rate(store, batch=2_000)
+        await month.rater(store).recheck()
+        with pytest.raises(StoreUnavailableError):
+            await store.add(0, [charge async for charge in store.totals()])
+        await close_period(store, month.period, month.issuer, month.start_ms + 40 * DAY_MS)
+        return [
+            [charge async for charge in store.charges(kinds=Kind)],
+            [charge async for charge in store.totals(month.period, label="team", kinds=Kind)],
+            [invoice async for invoice in store.invoices(payer="acme")],
+            await store.closed_sizes(),
+        ]
+    finally:
+        await store.close()
+
+
+async def test_postgres_and_sqlite_agree(
+    postgres_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tables, "PAGE_ROWS", 50)
+    found = await results(postgres_url)
+    assert all(found)
+    assert found == await results("memory:")
+    await (await ChargeStore.open(postgres_url)).close()  # The tables exist already.

@@ -1,0 +1,301 @@
+"""Rating, closing and offline verification of generated months, on a real SQLite file."""
+
+import json
+from collections.abc import AsyncIterator, Iterable, Iterator
+from dataclasses import replace
+from decimal import Decimal
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+from intertie.billing import rating
+from intertie.billing.charges import Kind, sum_by_line
+from intertie.billing.invoice import PAYLOAD_TYPE, Invoice
+from intertie.charges.closing import close_period
+from intertie.charges.store import ChargeStore
+from intertie.errors import IntertieError
+from intertie.metering import records
+from intertie.metering.log.merkle import CompactRange
+from intertie.metering.log.trust import parse_trust
+from intertie.metering.records import Body
+from intertie.model.account import BillingAccount, Package
+from intertie.ports import StoreUnavailableError
+from intertie.sdk.metering.invoices import Verdict, Verifier, read_invoice
+from intertie.store.codec import encode
+from intertie.values import changed
+from tests.support.month import CPU, DAY_MS, Month, Tamper
+
+FEBRUARY_MS = Month().start_ms + 32 * DAY_MS
+MARCH_MS = FEBRUARY_MS + 30 * DAY_MS
+
+
+@pytest.fixture
+async def store(tmp_path: Path) -> AsyncIterator[ChargeStore]:
+    store = await ChargeStore.open(f"sqlite:///{tmp_path}/charges.sqlite")
+    yield store
+    await store.close()
+
+
+async def issued(store: ChargeStore, period: str = "") -> list[Invoice]:
+    return [invoice async for invoice, _ in store.invoices(period)]
+
+
+async def verify(month: Month, invoice: Invoice, directory: Path) -> Verdict:
+    if not (directory / "trust.policy").exists():
+        month.write_pulled(directory)
+    trust = parse_trust((directory / "trust.policy").read_text())
+    return await Verifier(invoice, directory, trust, [month.signer.key]).verify()
+
+
+async def assert_all_verify(month: Month, store: ChargeStore, directory: Path) -> None:
+    for invoice in await issued(store):
+        assert (await verify(month, invoice, directory)).errors == [], invoice.number
+
+
+def in_eu(change: "Tamper") -> Tamper:
+    return lambda region, bodies: change(region, bodies) if region == "eu" else bodies
+
+
+def quantity(invoices: Iterable[Invoice]) -> int:
+    return sum(line.quantity for each in invoices for line in each.lines if line.meter == CPU)
+
+
+async def test_invoice_has_the_amounts_that_a_hand_calculation_gives(store: ChargeStore) -> None:
+    month = Month(tasks=1, minutes=90)
+    await month.rate(store, batch=7)
+    assert await close_period(store, "2026-01", month.issuer, FEBRUARY_MS)
+    (invoice,) = await issued(store)
+    # 1.5 core-hours at 1.37 are 2.055, and 1.5 GiB-hours at 0.0053 are 0.00795.
+    assert [(n.pricing_quantity, n.amount) for n in invoice.lines] == [
+        ("1.500000000", "2.05"),
+        ("1.500000000", "0.01"),
+    ]
+    assert (invoice.number, invoice.due) == ("INV-000001", "2.06")
+    assert Decimal(invoice.exact) == Decimal("2.06295")
+
+
+async def test_mixed_currencies_get_separate_invoices_that_add_up_and_verify(
+    store: ChargeStore, tmp_path: Path
+) -> None:
+    month = Month(currencies={"asia": "JPY"})
+    await month.rate(store, batch=5)
+    await close_period(store, "2026-01", month.issuer, FEBRUARY_MS)
+    invoices = await issued(store)
+    assert [each.number for each in invoices] == [f"INV-{n:06}" for n in range(1, 7)]
+    for invoice in invoices:
+        assert ("." in invoice.total) == (invoice.currency == "EUR")
+        assert sum(Decimal(line.amount) for line in invoice.lines) == Decimal(invoice.total)
+        hourly = [c async for c in store.charges("2026-01", invoice.payer)]
+        costs = [c.cost for c in hourly if c.currency == invoice.currency]
+        assert rating.total(costs) == Decimal(invoice.exact)
+    assert any(line.kind is Kind.CREDIT for each in invoices for line in each.lines)
+    labelled = sum_by_line([c async for c in store.charges(payer="acme") if c.labels])
+    by_label = sum_by_line([c async for c in store.totals(payer="acme", label="team")])
+    assert [c.cost for c in labelled] == [c.cost for c in by_label]
+    await assert_all_verify(month, store, tmp_path)
+
+
+async def test_repeated_interrupted_and_concurrent_work_counts_once(
+    store: ChargeStore, tmp_path: Path
+) -> None:
+    month = Month()
+    other_replica = month.rater(store)
+    await month.rate(store)
+    with pytest.raises(StoreUnavailableError):
+        await other_replica.rate("eu", CompactRange(), list(month.leaves("eu")))
+    with pytest.raises(StoreUnavailableError):
+        await store.add(await store.version() - 1, [c async for c in store.charges()])
+
+    def killed(payer: str) -> BillingAccount:
+        if payer == "demo":
+            raise InterruptedError
+        return BillingAccount(id=payer)
+
+    with pytest.raises(InterruptedError):
+        await close_period(store, "2026-01", replace(month.issuer, account_of=killed), FEBRUARY_MS)
+    assert (await issued(store), await store.closes()) == ([], [])
+    assert await close_period(store, "2026-01", month.issuer, FEBRUARY_MS)
+    first = await issued(store)
+    assert not await close_period(store, "2026-01", month.issuer, MARCH_MS)
+    assert await issued(store) == first
+    assert await store.closed_sizes() == dict.fromkeys(month.regions, 42)
+    await assert_all_verify(month, store, tmp_path)
+
+
+async def test_periods_close_in_order_and_early_only_on_request(store: ChargeStore) -> None:
+    month = Month()
+    await month.rate(store)
+    for period, now_ms, message in (
+        ("2026-01", month.start_ms, "has not ended"),
+        ("2026-03", FEBRUARY_MS, "is not a month up to 2026-02"),
+        ("january", FEBRUARY_MS, "is not a month"),
+        ("2026-02", MARCH_MS, "2026-01 has usage and is still open"),
+    ):
+        with pytest.raises(IntertieError, match=message):
+            await close_period(store, period, month.issuer, now_ms)
+
+
+async def test_late_usage_goes_to_the_next_part_or_period(
+    store: ChargeStore, tmp_path: Path
+) -> None:
+    month, middle_ms = Month(), Month().start_ms + 29 * DAY_MS
+    for size, now_ms in ((10, middle_ms), (20, middle_ms + 1), (30, FEBRUARY_MS)):
+        await replace(month, tamper=lambda _, bodies, n=size: islice(bodies, n)).rate(store)  # type: ignore[misc]  # binds the loop variable
+        assert await close_period(store, "2026-01", month.issuer, now_ms, early=True)
+        assert not await close_period(store, "2026-01", month.issuer, now_ms, early=True)
+    await month.rate(store)
+    assert await store.closed_sizes() == dict.fromkeys(month.regions, 30)
+    await close_period(store, "2026-02", month.issuer, MARCH_MS)
+    assert {line.month for each in await issued(store, "2026-02") for line in each.lines} == {
+        "2026-01"
+    }
+    at_once = await ChargeStore.open("memory:")
+    await month.rate(at_once)
+    expected = rating.total([charge.cost async for charge in at_once.totals()])
+    await at_once.close()
+    assert rating.total([Decimal(each.exact) for each in await issued(store)]) == expected
+    await assert_all_verify(month, store, tmp_path)
+
+
+async def test_run_over_the_end_of_the_month_is_split(store: ChargeStore, tmp_path: Path) -> None:
+    month = Month(tasks=1, minutes=2)
+    month.start_ms += 31 * DAY_MS - 60_000
+    await month.rate(store)
+    await close_period(store, "2026-01", month.issuer, FEBRUARY_MS)
+    assert await store.closed_sizes() == {"eu": 2}
+    await close_period(store, "2026-02", month.issuer, MARCH_MS)
+    assert [quantity([each]) for each in await issued(store)] == [60_000, 60_000]
+    await assert_all_verify(month, store, tmp_path)
+
+
+async def test_correction_after_the_close_gives_a_credit_note_and_refills_the_package(
+    store: ChargeStore, tmp_path: Path
+) -> None:
+    month = Month(tasks=1, minutes=60)
+    account = BillingAccount(id="acme", packages=(Package(id="p", unit="EUR", amount=10**9),))
+    issuer = replace(month.issuer, account_of=lambda _: account)
+    await month.rate(store)
+    await close_period(store, "2026-01", issuer, FEBRUARY_MS)
+    void = records.void(next(month.leaves("eu")), n=1, reason="stalled")
+    month = replace(month, tamper=in_eu(lambda _, bodies: [*bodies, void, void]))
+    await month.rate(store)
+    await close_period(store, "2026-02", issuer, MARCH_MS)
+    invoice, note = await issued(store)
+    assert (invoice.total, invoice.prepaid, invoice.due) == ("1.38", "1.00", "0.38")
+    assert (note.number, note.total, note.lines[0].kind) == ("CN-000002", "-0.02", Kind.CORRECTION)
+    assert Decimal(note.prepaid) + Decimal(note.due) == Decimal(note.total)
+    await assert_all_verify(month, store, tmp_path)
+
+
+def replays(_: str, bodies: Iterator[Body]) -> list[Body]:
+    return [*bodies] * 2
+
+
+def renumbers(_: str, bodies: Iterator[Body]) -> list[Body]:
+    first, *rest = bodies
+    return [first, first | {"rid": first["rid"].replace("/0/1/", "/0/99/")}, *rest]
+
+
+def inflates(_: str, bodies: Iterator[Body]) -> list[Body]:
+    return [body | {"quantity": 2**53 - 1} if "quantity" in body else body for body in bodies]
+
+
+def drops(_: str, bodies: Iterator[Body]) -> list[Body]:
+    return list(bodies)[2:]
+
+
+def invents(_: str, bodies: Iterator[Body]) -> list[Body]:
+    first, *rest = bodies
+    return [first | {"grant_sha256": "0" * 64}, first, *rest]
+
+
+@pytest.mark.parametrize(
+    ("change", "reason", "billed_ms"),
+    [
+        (replays, "duplicate_rid", 180_000),
+        (renumbers, "overlap", 180_000),
+        (inflates, "over_grant", 181_360),
+        (drops, "seq_gap", 120_000),
+        (invents, "no_grant", 180_000),
+    ],
+)
+async def test_dishonest_region_is_named_and_gains_nothing(
+    store: ChargeStore, tmp_path: Path, change: Tamper, reason: str, billed_ms: int
+) -> None:
+    month = Month(tasks=1, tamper=in_eu(change))
+    await month.rate(store, batch=2)
+    await close_period(store, "2026-01", month.issuer, FEBRUARY_MS)
+    (invoice,) = await issued(store)
+    assert quantity([invoice]) == billed_ms
+    verdict = await verify(month, invoice, tmp_path)
+    assert verdict.errors == []
+    assert [message.split(": ")[:2] for message in verdict.refused] == [["region eu", reason]]
+
+
+async def test_limit_of_a_running_task_is_applied_again_when_it_changes(
+    store: ChargeStore, tmp_path: Path
+) -> None:
+    month = Month(tasks=1)
+    ((digest, final),) = month.observations.items()
+    for period, now_ms, billable_ms in (
+        ("2026-01", FEBRUARY_MS, 70_000),
+        ("2026-02", MARCH_MS, 150_000),
+    ):
+        ended = period == "2026-02"
+        observed = replace(
+            final, ended=ended, until_ms=now_ms - ended * DAY_MS, billable_ms=billable_ms
+        )
+        month.observations[digest] = observed
+        await month.rate(store)
+        await month.rater(store).recheck()
+        await close_period(store, period, month.issuer, now_ms)
+    assert [quantity([each]) for each in await issued(store)] == [70_000, 80_000]
+    await assert_all_verify(month, store, tmp_path)
+
+
+async def test_unknown_grant_can_be_waited_for(store: ChargeStore) -> None:
+    month = Month(tasks=5)
+    digest, lost = month.observations.popitem()
+    leaves = list(month.leaves("eu"))
+    assert (await month.rater(store).rate("eu", CompactRange(), leaves, wait=True)).size == 7
+    month.observations[digest] = lost
+    await month.rate(store)
+    assert [c async for c in store.totals(kinds=[Kind.REFUSED])] == []
+
+
+async def test_verification_names_a_changed_log_and_a_wrong_invoice(
+    store: ChargeStore, tmp_path: Path
+) -> None:
+    month = Month(tasks=4)
+    await month.rate(store)
+    await close_period(store, "2026-01", month.issuer, FEBRUARY_MS)
+    path = (await month.write_invoices(store, tmp_path))[0]
+    invoice = read_invoice(path, [month.signer.key])
+
+    forked = await verify(replace(month, tamper=in_eu(inflates)), invoice, tmp_path / "forked")
+    assert forked.errors == ["region eu: fork: the invoice cites another history of this log"]
+
+    line = changed(invoice.lines[0], quantity=invoice.lines[0].quantity + 1)
+    wrong = changed(invoice, lines=(line, *invoice.lines[1:]), due="9.99")
+    errors = (await verify(month, wrong, tmp_path)).errors
+    assert [error.split(" is ")[0] for error in errors] == ["line 1 (region eu): quantity", "due"]
+
+    (bundle,) = tmp_path.glob("intertie.example/region/us/metering/entries/*")
+    bundle.write_bytes(bundle.read_bytes().replace(b'"node":"n1"', b'"node":"n2"', 1))
+    assert (await verify(month, invoice, tmp_path)).errors[0].startswith("region us: root_mismatch")
+    bundle.unlink()
+    assert (await verify(month, invoice, tmp_path)).errors[0].startswith("region us: seq_gap")
+
+    document = json.loads(path.read_text())
+    path.write_text(json.dumps(document | {"invoice": json.loads(encode(wrong))}))
+    with pytest.raises(IntertieError, match="differs from the signed one"):
+        read_invoice(path, [month.signer.key])
+    forged = Month(signer=type(month.signer).from_seed(b"x" * 32)).signer.sign(
+        PAYLOAD_TYPE, encode(wrong)
+    )
+    path.write_text(
+        json.dumps({"invoice": json.loads(encode(wrong)), "envelope": json.loads(forged)})
+    )
+    with pytest.raises(IntertieError, match="no valid signature"):
+        read_invoice(path, [month.signer.key])
