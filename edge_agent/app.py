@@ -96,6 +96,8 @@ class Application:
         ids: Source of IDs and random seeds.
     """
 
+    renewal_type = Renewal
+
     def __init__(
         self,
         settings: Settings,
@@ -206,13 +208,14 @@ class Application:
             helper_uid,
             settings.task_path,
             private=(settings.state_dir, settings.identity_dir),
+            survive_sigterm=self._is_pilot,
         )
         if support.sandbox:
             directories.check_traversable()
         self._refresh = asyncio.create_task(self.sandbox.refresh_policy())
         if self._capability is None:
             probing = asyncio.to_thread(probe, directories.state)
-            probed, _ = await asyncio.gather(probing, self.monitor.discover())
+            probed, _ = await asyncio.gather(probing, self._discover_devices())
             self._capability = probed
         elif settings.fake_gpus:
             await self.monitor.discover()
@@ -227,7 +230,7 @@ class Application:
         self._capability = advertise(self._capability, self.sandbox, support)
         self._capability = with_volumes(self._capability, settings.volumes)
         self._capability = await asyncio.to_thread(self._proxy.open, self._capability)
-        identity = IdentityDirectory(Path(settings.identity_dir), settings.trust_domain)
+        identity = self._load_identity()
         await self._build(self._store, self._capability, identity)
         assert self._commit_loop is not None, "not started"
         assert self.supervisor is not None, "not started"
@@ -253,6 +256,16 @@ class Application:
         self.metrics_port = await self._telemetry.start(settings.metrics_port)
         self._register_gauges()
         _log.info("serving", node=settings.node, metrics_port=self.metrics_port)
+
+    @property
+    def _is_pilot(self) -> bool:
+        return self.settings.pilot_grace_ms is not None
+
+    def _load_identity(self) -> IdentityDirectory:
+        return IdentityDirectory(Path(self.settings.identity_dir), self.settings.trust_domain)
+
+    async def _discover_devices(self) -> None:
+        await self.monitor.discover()
 
     async def _start_telemetry(
         self, node: NodeCapability, session: RegionSession, supervisor: SupervisorSession
@@ -295,6 +308,7 @@ class Application:
             cgroup=settings.cgroup,
             kill_ms=settings.kill_ms,
             node=f"{settings.trust_domain}/{settings.region}/{settings.node}@{settings.scheduler}",
+            pilot_grace_ms=settings.pilot_grace_ms,
         )
         self._process = process
         self.supervisor = SupervisorSession(process, directories, commit_loop.post)
@@ -305,7 +319,7 @@ class Application:
             trust_domain=settings.trust_domain,
         )
         if settings.renew:
-            self._renewal = Renewal(identity, connection.renew, self._clock, self._rng)
+            self._renewal = self.renewal_type(identity, connection.renew, self._clock, self._rng)
             self._renewal.start()
         self.session = self._make_session(connection, commit_loop.post)
         blobs = connection.blobs(self._rng)
@@ -440,6 +454,7 @@ class Application:
             slots=settings.uid_count,
             margin=self._margin,
             resend_ms=settings.resend_ms,
+            is_pilot=self._is_pilot,
         )
         return AgentCore(loaded, now, node=node)
 

@@ -209,6 +209,7 @@ def load(
     file: Path | None = None,
     flags: Sequence[str] = (),
     environment: Mapping[str, str] | None = None,
+    defaults: Mapping[str, Any] | None = None,
 ) -> S:
     """Load and validate a configuration.
 
@@ -217,6 +218,7 @@ def load(
         file: A TOML file. Relative paths in it are not resolved against its location.
         flags: Overrides in the form `key=value` or `section.key=value`.
         environment: Defaults to `os.environ`.
+        defaults: Values that replace the defaults of the class, in the form of the file.
 
     Raises:
         IntertieError: CONFIG_INVALID, listing every error.
@@ -224,7 +226,8 @@ def load(
     environment = os.environ if environment is None else environment
     prefix = str(settings.model_config.get("env_prefix", ""))
     _refuse_unknown_variables(settings, prefix, environment)
-    merged = _read_toml(file) if file is not None else {}
+    merged = dict(defaults or {})
+    _merge(merged, _read_toml(file) if file is not None else {})
     _merge(merged, _from_environment(settings, environment))
     for flag in flags:
         _merge(merged, _from_flag(flag))

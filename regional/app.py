@@ -83,6 +83,7 @@ from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
 from regional.server.enrollment import NodeEnrollment, Site, add_enrollment
 from regional.server.gateway.listener import GatewayListener
+from regional.server.pilot_access import PilotBlobs, live_pilot
 from regional.server.pool.service import PoolServicer
 from regional.server.services import REGION_METHODS, add_services
 from regional.server.status import FederationState, add_status
@@ -211,13 +212,14 @@ class Application(BaseApplication):
         shared = SharedBlobs(blobs, self._clock)
         self._trail = auditing.trail
         register_health_gauges(self.metrics, commit_loop)
-        self._serve(commit_loop, store, log, keys, shared, identity, auditing)
+        access = PilotBlobs(shared, commit_loop)
+        self._serve(commit_loop, store, log, keys, access, identity, auditing)
         assert self._server is not None, "server is not created"
         self._access = TaskAccess(
             config, commit_loop, self.nodes, stubs, data, shared, auditing.trail, self._clock
         )
         self._access.add_to(self._server)
-        data.add_inputs_to(self._server, self._access.ranks)
+        data.add_inputs_to(self._server, self._access.ranks, access)
         self.port = self._server.listen(config.listen)
         await self._add_enrollment(store, keys, identity)
         await self._server.start()
@@ -306,11 +308,11 @@ class Application(BaseApplication):
         store: Store,
         log: LogStore,
         keys: Keys,
-        shared: SharedBlobs,
+        access: PilotBlobs,
         identity: IdentityDirectory,
         auditing: Auditing,
     ) -> None:
-        config, blobs = self.config, shared.store
+        config, blobs = self.config, access.store
         assert self._source is not None, "blob source is not created"
         self._server = Server(
             identity,
@@ -340,7 +342,7 @@ class Application(BaseApplication):
             config.region,
             config.timing.kill,
         )
-        served = BlobServicer(blobs, shared, self._source.fetch)
+        served = BlobServicer(blobs, access, self._source.fetch)
         add_services(self._server, agents, served, pool)
         auditing.add_to(self._server, Tokens(keys.tokens), "regional", config.region)
         add_status(
@@ -407,6 +409,9 @@ class Application(BaseApplication):
             clock=self._clock,
             ids=self._ids,
             ca=authority,
+            is_live_pilot=lambda node: bool(
+                self._commit_loop and live_pilot(self._commit_loop, node)
+            ),
         )
         add_enrollment(self._server, enrollment, Tokens(keys.tokens))
 

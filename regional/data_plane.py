@@ -19,6 +19,7 @@ from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.server.gateway.payloads import GatewayBlobServicer, PayloadServicer
 from regional.server.gateway.results import ResultServicer
+from regional.server.pilot_access import PilotBlobs
 from regional.server.secrets import Ranks
 from regional.server.task_inputs import InputServicer
 
@@ -46,9 +47,11 @@ class DataPlane:
             commit_loop.store, blobs, read_from_node, self._egress, CheckpointIndex(blobs, clock)
         )
 
-    def add_inputs_to(self, server: Server, ranks: Ranks) -> None:
+    def add_inputs_to(self, server: Server, ranks: Ranks, access: PilotBlobs) -> None:
         """Add the service for `task:` inputs to the server that nodes call."""
-        inputs = InputServicer(self._region, ranks, self.reader.outputs, self.peers, self._blobs)
+        inputs = InputServicer(
+            self._region, ranks, self.reader.outputs, self.peers, self._blobs, access.grant
+        )
         add_InputServiceServicer_to_server(inputs, server)
 
     def add_to(self, gateway: Server) -> None:

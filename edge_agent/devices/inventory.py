@@ -67,6 +67,12 @@ class NodeDevices:
                 self.by_plugin.setdefault(found.plugin, []).append(changed(device, index=index))
                 self._exposures[index] = found.plugin, found.exposures[device.uuid]
 
+    @classmethod
+    def hidden(cls) -> "NodeDevices":
+        """Return a node without devices, whose runs must not see those of the machine."""
+        names = ("ROCR_VISIBLE_DEVICES", "MLU_VISIBLE_DEVICES", "XILINX_VISIBLE_DEVICES")
+        return cls([Discovery(plugin="pilot", status="no devices", visibility_variables=names)])
+
     def advertise(self, node: NodeCapability) -> NodeCapability:
         """Add the devices, their software and each plug-in's status to a node's capability."""
         software, details = dict(node.software), dict(node.probe_details)

@@ -116,6 +116,8 @@ def _exit_with_agent() -> None:
 
 def main(mode: str, names: Sequence[str]) -> None:
     """Run one of the two commands."""
+    # Slurm signals all processes of a pilot, and an exit would look like a lost device.
+    signal.signal(signal.SIGTERM, lambda *_: None)
     # Vendor libraries print to the standard output, which would corrupt the reports.
     output = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)

@@ -73,6 +73,8 @@ class NodeSettings(Value, frozen=True, kw_only=True):
     resend_ms: int = 3_000
     retry_ms: int = 1_000
     """Delay before a start that the supervisor rejected temporarily is retried."""
+    is_pilot: bool = False
+    """Whether every run needs a lease."""
 
 
 class AgentCore:
@@ -93,7 +95,14 @@ class AgentCore:
         lifecycle = self._lifecycle = RunLifecycle(step, store, outbox, checkpoints)
         orphans = self.orphans = OrphanRuns(step, slots, outbox)
         processes = self._processes = ProcessReconciler(
-            step, store, lease, timers, lifecycle, orphans, retry_ms=node.retry_ms
+            step,
+            store,
+            lease,
+            timers,
+            lifecycle,
+            orphans,
+            retry_ms=node.retry_ms,
+            is_pilot=node.is_pilot,
         )
         self._commands = CommandHandler(
             store, slots, lease, outbox, lifecycle, orphans, processes, site=node.site
@@ -187,6 +196,8 @@ class AgentCore:
             case AgentLease():
                 if self.lease.on_heartbeat_ack(message.seq, message.lease_ms):
                     self._processes.on_lease_extended()
+                if self.lease.extend_pilot_lease(message.pilot_lease_ms):
+                    self._processes.on_pilot_lease_extended()
                 for run in self.store.runs.values():
                     self._processes.try_start(run)
             case StartRun():

@@ -299,9 +299,10 @@ class StopProcess(Value, frozen=True, kw_only=True):
 
 
 class ExtendDeadline(Value, frozen=True):
-    """Set the deadline of all live `move` runs."""
+    """Set the deadline of all live runs that have one, or only of `runs` (task and number)."""
 
     deadline_ns: int
+    runs: tuple[tuple[str, int], ...] | None = None
 
 
 class MeasureUsage(Value, frozen=True):

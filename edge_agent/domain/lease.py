@@ -62,6 +62,8 @@ class Lease:
         self._recent_ns = 0
         self._recent_until_ns = 0
         self.stop_at_ns = 0
+        self.pilot_stop_at_ns = 0
+        """When the other runs of a pilot must stop. It is never before `stop_at_ns`."""
 
     def set_margin(self, margin: LeaseMargin) -> None:
         """Use this margin for future extensions. The current lease is unchanged."""
@@ -91,6 +93,14 @@ class Lease:
         self._acked_ns = sent_ns
         self._recent_until_ns = sent_ns + self._recent_ns
         return self._extend(lease_ms)
+
+    def extend_pilot_lease(self, lease_ms: int) -> bool:
+        """Apply the pilot lease of an acknowledgement. Return True if it was extended."""
+        stop_at_ns = self._acked_ns + (lease_ms - self._margin.ms) * NS_PER_MS
+        if not (lease_ms and self._acked_ns) or stop_at_ns <= self.pilot_stop_at_ns:
+            return False
+        self.pilot_stop_at_ns = stop_at_ns
+        return True
 
     def on_start_command(self, lease_ms: int) -> bool:
         """Apply the lease in a start command. Return True if it extended the lease."""

@@ -43,6 +43,7 @@ class ProcessReconciler:
         orphans: OrphanRuns,
         *,
         retry_ms: int,
+        is_pilot: bool = False,
     ) -> None:
         self._step = step
         self._store = store
@@ -51,6 +52,7 @@ class ProcessReconciler:
         self._lifecycle = lifecycle
         self._orphans = orphans
         self._retry_ns = retry_ms * NS_PER_MS
+        self._is_pilot = is_pilot
         self._is_up = False
         self._supervisor = ""
         self._down_ns = 0
@@ -135,6 +137,10 @@ class ProcessReconciler:
         if not ready or (run.is_move and not self._lease.is_valid(now_ns)):
             return
         deadline_ns = self._lease.stop_at_ns if run.is_move else None
+        if self._is_pilot and not run.is_move:
+            deadline_ns = self._lease.pilot_stop_at_ns
+            if deadline_ns <= now_ns:
+                return
         assert deadline_ns is None or deadline_ns > now_ns, f"{run.key}: the lease has expired"
         self._requested.add(run.key)
         command = self._store.commands[run.key]
@@ -147,6 +153,12 @@ class ProcessReconciler:
             self._step.emit(ExtendDeadline(self._lease.stop_at_ns))
         for run in leased:
             self.try_start(run)
+
+    def on_pilot_lease_extended(self) -> None:
+        """Extend the deadline of the live runs that are not `move` runs."""
+        live = (run for run in self._store.runs.values() if run.is_live and not run.is_move)
+        if runs := tuple((run.key.task, run.n) for run in live):
+            self._step.emit(ExtendDeadline(self._lease.pilot_stop_at_ns, runs))
 
     def on_start_rejected(self, event: StartRejected) -> None:
         """Schedule a retry if the rejection is temporary. Otherwise end the run."""

@@ -107,6 +107,8 @@ class Settings(Value, frozen=True, kw_only=True):
     check_command: str = ""
     check_timeout_ms: int = 120_000
     services_listen: str = ""
+    pilot_grace_ms: int | None = None
+    """Set only on a pilot: the time between SIGTERM and SIGKILL for its job."""
     sandbox: SandboxSettings
     images: ImageSettings
     python: PythonSettings

@@ -1,10 +1,12 @@
 """Start the supervisor as a process that outlives the agent.
 
-The agent never stops a supervisor, because that would kill its tasks.
+The agent never stops a supervisor, because that would kill its tasks. Only a pilot does.
 """
 
+import asyncio
 import hashlib
 import os
+import signal
 from pathlib import Path
 
 from edge_agent.supervisor import launch
@@ -23,13 +25,26 @@ class SupervisorProcess:
         cgroup: `auto` or `none`.
         kill_ms: T_kill, the maximum time to kill a run and verify its death.
         node: A name for the node that is unique across federations.
+        pilot_grace_ms: See `launch.command`.
     """
 
-    def __init__(self, directory: Path, *, cgroup: str, kill_ms: int, node: str) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        cgroup: str,
+        kill_ms: int,
+        node: str,
+        pilot_grace_ms: int | None = None,
+    ) -> None:
         self._directory = directory
         self._node = hashlib.sha256(node.encode()).hexdigest()[:32]
         self._command = launch.command(
-            str(directory), cgroup=cgroup, t_kill_ms=kill_ms, node=self._node
+            str(directory),
+            cgroup=cgroup,
+            t_kill_ms=kill_ms,
+            node=self._node,
+            pilot_grace_ms=pilot_grace_ms,
         )
         self._pid = 0
         self.starts = 0
@@ -102,6 +117,13 @@ class SupervisorProcess:
             os.close(log)
             os.close(null)
         self.starts += 1
+
+    async def shut_down(self) -> None:
+        """Stop a pilot's supervisor, and wait until it has killed all tasks."""
+        if self._pid:
+            os.kill(self._pid, signal.SIGINT)
+        while self._pid and self._poll() is None:  # noqa: ASYNC110 - no event reports the exit
+            await asyncio.sleep(0.01)
 
     def reap(self) -> None:
         """Collect the exit status of the supervisor, if it was started here and has exited."""

@@ -24,6 +24,7 @@ from intertie.ports import NS_PER_MS
 
 _EVIDENCE_BY_CAUSE: Mapping[str, str] = {
     report.BY_STOP: "stopped",
+    report.BY_PREEMPTION: "preempted",
     report.BY_TIMEOUT: "timeout",
     report.BY_DEADLINE: "deadline",
     report.BY_DISK: "disk",
@@ -133,6 +134,8 @@ def end_evidence(ended: Ended) -> dict[str, str]:
     name = _EVIDENCE_BY_CAUSE.get(ended.by)
     if name is not None:
         evidence[name] = ended.reason or "1"
+    if ended.by == report.BY_PREEMPTION:
+        evidence["stopped"] = ended.reason
     if ended.oom is not None:
         evidence["oom"] = ended.oom
     if ended.unkillable:

@@ -3,6 +3,7 @@
 import os
 import re
 import socket
+import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
@@ -52,6 +53,15 @@ def program_directories(directories: Iterable[str]) -> Iterator[str]:
             if not program.is_symlink():
                 break
             program = Path(os.path.normpath(program.parent / program.readlink()))
+
+
+def program_files(path: str) -> list[str]:
+    """Return a dynamically linked program, its libraries, and last its loader. Blocks."""
+    environment = {"LD_TRACE_LOADED_OBJECTS": "1"}  # ld.so(8)
+    listing = subprocess.run(
+        [path], env=environment, input="", capture_output=True, text=True, check=False
+    ).stdout
+    return [path, *sorted(re.findall(r"(/\S+) \(0x", listing), key=lambda each: "/ld-" in each)]
 
 
 def has_mounts_below(directory: str) -> bool:

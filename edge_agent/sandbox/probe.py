@@ -34,6 +34,8 @@ async def open_sandbox(
     helper_uid: int | None,
     task_path: tuple[str, ...] = (),
     private: tuple[str, ...] = (),
+    *,
+    survive_sigterm: bool = False,
 ) -> tuple[Sandbox, Support]:
     """Create an agent's sandbox and restrict it to what works. The arguments are `Sandbox`'s.
 
@@ -41,6 +43,8 @@ async def open_sandbox(
         IntertieError: CONFIG_INVALID if the operator requires a sandbox and there is none.
     """
     sandbox = await asyncio.to_thread(Sandbox, settings, directory, helper_uid, task_path, private)
+    if survive_sigterm:
+        await asyncio.to_thread(sandbox.survive_sigterm)
     # A mistake in `host_paths` must fail the tasks, and not switch the sandbox off.
     sandbox.settings = changed(settings, host_paths={})
     support = await _probe(sandbox, directory)

@@ -40,6 +40,7 @@ _SYSCTL = {
     "net.ipv4.ip_unprivileged_port_start": "0",
     "net.ipv6.conf.default.disable_ipv6": "1",  # slirp4netns forwards only IPv4
 }
+_INIT_DIRECTORY, _INIT = "/dev/.init", "trap '' TERM; read"
 _KERNEL = tuple(map(int, re.findall(r"\d+", platform.release())[:2]))
 
 
@@ -80,6 +81,7 @@ class Sandbox:
         self.policy: EgressPolicy = host.load_policy(settings.allow_egress)
         """The current egress policy. Code that connects from the agent itself must obey it."""
         self._directory = directory
+        self._init_files: list[str] = []
         system, self._links = host.system_files()
         system += host.program_directories(task_path)
         if str(Path(sys.executable).parent) in task_path:
@@ -96,6 +98,14 @@ class Sandbox:
         for path in (directory, self._mount_dir):
             path.mkdir(exist_ok=True)
             path.chmod(0o711)
+
+    def survive_sigterm(self) -> None:
+        """Use an init that ignores SIGTERM, which Slurm sends to all processes of a job. Blocks.
+
+        catatonit would exit, and the kernel would then kill the task before it could save its work.
+        The host's bash also reaps orphans, and exits when the lifeline, its input, is closed.
+        """
+        self._init_files = host.program_files(program("bash"))
 
     async def refresh_policy(self) -> None:
         """Follow changes of the host's addresses and of DNS until cancelled."""
@@ -137,6 +147,12 @@ class Sandbox:
             *(() if rootfs else self._system),
             *mounts,
         ]
+        if self._init_files:
+            inside = {path: f"{_INIT_DIRECTORY}/{Path(path).name}" for path in self._init_files}
+            binds += [oci.bind(path, target) for path, target in inside.items()]
+            shell, *_, loader = inside.values()
+            arguments = [loader, "--library-path", _INIT_DIRECTORY, shell, "--norc", "-c", _INIT]
+            config["process"]["args"] = arguments
         binds += self._hide_private(binds)
         # A parent must be mounted before the mounts below it.
         config["mounts"] += sorted(binds, key=lambda each: each["destination"].count("/"))

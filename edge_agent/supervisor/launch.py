@@ -21,17 +21,24 @@ class RunningSupervisor(NamedTuple):
 
 
 def command(
-    state_dir: str, *, cgroup: str = "auto", t_kill_ms: int = 10_000, node: str = "-"
+    state_dir: str,
+    *,
+    cgroup: str = "auto",
+    t_kill_ms: int = 10_000,
+    node: str = "-",
+    pilot_grace_ms: int | None = None,
 ) -> list[str]:
     """Return the command line of a supervisor. The process detaches, so do not wait for it.
 
     `node` must be unique across federations. Only one supervisor per node can run on a host, even
-    with different state directories.
+    with different state directories. With `pilot_grace_ms`, the supervisor belongs to a pilot: it
+    exits with its parent, and SIGTERM means that its tasks were signalled too and have that long.
     """
     program = os.path.join(os.path.dirname(os.path.abspath(__file__)), "__main__.py")
     flags = ["-I", "-S"]
-    options = ["--cgroup", cgroup, "--t-kill-ms", str(t_kill_ms), "--node", node]
-    return [sys.executable, *flags, program, state_dir, *options]
+    options = ["--cgroup", cgroup, "--t-kill-ms", str(t_kill_ms)]
+    options += [] if pilot_grace_ms is None else ["--pilot-grace-ms", str(pilot_grace_ms)]
+    return [sys.executable, *flags, program, state_dir, *options, "--node", node]
 
 
 def find_running(node: str) -> RunningSupervisor | None:

@@ -24,10 +24,12 @@ from edge_agent.supervisor.domain.events import (
     Drop,
     Effect,
     Event,
+    Exited,
     Key,
     Notice,
     Notify,
     Poll,
+    Preempted,
     Reject,
     Release,
     Reply,
@@ -55,6 +57,8 @@ from edge_agent.supervisor.spec import StartSpec
 HANDLED_SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
 IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP)
 """The supervisor blocks both sets of signals, and reads the first from a signalfd."""
+_TERMINATED = 128 + signal.SIGTERM
+_SIGNAL_WAIT_S = {False: 0.01, True: 0.25}
 
 
 class EventLoop:
@@ -67,7 +71,9 @@ class EventLoop:
         backend: Backend | None,
         socket_path: str,
         task_open_files: int,
+        pilot_grace_ms: int | None = None,
     ) -> None:
+        self._pilot_grace_ms = pilot_grace_ms
         self._table = table
         self._outbox = Outbox(journal, linux.boot_ns)
         self._events: deque[Event] = deque()
@@ -104,7 +110,10 @@ class EventLoop:
 
     def _iterate(self, ready: list[Callable[[], None]]) -> None:
         self._handle_events()
-        self._events.extend(self._children.reap())
+        exits = self._children.reap()
+        if exits and self._pilot_grace_ms is not None:
+            self._await_preemption(exits)
+        self._events.extend(exits)
         self._handle_events()
         for callback in ready:
             callback()
@@ -122,8 +131,22 @@ class EventLoop:
         return min((instant for instant in instants if instant is not None), default=None)
 
     def _on_signal(self, signals: int) -> None:
-        if linux.read_signals(signals) & {signal.SIGTERM, signal.SIGINT}:
-            self._events.append(Shutdown())
+        received, grace_ms = linux.read_signals(signals), self._pilot_grace_ms
+        if signal.SIGTERM in received:
+            self._events.append(Shutdown() if grace_ms is None else Preempted(grace_ms))
+        if signal.SIGINT in received:
+            self._events.append(Shutdown(at_once=grace_ms is not None))
+
+    def _await_preemption(self, exits: list[Exited]) -> None:
+        """Wait briefly for SIGTERM, because Slurm signals the processes of a job one by one.
+
+        A task that exits with 0 after saving its work would otherwise count as finished.
+        """
+        assert self._pilot_grace_ms is not None, "only a pilot is preempted"
+        by_itself = [each for each in exits if self._table.runs[each.key].by is None]
+        is_likely = any(e.signal == signal.SIGTERM or e.code == _TERMINATED for e in by_itself)
+        if by_itself and signal.sigtimedwait([signal.SIGTERM], _SIGNAL_WAIT_S[is_likely]):
+            self._events.append(Preempted(self._pilot_grace_ms))
 
     # -- requests ----------------------------------------------------------------------------------
 

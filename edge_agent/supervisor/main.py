@@ -1,7 +1,7 @@
 """Start the supervisor: take the locks, open the journal, set up cgroups, recover, and serve.
 
     python -I -S .../edge_agent/supervisor/__main__.py STATE_DIR [--cgroup none] [--t-kill-ms N]
-        [--node NAME]
+        [--pilot-grace-ms N] [--node NAME]
 
 Exit status:
 
@@ -17,6 +17,7 @@ import fcntl
 import gc
 import os
 import resource
+import signal
 import socket
 import sys
 from typing import NamedTuple
@@ -48,6 +49,7 @@ class Options(NamedTuple):
     cgroup: str
     t_kill_ms: int
     node: str
+    pilot_grace_ms: int | None = None
 
 
 def main(arguments: list[str]) -> int:
@@ -56,7 +58,9 @@ def main(arguments: list[str]) -> int:
     if options is None:
         sys.stderr.write(USAGE)
         return EXIT_USAGE
-    directory, cgroup, t_kill_ms, node = options
+    directory, cgroup, t_kill_ms, node, pilot_grace_ms = options
+    if pilot_grace_ms is not None:
+        linux.die_with_parent(signal.SIGINT)
     _close_inherited_files()
     with contextlib.suppress(PermissionError):  # A process group leader is already detached.
         os.setsid()  # Tasks must survive the end of the caller's session.
@@ -89,7 +93,7 @@ def main(arguments: list[str]) -> int:
         return status
     table = _recover_table(journal, backend, t_kill_ms)
     socket_path = os.path.join(directory, protocol.SOCKET_NAME)
-    loop = EventLoop(table, journal, backend, socket_path, _raise_open_files())
+    loop = EventLoop(table, journal, backend, socket_path, _raise_open_files(), pilot_grace_ms)
     log("serving", backend=backend.name if backend else NO_GROUPS, runs=len(table.runs))
     gc.freeze()  # A collection would touch long-lived objects and force page copies after a fork.
     loop.run()
@@ -131,6 +135,7 @@ def _raise_open_files() -> int:
 
 def _parse_options(arguments: list[str]) -> Options | None:
     values = {"--cgroup": "auto", "--t-kill-ms": str(T_KILL_MS), "--node": "-"}
+    values["--pilot-grace-ms"] = ""
     if len(arguments) % 2 != 1 or arguments[0].startswith("-"):
         return None
     for name, value in zip(arguments[1::2], arguments[2::2], strict=True):
@@ -144,6 +149,7 @@ def _parse_options(arguments: list[str]) -> Options | None:
         values["--cgroup"],
         int(values["--t-kill-ms"]),
         values["--node"],
+        int(values["--pilot-grace-ms"]) if values["--pilot-grace-ms"].isdigit() else None,
     )
 
 

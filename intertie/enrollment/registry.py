@@ -163,6 +163,15 @@ class Registry:
         banned = existing is not None and existing.serial in self._bans.serials
         check_free(existing, bearer.subject, bearer.key_sha256, self._now_ms, is_banned=banned)
 
+    async def purge_expired(self, prefix: str) -> None:
+        """Delete the expired tokens and identities of the SPIFFE IDs that start with `prefix`."""
+        now_ms, names = self._now_ms, (await self._ledger.list(_identity_key(prefix))).entries
+        keys = [entry.key for entry in names if _issuance(entry.value).expires_ms < now_ms]
+        tokens = (token for token in await self.tokens() if token.subject.startswith(prefix))
+        keys += [TOKENS + token.id for token in tokens if token.expires_ms < now_ms]
+        if keys:
+            await self._try_write((), tuple(map(Remove, keys)))
+
     async def _purge_tokens(self) -> None:
         for token in await self.tokens():
             if token.is_purgeable(self._now_ms):

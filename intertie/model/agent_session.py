@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from intertie.model.debug import DialBack
 from intertie.model.failure import Diagnosis
 from intertie.model.health import CheckDevices, DeviceReport
+from intertie.model.pilots import PilotStatus
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import DataItem, OutputSpec, RunSpec, ServiceSpec
 from intertie.model.states import FailureClass, Outcome, RunState
@@ -64,6 +65,7 @@ class AgentHello(Value, frozen=True, kw_only=True):
     machine: str = ""
     service_port: int = 0
     telemetry: NodeTelemetry | None = None
+    pilot: PilotStatus | None = None
 
 
 class Heartbeat(Value, frozen=True, kw_only=True):
@@ -175,10 +177,12 @@ class AgentLease(Value, frozen=True, kw_only=True):
     sent.
 
     The lease never exceeds the rest of the region's own lease (docs/safety.md). 0 means no lease.
+    `pilot_lease_ms` applies to the other runs of a pilot, and does not depend on the federation.
     """
 
     seq: int
     lease_ms: int
+    pilot_lease_ms: int = 0
 
 
 class StartRun(Value, frozen=True, kw_only=True):
@@ -286,6 +290,7 @@ FromAgent = (
     | UsageSample
     | CheckpointOffer
     | AgentByteChunk
+    | PilotStatus
 )
 FromRegionToAgent = (
     AgentWelcome

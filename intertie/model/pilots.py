@@ -11,6 +11,7 @@ PILOT_ARGUMENTS = ("-m", "edge_agent.pilot")
 """The arguments of Python that start a pilot. `--config FILE` and `--set KEY=VALUE` may follow."""
 TOKEN_VARIABLE = "INTERTIE_PILOT_TOKEN"  # noqa: S105 - the name of a variable
 """Passes the one-use token. `INTERTIE_PILOT_TOKEN_FILE` may name a file instead."""
+DEFAULT_DISK = 20 << 30
 
 
 def is_pilot(node_id: str) -> bool:
@@ -29,7 +30,7 @@ class PilotLaunch(Value, frozen=True, kw_only=True):
         idle_ms: The pilot exits after this time without a run.
         cpu: The allocated CPU in thousandths of a core, or 0 to detect it.
         memory: The allocated memory, or 0 to detect it.
-        disk: The scratch space that the pilot may use, or 0 for the default.
+        disk: The scratch space for tasks, or 0 for `DEFAULT_DISK`. Caches take up to half as much.
         devices: The number of allocated accelerators.
         scratch: The directory in which the pilot creates its own. Empty means `TMPDIR`.
     """
@@ -68,10 +69,12 @@ class PilotStatus(Value, frozen=True, kw_only=True):
     Attributes:
         remaining_ms: The time until it must leave, or 0 if it has no time limit.
         leaving: Why it is leaving, or empty.
+        notice_ms: The time that its tasks then have to save their work.
     """
 
     remaining_ms: int = 0
     leaving: str = ""
+    notice_ms: int = 0
 
 
 class PilotRecord(Value, frozen=True, kw_only=True):

@@ -22,6 +22,7 @@ from intertie.model.agent_session import (
 )
 from intertie.model.debug import DialBack
 from intertie.model.health import CheckDevices, DeviceReport
+from intertie.model.pilots import PilotStatus
 from intertie.wire.oneof import OneOf
 
 FROM_AGENT: OneOf[FromAgent, session_pb2.AgentMessage] = OneOf(
@@ -34,6 +35,7 @@ FROM_AGENT: OneOf[FromAgent, session_pb2.AgentMessage] = OneOf(
         "checkpoint_offer": CheckpointOffer,
         "byte_chunk": AgentByteChunk,
         "device_report": DeviceReport,
+        "pilot_status": PilotStatus,
     },
 )
 FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(

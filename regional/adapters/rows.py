@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 
 from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
+from intertie.model.pilots import PilotRecord
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.store.codec import decoder
 from regional.domain.admission.residency import KnownPolicy
@@ -25,6 +26,7 @@ from regional.domain.rows import (
     LENDING,
     METERED,
     PENDING,
+    PILOT,
     POLICY,
     POOL,
     QUARANTINED,
@@ -57,6 +59,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     RESTORED: decoder(RestoreMarker),
     AWAITED: decoder(AwaitedNode),
     METERED: decoder(NodeRecord),
+    PILOT: decoder(PilotRecord),
     LEASED: decoder(LeaseDuration),
 }
 

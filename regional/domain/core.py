@@ -39,6 +39,7 @@ from intertie.model.federation_session import (
 )
 from intertie.model.health import DeviceReport
 from intertie.model.lending import Lending, Quantity, Reclaim
+from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.pool import Summary
 from intertie.model.service_routes import ServiceRoutes
 from intertie.model.states import RunState
@@ -88,6 +89,7 @@ from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.force_fence import ForceFence
 from regional.domain.nodes.leases import LeaseDuration, NodeLeases
 from regional.domain.nodes.monitor import NodeMonitor
+from regional.domain.nodes.pilots import Pilots
 from regional.domain.nodes.pool import NodePool, NodeRecord
 from regional.domain.nodes.reconciler import RunReconciler
 from regional.domain.nodes.removal import NodeRemoval, Removed
@@ -205,6 +207,9 @@ class RegionCore:
         )
         self._node_controller = NodeController(
             site, timing, effects, pool, leases, fencing, self.health, removal, controller
+        )
+        self._pilots = Pilots(
+            effects, runs, pool, leases, fencing, controller, on_removed=self._on_pilot_removed
         )
         self._force_fence = ForceFence(timing, effects, runs, pool, completion)
 
@@ -404,6 +409,9 @@ class RegionCore:
                 self._in_doubt.on_run_update(node, message)
                 if self._removal.accept_update(node, message):
                     self._reconciler.on_run_update(node, message)
+                self._pilots.remove_if_drained(node)
+            case PilotStatus():
+                self._pilots.on_status(node, message)
             case UsageSample():
                 self._progress.on_sample(node, message)
             case CheckpointOffer():
@@ -414,11 +422,14 @@ class RegionCore:
                 assert_never(message)
 
     def _on_node_connect(self, event: NodeConnected) -> None:
+        if not self._pilots.admit(event):
+            return
         node = self._node_controller.on_connect(event)
         if node is not None:
             self.lender.on_node_connect()
             self._restorer.on_node_connect(node)
             self._reconciler.reconcile(node)
+            self._pilots.on_status(node, event.hello.pilot)
             self._on_capacity_change()
         self.monitor.on_session_change(event.hello.node)
 
@@ -427,6 +438,8 @@ class RegionCore:
         self.session.tick()
         self._in_doubt.tick()
         self.monitor.tick()
+        if not self.restore.in_progress:
+            self._pilots.tick()
         self.lender.tick()
         self._deadlines.tick()
         for run, action in self._budgets.due(self.runs.by_key, self.now):
@@ -450,6 +463,8 @@ class RegionCore:
                 self.pool.allocation(value.node).add_unfenced(value)
             case NodeRecord():
                 self.pool.load(value)
+            case PilotRecord():
+                self._pilots.load(value)
             case LeaseDuration():
                 self._leases.load(value)
             case Removed():
@@ -490,6 +505,12 @@ class RegionCore:
     def _on_node_removed(self, node_id: str) -> None:
         self.monitor.update_timer()
         self._in_doubt.clear_node(node_id)
+        if node_id in self.pool.pilots:
+            self._pilots.remove(node_id)
+
+    def _on_pilot_removed(self, node_id: str) -> None:
+        self.health.store.purge(node_id)
+        self._on_node_removed(node_id)
 
     def _build_summary(self, revision: int) -> Summary:
         return Summary(

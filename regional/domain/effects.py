@@ -43,11 +43,14 @@ class CloseFederationSession(Value, frozen=True, kw_only=True):
 
 
 class RejectNode(Value, frozen=True, kw_only=True):
-    """Close the session of a node because `run` may be alive under another supervisor."""
+    """Close the session of a node because `run` may be alive under another supervisor.
+
+    Without a run, the node is a pilot that has ended.
+    """
 
     node: str
     session_id: int
-    run: str
+    run: str = ""
 
 
 class ReconnectNodes(Value, frozen=True, kw_only=True):

@@ -4,7 +4,7 @@ Enroll validates the token before the rest of the request. A node gets its certi
 because the operator's token counts as approval.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from cryptography.hazmat.primitives import serialization
@@ -32,7 +32,7 @@ from intertie.enrollment.registry import Bearer
 from intertie.enrollment.requests import JoinRequest
 from intertie.enrollment.tokens import Token, invalid_token_error
 from intertie.errors import Reason, error, invalid
-from intertie.model.pilots import is_pilot
+from intertie.model.pilots import PILOT_PREFIX, is_pilot
 from intertie.pki.authority import Authority, region_trust_pem, root_pin
 from intertie.pki.issue import public_key_of_csr
 from intertie.pki.profile import DAY_MS, HOUR_MS
@@ -44,6 +44,7 @@ from intertie.transport.versions import negotiate
 from intertie.wire.join import ban_to_pb, credentials_to_pb, token_to_pb
 from intertie.wire.tokens import Tokens
 from regional.config import Config
+from regional.server.agent.sessions import pilot_ended_error
 from regional.server.validation import check_reason, page_size
 
 MAX_TEXT = 256
@@ -79,6 +80,7 @@ class NodeEnrollment(BaseEnrollment):
 
     site: Site
     ca: Authority | None = None
+    is_live_pilot: Callable[[str], bool] = lambda _: False
 
     @property
     def authority(self) -> Authority:
@@ -126,6 +128,7 @@ class NodeEnrollment(BaseEnrollment):
             expires_ms=now_ms + ttl_ms,
             pre_approved=True,
         )
+        await self.registry.purge_expired(str(self.node(f"{PILOT_PREFIX}x")).removesuffix("x"))
         await self.registry.create_token(token)
         return join_string.reveal()
 
@@ -264,7 +267,9 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
         return message
 
     async def Renew(self, request: pb.RenewRequest, context: Context) -> join_pb2.Credentials:
-        enrollment = self._enrollment
+        enrollment, name = self._enrollment, caller().name
+        if caller().role is Role.NODE and is_pilot(name) and not enrollment.is_live_pilot(name):
+            raise pilot_ended_error(name)
         return enrollment.credentials(
             await enrollment.renew(caller(), request.csr_pem, enrollment.issue_leaf_for)
         )

@@ -1,7 +1,7 @@
 """Serve `task:` inputs to nodes: find an upstream task's outputs and copy them into this region."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
@@ -61,16 +61,24 @@ class InputServicer(InputServiceServicer):
         local: Lists the outputs of this region's runs.
         peers: Asks the federation, and copies from other regions.
         blobs: The region's blob store, from which the node then downloads the files.
+        grant: Allows a node to download some blobs.
     """
 
     def __init__(
-        self, region: str, ranks: Ranks, local: LocalOutputs, peers: Peers, blobs: BlobStore
+        self,
+        region: str,
+        ranks: Ranks,
+        local: LocalOutputs,
+        peers: Peers,
+        blobs: BlobStore,
+        grant: Callable[[str, Iterable[str]], None] = lambda _node, _digests: None,
     ) -> None:
         self._region = region
         self._ranks = ranks
         self._local = local
         self._peers = peers
         self._blobs = blobs
+        self._grant = grant
         self._copying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def ListInputFiles(
@@ -90,6 +98,7 @@ class InputServicer(InputServiceServicer):
                 message = f"The input has more than {MAX_FILES} files."
                 raise error(Reason.TOO_LARGE, message, remedy="Select fewer with task:NAME/PATH.")
             blobs = {e.stored.sha256: e for e in entries if isinstance(e, _Output) and e.is_file}
+            self._grant(node, blobs)
             for entry in blobs.values():
                 await self._copy(run, name, entry.origin, entry.stored)
                 ready_bytes += entry.stored.size

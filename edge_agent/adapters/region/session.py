@@ -111,6 +111,8 @@ class RegionSession:
         self._reads: LogReads | None = None
         self._dial_backs: DialBacks | None = None
         self.on_purge: Callable[[PurgeCache], None] = lambda _: None
+        self.on_error: Callable[[IntertieError], None] = lambda _: None
+        self._announcement: FromAgent | None = None
         self.telemetry: Callable[[], NodeTelemetry | None] = lambda: None
         self.health: DeviceHealth | None = None
         self._task: asyncio.Task[None] | None = None
@@ -150,6 +152,11 @@ class RegionSession:
         """Queue a message in the current session, if there is one."""
         self.send(self._number, message)
 
+    def announce(self, message: FromAgent) -> None:
+        """Send a message now, and again at the start of each later session."""
+        self._announcement = message
+        self.reply(message)
+
     async def _run(self) -> None:
         delay_s = self._backoff.first_s
         while True:
@@ -163,6 +170,8 @@ class RegionSession:
                 self.last_error = error(
                     Reason.DEADLINE_EXCEEDED, "The region did not answer in time."
                 )
+            if self.last_error is not None:
+                self.on_error(self.last_error)
             delay_s = self._backoff.first_s if self._was_up else delay_s
             await asyncio.sleep(self._next_delay(delay_s))
             delay_s = min(delay_s * 2, self._backoff.max_s)
@@ -226,6 +235,8 @@ class RegionSession:
         outbox: Outbox[session_pb2.AgentMessage] = Outbox()
         self._outbox = outbox
         self._was_up = True
+        if self._announcement is not None:
+            self.reply(self._announcement)
         if self.health is not None:
             self.health.report()
         jurisdiction = welcome.jurisdiction

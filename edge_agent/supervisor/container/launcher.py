@@ -154,7 +154,8 @@ def _connect(spec: ContainerSpec, init: int, lifeline: int) -> int:
     output = memory_file()
     options = ("--exit-fd=0", f"--ready-fd={_READY_FD}", "--netns-type=path", namespace, "tap0")
     streams = {0: lifeline, 1: output, 2: output, _READY_FD: ready_writer}
-    slirp = _spawn([*spec.network, *options], streams)
+    # Slurm sends SIGTERM to all processes of a job, and the task still needs its network then.
+    slirp = _spawn([*spec.network, *options], streams, blocked=[signal.SIGTERM])
     os.close(ready_writer)
     linux.enter_namespace(namespace)
     if os.waitpid(_spawn(spec.firewall, {1: output, 2: output}), 0)[1] or not os.read(ready, 1):
@@ -163,10 +164,12 @@ def _connect(spec: ContainerSpec, init: int, lifeline: int) -> int:
     return slirp
 
 
-def _spawn(argv: Sequence[str], streams: Mapping[int, int]) -> int:
+def _spawn(argv: Sequence[str], streams: Mapping[int, int], blocked: Sequence[int] = ()) -> int:
     actions = [(os.POSIX_SPAWN_DUP2, source, target) for target, source in streams.items()]
     defaults = (signal.SIGPIPE, signal.SIGXFSZ)  # Python ignores them, and that is inherited.
-    return os.posix_spawn(argv[0], list(argv), {}, file_actions=actions, setsigdef=defaults)
+    return os.posix_spawn(
+        argv[0], list(argv), {}, file_actions=actions, setsigdef=defaults, setsigmask=blocked
+    )
 
 
 def _check_command(command: Command, init: int, where: str) -> None:

@@ -72,7 +72,15 @@ class Purge(NamedTuple):
 
 
 class Shutdown(NamedTuple):
-    """Stop all runs and reject new ones."""
+    """Stop all runs and reject new ones. With `at_once`, they get no grace period."""
+
+    at_once: bool = False
+
+
+class Preempted(NamedTuple):
+    """The scheduler that runs this pilot has sent SIGTERM to all its processes."""
+
+    grace_ms: int
 
 
 class Spawned(NamedTuple):
@@ -164,6 +172,7 @@ Event = (
     | Stop
     | Purge
     | Shutdown
+    | Preempted
     | Spawned
     | SpawnFailed
     | Executed

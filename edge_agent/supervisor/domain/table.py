@@ -29,6 +29,7 @@ from edge_agent.supervisor.domain.events import (
     Notify,
     Poll,
     Polled,
+    Preempted,
     Purge,
     Reject,
     Release,
@@ -51,6 +52,7 @@ from edge_agent.supervisor.report import (
     BY_DEADLINE,
     BY_DISK,
     BY_MEMORY,
+    BY_PREEMPTION,
     BY_SELF,
     BY_SHUTDOWN,
     BY_START_FAILURE,
@@ -101,6 +103,7 @@ class RunTable:
             Stop: self._on_stop,
             Purge: self._on_purge,
             Shutdown: self._on_shutdown,
+            Preempted: self._on_preempted,
             Spawned: self._on_spawned,
             SpawnFailed: self._on_spawn_failed,
             Executed: self._on_executed,
@@ -242,12 +245,19 @@ class RunTable:
             self._emit(Drop(run.key, run.mark))
             self._emit(Reply(event.tag, {"purged": True}))
 
-    def _on_shutdown(self, _event: Shutdown, now: int) -> None:
+    def _on_shutdown(self, event: Shutdown, now: int) -> None:
         self.draining = True
         for key in sorted(self._live):
             run = self.runs[key]
-            grace_ms = run.admission.grace_ms
+            grace_ms = 0 if event.at_once else run.admission.grace_ms
             self._stop_run(run, BY_SHUTDOWN, "the supervisor is stopping", now, 0, grace_ms)
+
+    def _on_preempted(self, event: Preempted, now: int) -> None:
+        """Start the grace periods. A second SIGTERM could interrupt a task that is saving."""
+        for key in sorted(self._live):
+            reason = "its pilot was stopped"
+            self._stop_run(self.runs[key], BY_PREEMPTION, reason, now, 0, event.grace_ms)
+        self._effects = [each for each in self._effects if not isinstance(each, Terminate)]
 
     # -- process events and timers -----------------------------------------------------------------
 

@@ -17,6 +17,7 @@ for _name in ("prctl", "sigprocmask", "unshare", "mount"):
     getattr(_LIBC, _name)  # Resolve the symbol once, not in every forked child.
 
 _PR_SET_PDEATHSIG: Final = 1
+_PR_SET_DUMPABLE: Final = 4
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _PR_SET_NO_NEW_PRIVS: Final = 38
 _TFD_TIMER_ABSTIME: Final = 1
@@ -66,6 +67,11 @@ def become_subreaper() -> None:
 def die_with_parent(signal_number: int) -> None:
     """Request a signal when the parent dies. A change of user clears it, so call this later."""
     _prctl(_PR_SET_PDEATHSIG, signal_number)
+
+
+def set_not_dumpable() -> None:
+    """Deny other processes of this user access to this process's memory, until it calls exec."""
+    _prctl(_PR_SET_DUMPABLE, 0)
 
 
 def set_no_new_privs() -> None:
@@ -123,7 +129,10 @@ def signal_fd(numbers: Iterable[int]) -> int:
 
 def read_signals(fd: int) -> set[int]:
     """Read pending signals. The descriptor stays readable if more are pending."""
-    data = os.read(fd, 16 * _SIGINFO_BYTES)
+    try:
+        data = os.read(fd, 16 * _SIGINFO_BYTES)
+    except BlockingIOError:  # sigtimedwait(2) has taken the signal.
+        return set()
     starts = range(0, len(data), _SIGINFO_BYTES)
     return {int.from_bytes(data[start : start + 4], sys.byteorder) for start in starts}
 

@@ -46,7 +46,7 @@ def fork_supervisor(backend: Backend | None, t_kill_ms: int) -> int | None:
         os.setsid()  # A signal to one process group must not reach both processes.
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
         linux.become_subreaper()  # not inherited across fork
-        linux.die_with_parent(signal.SIGTERM)
+        linux.die_with_parent(signal.SIGINT)
         return None if os.getppid() == watchdog else 128 + signal.SIGTERM
     code = os.waitstatus_to_exitcode(_wait_for_exit(supervisor))
     groups = backend.existing() if backend else {}

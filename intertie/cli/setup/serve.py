@@ -84,8 +84,24 @@ def serve_agent(config: Config, check: Check = False, settings: Settings = None)
     _exec_service("edge_agent", config, settings or [], check=check)
 
 
-def _exec_service(module: str, config: Path, settings: Sequence[str], *, check: bool) -> None:
-    command = [sys.executable, "-m", module, "--config", str(config)]
+@agent.command()
+def pilot(
+    config: Annotated[
+        Path | None, typer.Option("--config", metavar="FILE", help="Agent settings (TOML).")
+    ] = None,
+    settings: Settings = None,
+) -> None:
+    """Run a short-lived agent inside a job of another scheduler, such as Slurm or Kubernetes.
+
+    Providers do this for you. INTERTIE_PILOT_* variables describe the job (docs/providers.md).
+    """
+    _exec_service("edge_agent.pilot", config, settings or [], check=False)
+
+
+def _exec_service(
+    module: str, config: Path | None, settings: Sequence[str], *, check: bool
+) -> None:
+    command = [sys.executable, "-m", module, *(("--config", str(config)) if config else ())]
     for setting in settings:
         command += ["--set", setting]
     if check:

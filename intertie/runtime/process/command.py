@@ -29,7 +29,7 @@ def main(
     Returns:
         The process exit code (see `intertie.errors.Exit`).
     """
-    options = _parser(name).parse_args(arguments)
+    options = parser(name).parse_args(arguments)
     try:
         loaded = load(config, file=options.config, flags=options.set)
     except IntertieError as exc:
@@ -41,7 +41,8 @@ def main(
     return serve(loaded)
 
 
-def _parser(name: str) -> argparse.ArgumentParser:
+def parser(name: str) -> argparse.ArgumentParser:
+    """Return the parser of a service's command line."""
     parser = argparse.ArgumentParser(
         prog=f"python -m {name}", description="Run the service until SIGTERM or SIGINT."
     )

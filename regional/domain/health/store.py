@@ -94,6 +94,13 @@ class HealthStore:
             self.effects.emit(Write(SHARD, QUARANTINED, key, row))
         self.update(node_id)
 
+    def purge(self, node_id: str) -> None:
+        """Drop the history and the quarantines of a node that never returns."""
+        for device in [device for node, device in self.quarantines if node == node_id]:
+            self.set_quarantine(node_id, device, None)
+        self.update(node_id, incidents=(), probation={}, held={}, seen_errors=())
+        self._proven_scores.pop(node_id, None)
+
     def apply(self, node: Node) -> bool:
         """Update a node's quarantine, tags and reliability. Return whether any has changed."""
         record, now_ms = self.record(node.id), self.effects.now.utc_ms

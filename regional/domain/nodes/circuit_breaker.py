@@ -85,4 +85,4 @@ class NodeCircuitBreaker:
     def _count_held(self) -> int:
         now_ns = self.effects.now.boot_ns
         expired = (node for node, at_ns in self._lease_expiries().items() if at_ns <= now_ns)
-        return sum(run.is_move for node in expired for run in self.pool.runs_on(node))
+        return sum(run.has_lease for node in expired for run in self.pool.runs_on(node))

@@ -110,11 +110,13 @@ class NodeController:
         abandoned = [
             run
             for run in node.allocation.unfenced.values()
-            if (run.is_move or not run.has_started) and not run.placement.unkillable
+            if (run.has_lease or not run.has_started) and not run.placement.unkillable
         ]
         for run in abandoned:
             stop_orphan(node.id, run.task, run.token, run.state)
         if not abandoned:
             node.lease_granted_ns = self.effects.now.boot_ns
             lease_ms = self.run_controller.node_lease_ms()
-            self.pool.send(node.id, AgentLease(seq=heartbeat.seq, lease_ms=lease_ms))
+            pilot_ms = self.timing.agent_lease_ms if node.hello.pilot else 0
+            lease = AgentLease(seq=heartbeat.seq, lease_ms=lease_ms, pilot_lease_ms=pilot_ms)
+            self.pool.send(node.id, lease)

@@ -53,6 +53,11 @@ class Fencing:
             if is_dead(run, hello):
                 self._release(run)
 
+    def release_all(self, node_id: str) -> None:
+        """Release the unfenced placements of a node that will never get work again."""
+        for run in list(self.pool.allocation(node_id).unfenced.values()):
+            self._release(run)
+
     def unconfirmed_placements(self, hello: AgentHello) -> list[RegionRun]:
         """Return the unfenced placements that the node does not list but can confirm dead.
 

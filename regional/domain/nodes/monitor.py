@@ -1,8 +1,8 @@
 """Watch unreachable nodes, and reschedule their runs when that is safe (docs/safety.md).
 
-When a node's lease expires, the node stops its runs that have `on_disconnect: move`. Only then may
-they start elsewhere. All other runs wait until the node reconnects, until a reboot or a supervisor
-restart proves them dead, or until an operator attests that they are dead.
+When a node's lease expires, the node stops its runs that have `on_disconnect: move`, and a pilot
+stops all. Only then may they start elsewhere. All other runs wait until the node reconnects, until
+a reboot or a supervisor restart proves them dead, or until an operator attests that they are dead.
 """
 
 from collections.abc import Callable, Iterable
@@ -80,7 +80,7 @@ class NodeMonitor:
             return
         for node_id in sorted(self.pool.unreachable):
             if now_ns >= self.leases.expiry_ns(node_id) and not self.restore.in_progress:
-                for run in [run for run in self.pool.runs_on(node_id) if run.is_move]:
+                for run in [run for run in self.pool.runs_on(node_id) if run.has_lease]:
                     if not self.may_move():
                         break
                     self.completion.abandon(run, "its node was unreachable until the lease expired")
@@ -93,7 +93,7 @@ class NodeMonitor:
         if self.pool.connected(node_id) is not None:
             return "", 0
         runs = self.pool.runs_on(node_id)
-        moving = sum(run.is_move for run in runs)
+        moving = sum(run.has_lease for run in runs)
         staying = len(runs) - moving
         waiting = f"{_count_runs(staying, 'waits', 'wait')} {_UNTIL_CONFIRMED}" if staying else ""
         if not moving:
@@ -110,7 +110,7 @@ class NodeMonitor:
 
     def _wait(self, run: RegionRun) -> Wait:
         next_step, next_ms = f"waits {_UNTIL_CONFIRMED}", 0
-        if run.is_move:
+        if run.has_lease:
             action = "it counts as ended" if run.stop is not None else "it starts elsewhere"
             next_step = f"unless the node reconnects, {action} when its lease expires"
             next_ms = self._lease_expiry_ms(run.node)

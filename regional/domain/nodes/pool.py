@@ -11,11 +11,12 @@ from dataclasses import dataclass, field, replace
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
 from intertie.model.lending import Quantity
+from intertie.model.pilots import PilotRecord
 from intertie.model.pool import WHOLE, Device, Location, NodeClass, ResourceRequest
 from intertie.model.states import Reachability
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
-from intertie.runtime.effects import Write
+from intertie.runtime.effects import Erase, Write
 from intertie.values import Value, changed
 from regional.domain.admission.lending_rules import rank_quantity
 from regional.domain.effects import Alarm, EffectBuffer, ToNode
@@ -23,7 +24,7 @@ from regional.domain.nodes.classes import NodeClasses
 from regional.domain.nodes.load import NodeLoad, assess_load
 from regional.domain.nodes.locality import Locality
 from regional.domain.nodes.racks import Racks
-from regional.domain.rows import METERED, SHARD
+from regional.domain.rows import METERED, PILOT, SHARD
 from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.fragmentation import TaskMix
 from regional.domain.scheduler.placement import Placer
@@ -121,6 +122,8 @@ class Node:
     pending_ends: set[str] = field(default_factory=set)
     """Placements whose end the node must report, because it came back after being declared dead."""
     quarantined: bool = False
+    is_leaving: bool = False
+    """Whether it is a pilot that is about to exit."""
     reliability: Reliability = RELIABLE
     has_unknown_runs: bool = False
     """Whether it reported runs that the restored store does not have."""
@@ -142,9 +145,9 @@ class Node:
     @property
     def is_schedulable(self) -> bool:
         """Whether new runs may be placed on the node."""
-        return bool(self.session_id) and not (
-            self.pending_ends or self.quarantined or self.has_unknown_runs or self.orphans
-        )
+        if not self.session_id or self.is_leaving:
+            return False
+        return not (self.pending_ends or self.quarantined or self.has_unknown_runs or self.orphans)
 
     @property
     def reachability(self) -> Reachability:
@@ -189,6 +192,8 @@ class NodePool:
         self.allocations: dict[str, NodeAllocation] = {}
         self.unreachable: set[str] = set()
         """Nodes that have disconnected, or that have runs and have not connected yet."""
+        self.pilots: dict[str, PilotRecord] = {}
+        """The pilots that have connected and have not ended."""
         self.placed_runs = 0
         self.size = Quantity()
         """The summed capacity of all nodes in the pool, whether free or allocated."""
@@ -225,6 +230,20 @@ class NodePool:
             self.mark_changed(affected)
         if node is not None and node.topology_error:
             self.effects.emit(Alarm(kind="topology", message=node.topology_error, node=node_id))
+
+    def save_pilot(self, record: PilotRecord) -> None:
+        """Store the record of a pilot."""
+        self.pilots[record.node] = record
+        self.effects.emit(Write(SHARD, PILOT, record.node, record))
+
+    def purge(self, node_id: str) -> None:
+        """Drop a pilot that has ended. Its ID is never used again."""
+        assert not self.allocation(node_id).is_in_use, "its runs have ended"
+        self.put_node(node_id, None)
+        self.locality.update(node_id, {})
+        self.unreachable.discard(node_id)
+        del self.pilots[node_id], self.allocations[node_id]
+        self.effects.emit(Erase(SHARD, METERED, node_id))
 
     def refresh_node(self, node: Node) -> None:
         """Apply a change of a node's tags, reliability or quarantine."""
@@ -335,6 +354,9 @@ class NodePool:
         """Add or update a placed rank. Only `RunStore` calls this."""
         if self.allocation(run.node).put(run):
             self._count(run, 1)
+            pilot = self.pilots.get(run.node)
+            if pilot is not None and not (pilot.is_sandboxed or pilot.project):
+                self.save_pilot(changed(pilot, project=run.project))
 
     def release(self, run: RegionRun) -> None:
         """Free the resources of a rank. Only `RunStore` calls this."""

@@ -153,5 +153,5 @@ class RunController:
     def _stop_message(self, run: RegionRun) -> str:
         if self.pool.connected(run.node) is not None:
             return ""
-        limit = "its lease expires" if run.is_move else "the run is confirmed dead"
+        limit = "its lease expires" if run.has_lease else "the run is confirmed dead"
         return f"{run.node} is unreachable and may still run it, until it reconnects or {limit}"

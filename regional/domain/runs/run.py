@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from intertie.model.agent_session import CheckpointOffer
 from intertie.model.failure import Attestation, Diagnosis, Failure
 from intertie.model.names import order_of_id
+from intertie.model.pilots import is_pilot
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import TaskSpec
@@ -240,6 +241,11 @@ class RegionRun(Value, frozen=True, kw_only=True):
     def is_move(self) -> bool:
         """Whether its node stops the run when the lease expires (`on_disconnect: move`)."""
         return not self.native and self.spec.tolerance.on_disconnect is OnDisconnect.MOVE
+
+    @property
+    def has_lease(self) -> bool:
+        """Whether the expiry of its node's lease proves it dead. A pilot may never report again."""
+        return self.is_move or is_pilot(self.node)
 
     @property
     def is_live(self) -> bool:

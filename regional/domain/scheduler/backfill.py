@@ -25,6 +25,7 @@ from regional.domain.scheduler.interface import (
     Reservation,
 )
 from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.pilots import has_time_for
 from regional.domain.scheduler.preemption import Candidate, Preemption
 from regional.domain.scheduler.queue import QueueCursor, SchedulingClass
 from regional.domain.scheduler.reservations import Reservations
@@ -140,16 +141,28 @@ class _Pass:
             self._cursor.skip(group)
         elif not self._place(job, request) and not self._preempt(group, job, request):
             self._reserve(group, job, request)
+            if self._is_too_long(job, request):
+                self._count_scanned(group)  # A later job of the class may be shorter.
+                return
             self._blocked[group] = job.timeout_ms
             self._first_blocked.setdefault((job.priority, job.project), job.key)
             if not group.has_timeout or not self._state.nodes.fits(request, job.project):
                 self._cursor.skip(group)
 
-    def _backfill(self, group: SchedulingClass, job: Job) -> None:
-        """Try a later job of a blocked class. Only a shorter timeout can make a difference."""
+    def _is_too_long(self, job: Job, request: ResourceRequest) -> bool:
+        """Return whether a pilot has space for a job, but ends too soon."""
+        pilots = self._state.pilots.values()
+        ending = [pilot.node for pilot in pilots if not has_time_for(pilot, job, self._now_ms)]
+        return bool(ending) and self._state.nodes.fits(changed(request, nodes=1), only=ending)
+
+    def _count_scanned(self, group: SchedulingClass) -> None:
         self._scanned[group] += 1
         if self._scanned[group] >= self._policy.backfill_depth:
             self._cursor.skip(group)
+
+    def _backfill(self, group: SchedulingClass, job: Job) -> None:
+        """Try a later job of a blocked class. Only a shorter timeout can make a difference."""
+        self._count_scanned(group)
         if job.timeout_ms < self._blocked[group]:
             request = self._allowed_request(job)
             if request is None or not self._place(job, request):
@@ -175,7 +188,8 @@ class _Pass:
             self._reservations.remove(own)
 
     def _place(self, job: Job, request: ResourceRequest, closed: Iterable[str] = ()) -> bool:
-        placement = self._reservations.find(job, request, {*job.excluded, *closed})
+        excluded = self._reservations.excluded(job).union(closed)
+        placement = self._reservations.find(job, request, excluded)
         if placement is None:
             return False
         self._reservations.allocate(job, request, placement)

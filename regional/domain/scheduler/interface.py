@@ -5,10 +5,12 @@ plan. The workload simulator builds a `ClusterState` itself and calls the schedu
 Timestamps are UTC milliseconds by the region's clock.
 """
 
+import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from intertie.model.pilots import PilotRecord
 from intertie.model.pool import ResourceRequest
 from intertie.values import Value, field
 from regional.domain.admission.lending_rules import Quota
@@ -104,6 +106,8 @@ class ClusterState:
     """The part of a job's data that each node has cached, and the nodes to use only if need be."""
     may_preempt: bool = True
     """False after a restart, until the nodes have had time to reconnect."""
+    pilots: Mapping[str, PilotRecord] = dataclasses.field(default_factory=dict)
+    """The nodes that are pilots. They take only some jobs (`regional.domain.scheduler.pilots`)."""
 
 
 class Scheduler(Protocol):

@@ -58,6 +58,7 @@ class SchedulingLoop:
         """Request a pass unless the new job, at `index` of its class, is behind a blocked one."""
         reservations = self._previous.reservations
         may_backfill = job.timeout_ms > 0 and any(each.start_by_ms for each in reservations)
+        may_backfill |= bool(self.pool.pilots)  # The jobs before it may be too long for a pilot.
         if index <= sum(each.is_preempting for each in reservations) or may_backfill:
             self.request_pass()
 
@@ -109,6 +110,7 @@ class SchedulingLoop:
             may_start=self._may_start,
             preferences=lambda job: pool.locality.preferences(self.runs.get(job.key)),
             may_preempt=is_warm,
+            pilots=pool.pilots,
         )
 
     def _may_start(self, job: Job) -> bool:

@@ -12,9 +12,11 @@ from collections.abc import Collection, Iterable
 from functools import partial
 
 from intertie.model.pool import ResourceRequest
+from intertie.values import changed
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation
 from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.pilots import admits
 from regional.domain.scheduler.resources import Claim, NodeResources
 from regional.domain.settings import PreemptionRule, QueuePolicy
 
@@ -30,6 +32,12 @@ class Reservations:
         self._policy = policy
         self._backfilled: dict[str, list[RunningJob]] = {}
         self._shadows: dict[str, NodeResources | None] = {}
+        self._pilots = dict(state.pilots)
+
+    def excluded(self, job: Job) -> set[str]:
+        """Return the nodes that a job must not use."""
+        now_ms = self._state.now_ms
+        return {*job.excluded, *(n for n, p in self._pilots.items() if not admits(p, job, now_ms))}
 
     def add(self, reservation: Reservation) -> None:
         """Make later jobs respect a reservation."""
@@ -132,6 +140,8 @@ class Reservations:
             self.quota = self.quota.charge(job.project, request)
         for rank in placement.ranks:
             self._shadows.pop(rank.node, None)
+            if (pilot := self._pilots.get(rank.node)) is not None and not pilot.is_sandboxed:
+                self._pilots[rank.node] = changed(pilot, project=job.project)
         for holder in placement.backfill_for:
             ranks = tuple(
                 (rank.node, Claim(request, job.project, rank.devices, rank.share))

@@ -65,6 +65,10 @@ class Search:
     examined: int = 0
     _seen: set[str] = field(default_factory=set)
     _draining: dict[str, _Draining | None] = field(default_factory=dict)
+    _excluded: set[str] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._excluded = self.reservations.excluded(self.job)
 
     def run(self) -> Found | None:
         """Return the nodes and the blockers, or None if releasing all candidates is not enough."""
@@ -85,7 +89,7 @@ class Search:
     def _free_nodes(self) -> Iterator[_Option]:
         """Yield the nodes that take a rank without any further release."""
         job, request, nodes = self.job, self.request, self.state.nodes
-        excluded = {*job.excluded, *self.reservations.by_node}
+        excluded = {*self._excluded, *self.reservations.by_node}
         free = nodes.fitting_nodes(request, job.project, excluded=excluded)
         found = list(free if request.nodes > 1 else islice(free, 1))
         for node_id in self.reservations.by_node:
@@ -98,7 +102,7 @@ class Search:
 
     def _base(self, node_id: str) -> NodeResources | None:
         """Return what the search may count on at a node, or None if it may not use the node."""
-        if node_id in self.job.excluded:
+        if node_id in self._excluded:
             return None
         if (held := self.reservations.by_node.get(node_id)) is None:
             return self.state.nodes.nodes.get(node_id)

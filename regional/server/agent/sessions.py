@@ -111,9 +111,16 @@ class AgentSessions:
         return session is not None
 
     def reject(self, node: str, number: int, run: str) -> None:
-        """Close a session because `run` may still be alive under a different supervisor."""
+        """Close a session because `run` may still be alive under a different supervisor.
+
+        Without a run, the node is a pilot that has ended.
+        """
         session = self._by_node.get(node)
-        if session is not None and session.number == number:
+        if session is None or session.number != number:
+            return
+        if not run:
+            session.outbox.close(pilot_ended_error(node))
+        else:
             _log.error("ALARM: a node reconnected with a different supervisor", node=node, run=run)
             self._alarm("node_session_taken")
             session.outbox.close(_other_supervisor_error(node, run))
@@ -168,6 +175,12 @@ class AgentSessions:
         future = self._reads.get((node, chunk.id))
         if future is not None and not future.done():
             future.set_result(chunk)
+
+
+def pilot_ended_error(node: str) -> IntertieError:
+    """Return the error for a pilot that may no longer use its identity."""
+    message = f"The pilot {node} has left, or its lease has expired."
+    return error(Reason.BANNED, message, remedy="Start a new pilot.")
 
 
 def _session_taken_error(before: AgentSession) -> IntertieError:

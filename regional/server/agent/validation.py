@@ -22,6 +22,7 @@ from intertie.model.health import MAX_ERROR_TEXT, DeviceReport
 from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import covers, path_error
 from intertie.model.names import TaskName
+from intertie.model.pilots import PILOT_PREFIX, PilotStatus, is_pilot
 from intertie.model.requires import requirement_error
 from intertie.model.states import RunState
 from intertie.model.tags import SANDBOX_TAGS
@@ -52,6 +53,11 @@ def check_hello(hello: AgentHello, peer: Identity, jurisdiction: str) -> int:
             f"{peer} may not attach as node {hello.node[:60]!r}.",
             remedy="Set the node's id to the one in its certificate.",
         )
+    if is_pilot(hello.node) != (hello.pilot is not None):
+        message = f"The IDs of pilots, and of no other nodes, start with {PILOT_PREFIX}."
+        raise error(Reason.CONFIG_INVALID, message, remedy="Join under another node ID.")
+    if hello.pilot is not None:
+        check_message(hello.pilot)
     for name in ("incarnation", "boot_id"):
         if not 1 <= len(getattr(hello, name)) <= MAX_INCARNATION:
             raise _protocol_error(f"hello.{name}: must have 1 to {MAX_INCARNATION} characters")
@@ -126,6 +132,10 @@ def check_message(message: FromAgent) -> None:
             raise _protocol_error("heartbeat.cached: too many keys, or an invalid key or size")
         case DeviceReport():
             _check_report(message)
+        case PilotStatus():
+            times = (message.remaining_ms, message.notice_ms)
+            if len(message.leaving) > MAX_ERROR_TEXT or not all(0 <= t < 1 << 40 for t in times):
+                raise _protocol_error("pilot: a time is out of range, or the reason is too long")
         case AgentHello():
             raise _protocol_error("a second hello")
         case _:

@@ -15,7 +15,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class AgentMessage(_message.Message):
-    __slots__ = ("hello", "heartbeat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk", "device_report")
+    __slots__ = ("hello", "heartbeat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk", "device_report", "pilot_status")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     RUN_UPDATE_FIELD_NUMBER: _ClassVar[int]
@@ -23,6 +23,7 @@ class AgentMessage(_message.Message):
     CHECKPOINT_OFFER_FIELD_NUMBER: _ClassVar[int]
     BYTE_CHUNK_FIELD_NUMBER: _ClassVar[int]
     DEVICE_REPORT_FIELD_NUMBER: _ClassVar[int]
+    PILOT_STATUS_FIELD_NUMBER: _ClassVar[int]
     hello: AgentHello
     heartbeat: Heartbeat
     run_update: AgentRunUpdate
@@ -30,7 +31,8 @@ class AgentMessage(_message.Message):
     checkpoint_offer: CheckpointOffer
     byte_chunk: AgentByteChunk
     device_report: DeviceReport
-    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ..., device_report: _Optional[_Union[DeviceReport, _Mapping]] = ...) -> None: ...
+    pilot_status: PilotStatus
+    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ..., device_report: _Optional[_Union[DeviceReport, _Mapping]] = ..., pilot_status: _Optional[_Union[PilotStatus, _Mapping]] = ...) -> None: ...
 
 class SchedulerMessage(_message.Message):
     __slots__ = ("welcome", "lease", "start_run", "stop_run", "ack_run", "ack_usage", "checkpoint_verdict", "read", "dial_back", "purge_cache", "check_devices")
@@ -71,7 +73,7 @@ class AgentRun(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., needs_start_command: bool = ...) -> None: ...
 
 class AgentHello(_message.Message):
-    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "features", "address", "machine", "service_port", "telemetry")
+    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "features", "address", "machine", "service_port", "telemetry", "pilot")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -87,6 +89,7 @@ class AgentHello(_message.Message):
     MACHINE_FIELD_NUMBER: _ClassVar[int]
     SERVICE_PORT_FIELD_NUMBER: _ClassVar[int]
     TELEMETRY_FIELD_NUMBER: _ClassVar[int]
+    PILOT_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     boot_id: str
@@ -102,7 +105,18 @@ class AgentHello(_message.Message):
     machine: str
     service_port: int
     telemetry: _telemetry_pb2.NodeTelemetry
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ...) -> None: ...
+    pilot: PilotStatus
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ...) -> None: ...
+
+class PilotStatus(_message.Message):
+    __slots__ = ("remaining_ms", "leaving", "notice_ms")
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
+    LEAVING_FIELD_NUMBER: _ClassVar[int]
+    NOTICE_MS_FIELD_NUMBER: _ClassVar[int]
+    remaining_ms: int
+    leaving: str
+    notice_ms: int
+    def __init__(self, remaining_ms: _Optional[int] = ..., leaving: _Optional[str] = ..., notice_ms: _Optional[int] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("seq", "free_disk_bytes", "telemetry", "cached", "has_cached")
@@ -283,12 +297,14 @@ class AgentWelcome(_message.Message):
     def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., heartbeat_ms: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., kill_ms: _Optional[int] = ..., delta_ms: _Optional[int] = ...) -> None: ...
 
 class AgentLease(_message.Message):
-    __slots__ = ("seq", "lease_ms")
+    __slots__ = ("seq", "lease_ms", "pilot_lease_ms")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    PILOT_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     seq: int
     lease_ms: int
-    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ...) -> None: ...
+    pilot_lease_ms: int
+    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ...) -> None: ...
 
 class StartRun(_message.Message):
     __slots__ = ("task", "run", "token", "index", "rank", "nodes", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "started_ms", "hang_timeout_ms", "may_idle", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service")

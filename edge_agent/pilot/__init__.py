@@ -1,0 +1,1 @@
+"""Pilot mode: an agent that runs as a job of another scheduler (docs/providers.md)."""

@@ -1,0 +1,19 @@
+"""Run a pilot: `python -m edge_agent.pilot [--config FILE] [--set KEY=VALUE]`.
+
+`INTERTIE_PILOT_*` variables describe the job. The options are those of an ordinary agent.
+"""
+
+import os
+import signal
+import time
+
+if __name__ == "__main__":
+    started_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    # The first process of a container ignores the signals that it does not handle.
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+    # uvloop starts helpers with fork(2), and gRPC's fork handlers often abort the child.
+    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+    from edge_agent.pilot.main import main
+    from intertie.runtime.process.exit import exit_process
+
+    exit_process(main(started_ns))

@@ -1,0 +1,102 @@
+"""Start a pilot: join the region, run the agent in a scratch directory, and delete it again."""
+
+import asyncio
+import os
+import signal
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+import uvloop
+
+from edge_agent.config import Config
+from edge_agent.pilot.agent import PilotAgent
+from edge_agent.pilot.config import PilotConfig, agent_defaults
+from edge_agent.pilot.identity import MemoryIdentity, enroll
+from edge_agent.staging.directories import TRAVERSABLE
+from edge_agent.staging.tree_pool import remove_tree
+from edge_agent.supervisor.machine import linux
+from intertie.clock import SystemClock
+from intertie.config import load
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.pilots import TOKEN_VARIABLE
+from intertie.pki.authority import new_key
+from intertie.runtime.process import collector, command
+from intertie.sdk.membership.values import Enrollment
+from intertie.telemetry import logs
+from intertie.values import changed
+
+_RETRY_S = 1.0
+
+_log = logs.logger(__name__)
+
+
+def main(started_ns: int) -> int:
+    """Run until the pilot has left. Return 0, or print an error and return its exit code.
+
+    Args:
+        started_ns: When the job started, on the boot clock.
+    """
+    options = command.parser("edge_agent.pilot").parse_args()
+    linux.set_not_dumpable()
+    logs.set_up(SystemClock(), service="pilot", level="INFO")
+    try:
+        pilot = load(PilotConfig)
+        os.environ.pop(TOKEN_VARIABLE, None)
+        if options.check:
+            raise error(Reason.CONFIG_INVALID, "A pilot has no --check. Check its provider.")
+        uvloop.run(_run(pilot, options.config, options.set, started_ns))
+    except OSError as exc:
+        return _fail(error(Reason.CONFIG_INVALID, f"The pilot cannot use its files: {exc}."))
+    except IntertieError as exc:
+        return _fail(exc)
+    return 0
+
+
+def _fail(failure: IntertieError) -> int:
+    """Print one line, because the provider shows the last line of the output."""
+    sys.stderr.write(" ".join(str(failure).split()) + "\n")
+    return failure.entry.exit
+
+
+async def _run(
+    pilot: PilotConfig, file: Path | None, flags: Sequence[str], started_ns: int
+) -> None:
+    enrollment, identity = await _join(pilot)
+    directory = tempfile.mkdtemp(prefix=f"intertie-{pilot.name}-", dir=pilot.scratch)
+    try:
+        Path(directory).chmod(TRAVERSABLE)
+        defaults = agent_defaults(pilot, os.environ) | {
+            "node": pilot.name,
+            "region": enrollment.region,
+            "scheduler": enrollment.endpoints[0],
+            "trust_domain": enrollment.trust_domain,
+            "state_dir": directory,
+            "identity_dir": directory,
+            "renew": True,
+        }
+        config = load(Config, file=file, flags=flags, defaults=defaults)
+        logs.set_up(SystemClock(), service="pilot", level=config.log_level)
+        settings = changed(config.as_settings(), pilot_grace_ms=pilot.grace)
+        agent = PilotAgent(settings, pilot, identity, started_ns)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, agent.on_signal)
+        collector.tune_for_service()
+        await agent.run()
+    finally:
+        remove_tree(directory)
+
+
+async def _join(pilot: PilotConfig) -> tuple[Enrollment, MemoryIdentity]:
+    """Enroll, and wait for a region that is restarting."""
+    loop, key = asyncio.get_running_loop(), new_key()
+    deadline = loop.time() + pilot.disconnect_timeout / 1000
+    while True:
+        try:
+            return await enroll(pilot.endpoint, pilot.read_token(), pilot.name, key)
+        except IntertieError as exc:
+            if exc.entry.code != "UNAVAILABLE" or loop.time() > deadline:
+                raise
+            _log.info("region unreachable", error=exc.message)
+        await asyncio.sleep(_RETRY_S)

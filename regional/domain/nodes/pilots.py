@@ -1,0 +1,135 @@
+"""Admit pilots, preempt the runs of those that leave, and remove those that have ended.
+
+A pilot is removed when it is leaving and has reported the end of all its runs, or when its lease
+has expired. Nothing that its provider reports counts: a pod can outlive its object, and a node that
+Slurm considers failed can still run. A removed pilot is never admitted again.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from intertie.model.agent_session import AgentHello
+from intertie.model.pilots import PilotRecord, PilotStatus
+from intertie.model.states import Outcome
+from intertie.pki.profile import HOUR_MS
+from intertie.runtime.effects import Erase
+from intertie.values import changed
+from regional.domain.effects import EffectBuffer, RejectNode
+from regional.domain.events import NodeConnected
+from regional.domain.nodes.fencing import Fencing
+from regional.domain.nodes.leases import NodeLeases
+from regional.domain.nodes.pool import Node, NodePool
+from regional.domain.rows import PILOT, SHARD
+from regional.domain.runs.controller import RunController
+from regional.domain.runs.run import RegionRun, StopRequest
+from regional.domain.runs.store import RunStore
+
+RETENTION_MS = 2 * HOUR_MS
+"""How long the row of an ended pilot is kept. Its last certificate expires before that."""
+
+
+@dataclass(eq=False)
+class Pilots:
+    """The lifecycle of pilots. `NodePool.pilots` has the records of those that have not ended."""
+
+    effects: EffectBuffer
+    runs: RunStore
+    pool: NodePool
+    leases: NodeLeases
+    fencing: Fencing
+    controller: RunController
+    on_removed: Callable[[str], None]
+
+    def __post_init__(self) -> None:
+        self._ended_ms: dict[str, int] = {}
+
+    def load(self, row: PilotRecord) -> None:
+        """Load a stored row."""
+        if row.ended_ms:
+            self._ended_ms[row.node] = row.ended_ms
+        else:
+            self.pool.pilots[row.node] = row
+            self.pool.unreachable.add(row.node)
+
+    def admit(self, event: NodeConnected) -> bool:
+        """Return whether a node may connect, and close its session if not.
+
+        Only a pilot's first hello is recorded, because no task can have tampered with it yet.
+        """
+        hello, status = event.hello, event.hello.pilot
+        if status is None:
+            return True
+        record = self.pool.pilots.get(hello.node)
+        if hello.node in self._ended_ms or (record and record.incarnation != hello.incarnation):
+            self.effects.emit(RejectNode(node=hello.node, session_id=event.session_id))
+            return False
+        if record is None:
+            self.pool.save_pilot(self._new_record(hello, status))
+        return True
+
+    def _new_record(self, hello: AgentHello, status: PilotStatus) -> PilotRecord:
+        return PilotRecord(
+            node=hello.node,
+            incarnation=hello.incarnation,
+            end_ms=status.remaining_ms and self.effects.now.utc_ms + status.remaining_ms,
+            is_sandboxed=hello.capability.isolation == "sandbox",
+        )
+
+    def on_status(self, node: Node, status: PilotStatus | None) -> None:
+        """Preempt the runs of a pilot that is leaving. It gets no new ones."""
+        record = self.pool.pilots.get(node.id)
+        if record is None or status is None or not status.leaving:
+            return
+        if not record.leaving:
+            self.pool.save_pilot(changed(record, leaving=status.leaving))
+        node.is_leaving = True
+        self.pool.mark_changed(node.id)
+        self.pool.on_capacity_change()
+        request = StopRequest(
+            outcome=Outcome.PREEMPTED,
+            reason=f"preempted, because its pilot is ending ({status.leaving}); "
+            "this uses no attempt",
+            cause="owner",
+            notice_ms=status.notice_ms,
+        )
+        for run in self.pool.runs_on(node.id):
+            self._preempt(run, request)
+        self.remove_if_drained(node)
+
+    def _preempt(self, run: RegionRun, request: StopRequest) -> None:
+        """Stop a run. The federation reschedules a guest; a native run returns to the queue."""
+        ranks = self.runs.ranks(run)
+        if run.stop is not None:
+            self.controller.stop_rank(run, changed(run.stop, notice_ms=request.notice_ms))
+        elif run.native and all(rank.is_live and rank.stop is None for rank in ranks):
+            for rank in ranks:
+                refunded = rank.with_attempts(retries_left=rank.attempts.retries_left + 1).revised()
+                self.runs.save(rank, refunded)
+                self.controller.stop_rank(refunded, changed(request, requeue=True))
+        else:
+            self.controller.stop(run, request)
+
+    def remove_if_drained(self, node: Node) -> None:
+        """Remove a leaving pilot that has no runs. The end of its session tells it to exit."""
+        if node.is_leaving and not node.allocation.is_in_use:
+            self.effects.emit(RejectNode(node=node.id, session_id=node.session_id))
+            self.remove(node.id)
+
+    def tick(self) -> None:
+        """Remove the pilots whose lease has expired. Call this after their runs were abandoned."""
+        now, pool = self.effects.now, self.pool
+        for node_id in sorted(pool.unreachable & pool.pilots.keys()):
+            if now.boot_ns >= self.leases.expiry_ns(node_id) and not pool.runs_on(node_id):
+                self.remove(node_id)
+        for node_id in [n for n, ms in self._ended_ms.items() if ms + RETENTION_MS < now.utc_ms]:
+            del self._ended_ms[node_id]
+            self.effects.emit(Erase(SHARD, PILOT, node_id))
+
+    def remove(self, node_id: str) -> None:
+        """Remove a pilot whose runs are dead, with all that the region stores about it."""
+        now_ms = self._ended_ms[node_id] = self.effects.now.utc_ms
+        self.pool.save_pilot(changed(self.pool.pilots[node_id], ended_ms=now_ms))
+        self.fencing.release_all(node_id)
+        self.pool.purge(node_id)
+        self.on_removed(node_id)
+        self.pool.on_capacity_change()

@@ -1,0 +1,19 @@
+"""Which jobs a pilot may take: those that can make progress before it ends, and of its project."""
+
+from intertie.model.pilots import PilotRecord
+from regional.domain.scheduler.jobs import Job
+
+
+def pilot_time_ms(job: Job) -> int:
+    """Return how long a job must run to finish or to reach a checkpoint, or 0 if unknown."""
+    return min(filter(None, (job.timeout_ms, job.estimate_ms, job.checkpoint_ms)), default=0)
+
+
+def has_time_for(pilot: PilotRecord, job: Job, now_ms: int) -> bool:
+    """Return whether a job that starts now can finish or reach a checkpoint on a pilot."""
+    return not pilot.end_ms or now_ms + pilot_time_ms(job) < pilot.end_ms
+
+
+def admits(pilot: PilotRecord, job: Job, now_ms: int) -> bool:
+    """Return whether a job may start on a pilot now, if the pilot has the resources."""
+    return pilot.project in ("", job.project) and has_time_for(pilot, job, now_ms)
