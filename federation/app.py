@@ -11,7 +11,7 @@ from functools import partial
 from federation.adapters.assignments import SpecCache
 from federation.adapters.dispatcher import EffectDispatcher
 from federation.adapters.enrollment import EnrollmentBackend, open_enrollment
-from federation.adapters.etcd import start_etcd_session
+from federation.adapters.etcd import Compactor, start_etcd_session
 from federation.adapters.grant_reader import GrantReader
 from federation.adapters.keys import Keys, load_keys
 from federation.adapters.latencies import read_latencies
@@ -39,6 +39,7 @@ from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.server.blob_access import BlobAccess
 from federation.server.enrollment.context import EnrollmentContext, FederationAccess
 from federation.server.enrollment.issuer import CertificateIssuer
+from federation.server.metering.archiver import Archiver
 from federation.server.metering.billing import RATING_INTERVAL_S, Billing
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import LogDirectory
@@ -59,6 +60,7 @@ from federation.server.task.payloads import rank_regions
 from federation.server.task.reader import TaskReader
 from intertie.audit.wiring import Auditing
 from intertie.billing.prices import PriceList, SignedPrices
+from intertie.blobs.archive import Archive
 from intertie.blobs.store import BlobStore
 from intertie.charges.closing import Issuer
 from intertie.charges.rater import Rater
@@ -139,6 +141,7 @@ class Application(BaseApplication):
         self._prices = Prices()
         self._latencies = LatencyTracker(self._clock, UNMEASURED, config.timing.rtt_max_age)
         self._specs = SpecCache()
+        self._archive = Archive(config.archive.url) if config.archive.url else None
 
     @property
     def join_address(self) -> str:
@@ -218,7 +221,7 @@ class Application(BaseApplication):
         if isinstance(backend.ledger, EtcdClient):
             self._policies.watch(backend.ledger)
             self._publish_membership(backend.ledger)
-        origins = LogDirectory(self._regions, config.trust_domain)
+        origins = LogDirectory(self._regions, config.trust_domain, keys.witness.key)
         mirror = Mirror(
             self._store,
             self._clock,
@@ -227,6 +230,7 @@ class Application(BaseApplication):
             on_fork=lambda: self._alarm("log_fork"),
             on_corruption=lambda: self._alarm("log_changed"),
             max_uncosigned=config.mirror.max_uncosigned,
+            archive=self._archive,
         )
         await mirror.start()
         self._charges = await ChargeStore.open(config.store_url)
@@ -294,6 +298,14 @@ class Application(BaseApplication):
             Sweeper("rating", deps.billing.sweep, RATING_INTERVAL_S),
             auditing,
         )
+        if self._archive is not None:
+            interval_s = self.config.archive.interval / 1000
+            self._sweepers += (Sweeper("closed periods", deps.archiver.run, interval_s),)
+        backend, interval_s = self._enrollment_backend, self.config.etcd.compact_interval / 1000
+        if backend is not None and isinstance(backend.ledger, EtcdClient) and interval_s:
+            self._sweepers += (
+                Sweeper("etcd history", Compactor(backend.ledger).sweep, interval_s),
+            )
         for sweeper in self._sweepers:
             sweeper.start(self._is_clock_trusted)
 
@@ -469,10 +481,14 @@ class Application(BaseApplication):
         )
 
     def _make_billing(
-        self, tasks: TaskReader, keys: Keys, mirror: Mirror, prices: Mapping[str, SignedPrices]
+        self,
+        tasks: TaskReader,
+        keys: Keys,
+        mirror: Mirror,
+        grants: Grants,
+        prices: Mapping[str, SignedPrices],
     ) -> Billing:
-        store, charges, clock = self._store, self._charges, self._clock
-        assert store is not None, "store is not open"
+        charges, clock = self._charges, self._clock
         assert charges is not None, "charge store is not open"
 
         def is_synced(record: RegionRecord) -> bool:
@@ -482,7 +498,7 @@ class Application(BaseApplication):
         def tariff(version: str) -> PriceList | None:
             return prices[version].prices if version in prices else None
 
-        rater = Rater(charges, Grants(store, keys.statements, clock).find, tariff, clock)
+        rater = Rater(charges, grants.find, tariff, clock)
         issuer = Issuer(self.config.trust_domain, keys.statements)
         return Billing(charges, rater, mirror, self._regions, is_synced, issuer, clock)
 
@@ -515,6 +531,8 @@ class Application(BaseApplication):
             policy=lambda: policies.policy,
             clock=self._clock,
         )
+        grants = Grants(commit_loop.store, keys.statements, self._clock, self._archive)
+        billing = self._make_billing(tasks, keys, mirror, grants, prices)
         return ServiceDeps(
             commit_loop=commit_loop,
             tasks=tasks,
@@ -530,11 +548,20 @@ class Application(BaseApplication):
             principal_of=lambda identity: keys.principal_of(str(identity)),
             logs=mirror,
             origins=origins,
-            billing=self._make_billing(tasks, keys, mirror, prices),
+            billing=billing,
             prices=prices,
             current_prices=self._prices,
             signer=keys.statements,
-            witness=keys.witness.key,
+            grants=grants,
+            archiver=Archiver(
+                self._archive,
+                mirror,
+                origins,
+                grants,
+                prices,
+                billing.store,
+                lambda: commit_loop.heads,
+            ),
             replica=self.config.replica,
             generation=FIRST_EPOCH.generation,
             policies=policies,

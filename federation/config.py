@@ -4,6 +4,7 @@ Flags override `INTERTIE_FEDERATION_*` environment variables, which override the
 `intertie.config`.
 """
 
+import re
 from pathlib import Path
 
 from pydantic import Field, model_validator
@@ -203,7 +204,7 @@ class RetentionSection(Section):
     tasks: Millis = Field(
         default=millis("90d"),
         gt=0,
-        description="How long a finished task is kept. Grants and metering logs are never deleted.",
+        description="How long a finished task is kept.",
     )
 
     @model_validator(mode="after")
@@ -226,6 +227,25 @@ class MirrorSection(Section):
             "checkpoint. The region can push more after its next checkpoint is cosigned."
         ),
     )
+
+
+class ArchiveSection(Section):
+    """The archive of closed billing periods (docs/retention.md)."""
+
+    url: str = Field(
+        default="",
+        description="Absolute path of a directory, or `s3://BUCKET/PREFIX`. Without an archive, "
+        "metering logs and grants stay in the store forever.",
+    )
+    interval: Millis = Field(
+        default=millis("1h"), gt=0, description="Interval at which closed periods are archived."
+    )
+
+    @model_validator(mode="after")
+    def _check_url(self) -> "ArchiveSection":
+        if not re.fullmatch(r"|/.*|s3://[a-z0-9][a-z0-9.-]+(/[\w.=-]+)*/?", self.url):
+            raise ValueError("url must be an absolute path or s3://BUCKET/PREFIX")
+        return self
 
 
 class ReplicasSection(Section):
@@ -317,6 +337,7 @@ class Config(ServiceSettings):
     blob: BlobSection = BlobSection()
     retention: RetentionSection = RetentionSection()
     mirror: MirrorSection = MirrorSection()
+    archive: ArchiveSection = ArchiveSection()
     etcd: EtcdSection = EtcdSection()
     replicas: ReplicasSection = ReplicasSection()
 

@@ -109,6 +109,11 @@ class EtcdSection(Section):
     ttl_seconds: int = Field(
         default=10, gt=1, le=86_400, description="TTL of this process's session in etcd."
     )
+    compact_interval: Millis = Field(
+        default=millis("5m"),
+        ge=0,
+        description="Interval at which the leader compacts the history of etcd. 0s disables it.",
+    )
 
     @model_validator(mode="after")
     def _all_or_none(self) -> Self:

@@ -7,6 +7,7 @@ runs in reverse order.
 import asyncio
 import random
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import assert_never
 
 from intertie.audit.trail import AuditTrail
@@ -54,7 +55,7 @@ from regional.adapters.federation_client import ClientDeps, FederationClient
 from regional.adapters.health import health_audit_entry, register_health_gauges
 from regional.adapters.hello import region_hello
 from regional.adapters.keys import Keys, load_keys
-from regional.adapters.retention import make_sweepers
+from regional.adapters.retention import make_sweepers, prune_log
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
 from regional.adapters.serving.gateway import ServiceGateway
 from regional.adapters.stubs import FederationStubs
@@ -213,7 +214,7 @@ class Application(BaseApplication):
         self._trail = auditing.trail
         register_health_gauges(self.metrics, commit_loop)
         access = PilotBlobs(shared, commit_loop)
-        self._serve(commit_loop, store, log, keys, access, identity, auditing)
+        self._serve(commit_loop, store, log, keys, access, identity, auditing, data)
         assert self._server is not None, "server is not created"
         self._access = TaskAccess(
             config, commit_loop, self.nodes, stubs, data, shared, auditing.trail, self._clock
@@ -232,9 +233,12 @@ class Application(BaseApplication):
         if self.publisher is not None:
             self.publisher.start()
         self._sweepers = (
-            *make_sweepers(config, commit_loop, blobs, data.payloads, self._clock),
+            *make_sweepers(config, commit_loop, blobs, data.payloads, data.snapshots, self._clock),
             auditing,
         )
+        if self.publisher is not None:
+            prune = partial(prune_log, log, self.publisher, self._clock, config.retention)
+            self._sweepers += (Sweeper("archived records", prune, config.blob.gc_interval / 1000),)
         for sweeper in self._sweepers:
             sweeper.start(self._server.is_clock_trusted)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
@@ -277,6 +281,7 @@ class Application(BaseApplication):
             batch_size=config.log.batch_size,
             heartbeat_ms=config.log.heartbeat,
             on_append=self._on_append,
+            log_keys=lambda: keys.log.history,
             alarm=self._alarm,
         )
         replayer = LogReplayer(commit_loop, log, config.state_dir, (sequencer.start, self._connect))
@@ -286,13 +291,13 @@ class Application(BaseApplication):
             stubs.metering,
             self._clock,
             config.origin,
-            keys.log.key,
+            lambda: keys.log.history,
             config.witness_keys,
         )
         self.publisher = Publisher(
             log,
             client,
-            DurableSigner(log, keys.log),
+            DurableSigner(log, lambda: keys.log.signer),
             self._clock,
             self._rng,
             on_behind=replayer.on_behind,
@@ -311,6 +316,7 @@ class Application(BaseApplication):
         access: PilotBlobs,
         identity: IdentityDirectory,
         auditing: Auditing,
+        data: DataPlane,
     ) -> None:
         config, blobs = self.config, access.store
         assert self._source is not None, "blob source is not created"
@@ -331,6 +337,7 @@ class Application(BaseApplication):
             hello_timeout_s=config.timing.hello_timeout / 1000,
             idle_timeout_s=config.timing.unknown_after / 1000,
             has_service_gateway=bool(self._services.address),
+            on_offer=data.snapshots.on_offer,
         )
         pool = PoolServicer(
             commit_loop,
@@ -341,6 +348,7 @@ class Application(BaseApplication):
             self._ids,
             config.region,
             config.timing.kill,
+            partial(self._rotate_log_key, keys),
         )
         served = BlobServicer(blobs, access, self._source.fetch)
         add_services(self._server, agents, served, pool)
@@ -525,6 +533,21 @@ class Application(BaseApplication):
 
     def _on_cosigned(self, size: int) -> None:
         self.metrics.gauge(LOG_SIZE, "cosigned").set(size)
+
+    def _rotate_log_key(self, keys: Keys) -> str:
+        # The old key is destroyed, and `intertie rejoin` needs a key that the federation knows.
+        if self._clients and not any(client.number for client in self._clients):
+            raise error(
+                Reason.UNREACHABLE,
+                "The log key cannot be rotated while the federation is unreachable.",
+                remedy="Try again when `intertie status` shows the region's session.",
+            )
+        assert self._sequencer is not None, "sequencer is not created"
+        key = keys.log.rotate(bytes.fromhex(self._ids.token_hex(32)))
+        for client in self._clients:  # The next hello announces the key.
+            client.disconnect(error(Reason.UNREACHABLE, "The log key was rotated."))
+        self._sequencer.wake()
+        return key.vkey
 
     def _on_fork(self) -> None:
         self._alarm("log_fork")

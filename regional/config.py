@@ -377,7 +377,7 @@ class BlobSection(Section):
 
 
 class RetentionSection(Section):
-    """Retention of finished runs."""
+    """Retention of finished runs and metering records."""
 
     runs: Millis = Field(
         default=millis("97d"),
@@ -386,6 +386,12 @@ class RetentionSection(Section):
             "How long a finished run is kept, with its logs and outputs. The default is a week "
             "longer than the federation keeps tasks, so that every listed task can be read."
         ),
+    )
+    records: Millis = Field(
+        default=millis("97d"),
+        ge=0,
+        description="Minimum time that a metering record is kept, so that it can be corrected. "
+        "It is then deleted once the federation has archived it.",
     )
 
 

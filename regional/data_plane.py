@@ -15,6 +15,7 @@ from regional.adapters.egress import Egress
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.peers import Peers
 from regional.adapters.run_reader import ReadFromNode, RunReader
+from regional.adapters.snapshots import Snapshots
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.server.gateway.payloads import GatewayBlobServicer, PayloadServicer
@@ -43,9 +44,9 @@ class DataPlane:
         self.peers = Peers(channels, config.trust_domain, stubs.tasks, blobs, clock)
         self.payloads = PayloadStore(config, blobs, clock, self.peers.claimed_payloads)
         self.loader = PayloadLoader(config.region, self.payloads, self.peers)
-        self.reader = RunReader(
-            commit_loop.store, blobs, read_from_node, self._egress, CheckpointIndex(blobs, clock)
-        )
+        self.snapshots = Snapshots(commit_loop, blobs, clock, config.blob.retention)
+        index = CheckpointIndex(blobs, clock, self.snapshots.keep)
+        self.reader = RunReader(commit_loop.store, blobs, read_from_node, self._egress, index)
 
     def add_inputs_to(self, server: Server, ranks: Ranks, access: PilotBlobs) -> None:
         """Add the service for `task:` inputs to the server that nodes call."""

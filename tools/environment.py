@@ -45,6 +45,7 @@ TEST_PROGRAMS = {
     "curl": ("curl",),
     "docker-registry": ("docker-registry",),
     "gcc": ("gcc", "libc6-dev"),
+    "go": ("golang-go",),
     "make": ("make",),
     "openssl": ("openssl",),
     "skopeo": ("skopeo",),

@@ -3,6 +3,7 @@
 Pinned blobs are not evicted, even if the cache exceeds its size limit. A blob is synced to disk
 before it gets its final name. Blobs that were found at startup or modified since are verified
 before use. A corrupt one (after a crash, or changed by a task of the same user) is fetched again.
+Abandoned downloads can be resumed while they fit into the size limit. They are evicted first.
 """
 
 import asyncio
@@ -104,6 +105,8 @@ class BlobCache:
         for sha256 in digests:
             if sha256 in self._sizes and self._pins[sha256] <= 0:
                 self._drop(sha256)
+            if self._pins[sha256] <= 0:
+                (self._directory / "parts" / sha256).unlink(missing_ok=True)
 
     def _is_intact(self, sha256: str, size: int) -> bool:
         """Return whether the cached file is intact. Hashes it if it may have changed. Blocks."""
@@ -138,7 +141,18 @@ class BlobCache:
         with suppress(FileNotFoundError):
             self.path(sha256).unlink()
 
+    def _trim_abandoned(self) -> None:
+        """Delete the partial files of downloads that no run waits for, unless they fit."""
+        free = self._max_bytes - self.bytes
+        for part in (self._directory / "parts").glob("*"):
+            if self._pins[part.name] <= 0:
+                if (size := self.partial_size(part.name)) <= free:
+                    free -= size
+                else:
+                    part.unlink(missing_ok=True)
+
     def _trim(self) -> None:
+        self._trim_abandoned()
         if self.bytes <= self._max_bytes:
             return
         for sha256 in list(self._sizes):

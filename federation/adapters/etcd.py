@@ -12,6 +12,7 @@ from intertie.enrollment.session import ReplicaSession
 from intertie.errors import IntertieError, Reason, error
 from intertie.etcd.channels import Tls, read_tls
 from intertie.etcd.client import EtcdClient
+from intertie.etcd.port import Membership
 from intertie.pki.authority import is_address, is_issued_by
 from intertie.pki.bans import Bans
 from intertie.pki.load import load
@@ -88,6 +89,21 @@ class _ReloadingClient(EtcdClient):
                 current = latest
                 await self.replace_tls(latest)
             previous = latest
+
+
+class Compactor:
+    """Compacts the history of etcd, which by default keeps every revision until it is full."""
+
+    def __init__(self, etcd: Membership) -> None:
+        self._etcd = etcd
+        self._revision = 0
+
+    async def sweep(self) -> int:
+        """Discard the history before the previous sweep, so that watches can resume. Returns 0."""
+        previous, self._revision = self._revision, (await self._etcd.list("replicas/")).revision
+        if 0 < previous <= self._revision:  # A restored etcd is at a lower revision.
+            await self._etcd.compact(previous)
+        return 0
 
 
 def start_etcd_session(

@@ -12,6 +12,7 @@ from federation.server.enrollment.approvals import Admit, Approvals
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.join import JoinHandler
 from federation.server.enrollment.service import EnrollmentServicer
+from federation.server.metering.archiver import Archiver
 from federation.server.metering.billing import Billing
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import LogDirectory, MeteringLogs
@@ -63,7 +64,6 @@ from intertie.blobs.service import BlobServicer
 from intertie.blobs.store import BlobStore
 from intertie.errors import Reason
 from intertie.metering.dsse import StatementSigner
-from intertie.metering.log.note import Key
 from intertie.model.federation_session import ByteChunk
 from intertie.pki.bans import Bans
 from intertie.pki.check import PeerCheck
@@ -104,7 +104,8 @@ class ServiceDeps:
     prices: Mapping[str, SignedPrices]
     current_prices: Prices
     signer: StatementSigner
-    witness: Key
+    grants: Grants
+    archiver: Archiver
     replica: str
     generation: int
     trust_domain: str
@@ -156,16 +157,15 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
 
 
 def _metering_servicer(deps: ServiceDeps) -> MeteringServicer:
-    grants = Grants(deps.commit_loop.store, deps.signer, deps.clock)
     prices = PriceLists(deps.prices, deps.current_prices)
     return MeteringServicer(
         deps.logs,
         deps.origins,
         deps.billing,
-        grants,
+        deps.grants,
         prices,
         deps.signer,
-        deps.witness,
+        deps.archiver,
         partial(deps.tasks.check_project, what="payer"),
     )
 

@@ -78,6 +78,8 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
         "period", details=("early",)
     ),
     _REGIONAL + "PoolService/CreateAdjustment": AuditRule("rid", details=("seq", "quantity")),
+    _REGIONAL + "PoolService/RotateLogKey": AuditRule("vkey"),
+    "/intertie.api.metering.v1.MeteringService/ArchiveLogs": _DEFAULT,
     _REGIONAL + "PoolService/SetLendingPolicy": AuditRule(details=("policy",)),
     _REGIONAL + "PoolService/CreateReclaim": AuditRule(
         details=("quantity", "deadline", "duration")

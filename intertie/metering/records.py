@@ -152,7 +152,7 @@ def heartbeat(region: str, n: int) -> Body:
 
 
 def key_rotation(region: str, n: int, *, old_vkey: str, new_vkey: str) -> Body:
-    """Build a record that announces the next log key while the old key still signs."""
+    """Build a record that documents a change of the log key."""
     assert n > 0, "rotations are numbered from 1"
     assert old_vkey != new_vkey, "a rotation changes the key"
     keys = {"old_vkey": old_vkey, "new_vkey": new_vkey}

@@ -54,6 +54,7 @@ class RegionHello(Value, frozen=True, kw_only=True):
     protocol_max: int
     features: tuple[str, ...] = ()
     log_vkey: str = ""
+    log_key_rotations: tuple[str, ...] = ()
     beacon: str = ""
     high_water: HighWater | None = None
     coordinates: str = ""

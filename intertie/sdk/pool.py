@@ -244,5 +244,9 @@ class PoolClient(ServiceClient):
         response = await self._unary("CreateAdjustment", request)
         return str(response.rid)
 
+    async def rotate_log_key(self) -> str:
+        """Replace the key that signs the region's metering log, and return the new vkey."""
+        return str((await self._unary("RotateLogKey", pb.RotateLogKeyRequest())).vkey)
+
     async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self.connection.unary(PoolServiceStub, method, request)

@@ -1,7 +1,7 @@
 """Find the blobs of a task's checkpoint, so that a digest alone gives no access to a blob."""
 
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 from intertie.blobs.service import TOUCH_AFTER_MS
 from intertie.blobs.store import BlobStore
@@ -14,9 +14,15 @@ MAX_CACHED_BLOBS = 250_000
 
 
 class CheckpointIndex:
-    """Caches manifests. A download can therefore finish while the task commits newer snapshots."""
+    """Caches manifests. A download can therefore finish while the task commits newer snapshots.
 
-    def __init__(self, blobs: BlobStore, clock: Clock) -> None:
+    `keep` protects the loaded manifests from early deletion (`regional.adapters.snapshots`).
+    """
+
+    def __init__(
+        self, blobs: BlobStore, clock: Clock, keep: Callable[[Iterable[str]], Awaitable[None]]
+    ) -> None:
+        self._keep = keep
         self._blobs = blobs
         self._clock = clock
         self._sizes: OrderedDict[tuple[str, str], int] = OrderedDict()
@@ -32,7 +38,8 @@ class CheckpointIndex:
             IntertieError: NOT_FOUND if no manifest is stored here.
         """
         sizes: dict[str, int] = {}
-        for digest in {m for s in ref.snapshots for m in s.manifests} if ref else ():
+        manifests = {m for s in ref.snapshots for m in s.manifests} if ref else set()
+        for digest in manifests:
             try:
                 data = await self._blobs.get(digest, MAX_BYTES)
                 sizes |= {f.sha256: f.size for f in decode_manifest(data).files if f.is_file}
@@ -42,6 +49,7 @@ class CheckpointIndex:
                     raise
         if not sizes:
             raise error(Reason.NOT_FOUND, f"The region no longer has the checkpoint of {task}.")
+        await self._keep(manifests)
         for digest, size in sizes.items():
             await self._blobs.touch(digest, self._clock.now().utc_ms - TOUCH_AFTER_MS)
             self._sizes[task, digest] = size

@@ -1,6 +1,7 @@
 """The region's keys, stored in `<state_dir>/keys` with mode 0600 and created on first start.
 
 log.key    Ed25519 seed; signs log checkpoints    log.vkey  public key
+log.rotations  the signed rotations of the log key, if any
 token.key  32 bytes; authenticates page tokens
 """
 
@@ -15,6 +16,7 @@ from intertie.pki.files import (
     write_private,
 )
 from intertie.ports import IdSource
+from regional.metering.key import LogKey
 
 _RESTORE = "Restore it from a backup. A new key would start a second log with the same name."
 
@@ -23,7 +25,7 @@ _RESTORE = "Restore it from a backup. A new key would start a second log with th
 class Keys:
     """All keys of a region."""
 
-    log: Signer
+    log: LogKey
     tokens: bytes = field(repr=False)
 
 
@@ -40,4 +42,6 @@ def load_keys(directory: Path, origin: str, ids: IdSource, *, has_log: bool) -> 
         raise file_error(directory / "log.key", f"is missing, but {origin} has records", _RESTORE)
     log = Signer.from_seed(origin, load_or_create_secret(directory / "log.key", ids, _RESTORE))
     write_private(directory / "log.vkey", log.key.vkey.encode() + b"\n")
-    return Keys(log, load_or_create_secret(directory / "token.key", ids, _RESTORE))
+    return Keys(
+        LogKey(directory, log), load_or_create_secret(directory / "token.key", ids, _RESTORE)
+    )

@@ -1,13 +1,11 @@
-"""Purge expired request IDs, finished runs and unreferenced blobs."""
+"""Purge expired request IDs, finished runs, archived records and unreferenced blobs."""
 
 import asyncio
 from collections.abc import AsyncIterator, Container, Iterator
 
 from intertie.blobs.collector import BlobCollector
 from intertie.blobs.store import BlobStore
-from intertie.errors import IntertieError, Reason
 from intertie.model.inputs import uploaded_digests
-from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.names import order_at_ms
 from intertie.ports import Clock, Store
 from intertie.runtime.commit_loop import CommitLoop
@@ -15,13 +13,13 @@ from intertie.store.codec import decoder
 from intertie.store.request_ids import Retention
 from intertie.store.sweeper import Sweeper
 from regional.adapters.payloads import PayloadStore
-from regional.config import Config
+from regional.adapters.snapshots import Snapshots, files_of
+from regional.config import Config, RetentionSection
 from regional.domain.events import PurgeRuns
 from regional.domain.rows import DONE, LISTED, REQUESTS, RUN, SHARD, UNFENCED
 from regional.domain.runs.run import RegionRun
-
-_UNREADABLE = {Reason.NOT_FOUND, Reason.TOO_LARGE, Reason.INVALID_FIELD}
-"""Errors that mean a manifest is not stored here or is unusable, so it references no files."""
+from regional.metering.publisher import Publisher
+from regional.metering.store import LogStore
 
 BATCH_SIZE = 500
 """Maximum rows per commit, so that purging delays other work by at most one batch."""
@@ -64,6 +62,22 @@ class RunRetention:
         await self._commit_loop.call(
             lambda correlation_id: PurgeRuns(correlation_id=correlation_id, runs=expired)
         )
+
+
+async def prune_log(
+    log: LogStore, publisher: Publisher, clock: Clock, retention: RetentionSection
+) -> int:
+    """Delete the old records that the federation has archived, and return their number."""
+    now_ms, oldest_ms = clock.now().utc_ms, await log.oldest_ms()
+    before_ms = now_ms - retention.records
+    if oldest_ms is None or oldest_ms >= before_ms or not publisher.cosigned_size:
+        return 0
+    # A run's record IDs reject duplicates for as long as the region keeps the run.
+    return await log.prune(
+        await publisher.archived_size(),
+        before_ms=before_ms,
+        claims_before_ms=now_ms - retention.runs,
+    )
 
 
 class BlobReferences:
@@ -120,17 +134,8 @@ class BlobReferences:
             if run.checkpoint is not None:
                 manifests.update(*(s.manifests for s in run.checkpoint.snapshots))
         for manifest in manifests:
-            needed.update(await self._files_of(manifest))
+            needed.update(await files_of(self._blobs, manifest))
         return (needed | manifests) - {""}
-
-    async def _files_of(self, manifest: str) -> list[str]:
-        try:
-            files = decode_manifest(await self._blobs.get(manifest, MAX_BYTES)).files
-        except IntertieError as exc:
-            if exc.reason not in _UNREADABLE:
-                raise
-            return []
-        return [ref.sha256 for ref in files]
 
 
 def _direct_references(run: RegionRun) -> Iterator[str]:
@@ -142,7 +147,12 @@ def _direct_references(run: RegionRun) -> Iterator[str]:
 
 
 def make_sweepers(
-    config: Config, commit_loop: CommitLoop, blobs: BlobStore, payloads: PayloadStore, clock: Clock
+    config: Config,
+    commit_loop: CommitLoop,
+    blobs: BlobStore,
+    payloads: PayloadStore,
+    snapshots: Snapshots,
+    clock: Clock,
 ) -> tuple[Sweeper, ...]:
     """Create the sweepers of a region, without starting them."""
     references = BlobReferences(commit_loop.store, blobs)
@@ -156,6 +166,9 @@ def make_sweepers(
         before_ms = clock.now().utc_ms - config.blob.upload_timeout
         return sum([await collector.collect(sha256, before_ms) for sha256 in abandoned])
 
+    async def sweep_snapshots() -> int:
+        return await snapshots.sweep(collector.collect)
+
     collector = BlobCollector(
         blobs,
         clock,
@@ -167,5 +180,6 @@ def make_sweepers(
         Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),
         Sweeper("ended runs", RunRetention(commit_loop, clock, config.retention.runs).sweep),
         Sweeper("unclaimed uploads", sweep_uploads, config.blob.gc_interval / 1000),
+        Sweeper("superseded snapshots", sweep_snapshots, config.blob.gc_interval / 1000),
         Sweeper("blobs", collector.sweep, config.blob.gc_interval / 1000),
     )

@@ -98,6 +98,10 @@ class Publisher:
         self._target = state
         self._grown.set()
 
+    async def archived_size(self) -> int:
+        """Return the number of cosigned records that the federation has archived."""
+        return min((await self._client.witnessed()).archived, self.cosigned_size)
+
     async def _run(self) -> None:
         backoff_s = MIN_BACKOFF_S
         while not self.is_forked:
@@ -205,6 +209,12 @@ class Publisher:
                     await self._push(entries)
                     entries, size = [], 0
         await self._push(entries)
+        if self._mirrored < end:
+            raise error(
+                Reason.NOT_FOUND,
+                f"The mirror lacks entry {self._mirrored}, which this region no longer has.",
+                remedy="Restore the federation from a backup that is newer than retention.records.",
+            )
 
     async def _push(self, entries: list[bytes]) -> None:
         if entries:

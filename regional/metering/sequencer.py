@@ -11,7 +11,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from intertie.metering.sequence import Batch, LogState, next_heartbeat, sequence
+from intertie.metering.log.note import Key
+from intertie.metering.sequence import Batch, LogState, next_heartbeat, next_key_rotation, sequence
 from intertie.ports import Clock, ConflictError, FencedError, IdSource, StoreUnavailableError
 from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
@@ -37,6 +38,7 @@ class Sequencer:
         heartbeat_ms: Interval between heartbeat records in an idle log.
         on_append: Receives each committed state.
         alarm: Receives the alarm kind when usage cannot become a record.
+        log_keys: Returns all log keys, oldest first. Each change of the key gets a record.
     """
 
     def __init__(
@@ -50,7 +52,9 @@ class Sequencer:
         heartbeat_ms: int,
         on_append: Callable[[LogState], None],
         alarm: Callable[[str], None],
+        log_keys: Callable[[], Sequence[Key]] = tuple,
     ) -> None:
+        self._log_keys = log_keys
         self._log = log
         self._clock = clock
         self._ids = ids
@@ -85,7 +89,7 @@ class Sequencer:
         self._state = None
 
     def wake(self) -> None:
-        """Signal that there is pending usage."""
+        """Signal that there is pending usage or a new log key."""
         self._wake.set()
 
     async def _run(self) -> None:
@@ -114,6 +118,11 @@ class Sequencer:
             self._written_ns = self._clock.now().boot_ns
             self._on_append(self._state)
         self._wake.clear()
+        keys = self._log_keys()[self._state.key_rotations :]
+        if len(keys) > 1:
+            body = next_key_rotation(self._state, old_vkey=keys[0].vkey, new_vkey=keys[1].vkey)
+            await self._append(self._state, [body], ())
+            return True
         taken = await self._log.pending(self._batch_size)
         bodies = [row.body for row in taken]
         if not bodies:

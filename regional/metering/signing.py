@@ -1,5 +1,7 @@
 """Sign checkpoints of the metering log after verifying the stored entries."""
 
+from collections.abc import Callable
+
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import Signer
 from intertie.metering.sequence import LogState, sign_durable
@@ -9,10 +11,11 @@ from regional.metering.store import LogStore
 class DurableSigner:
     """Reads new leaves back from the store, and signs only if they hash to the expected root.
 
-    The verified prefix is kept as a compact range, so each leaf is read back once.
+    The verified prefix is kept as a compact range, so each leaf is read back once. `signer` returns
+    the current log key.
     """
 
-    def __init__(self, log: LogStore, signer: Signer) -> None:
+    def __init__(self, log: LogStore, signer: Callable[[], Signer]) -> None:
         self._log = log
         self._signer = signer
         self._checked = CompactRange()
@@ -30,6 +33,6 @@ class DurableSigner:
         before, last = self._checked, list[bytes]()
         async for page in self._log.leaves(before.size, state.size):
             before, last = before.absorb(last), page
-        signed = sign_durable(before, last, state, self._signer)
+        signed = sign_durable(before, last, state, self._signer())
         self._checked = state.edge.range
         return signed

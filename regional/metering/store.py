@@ -49,6 +49,8 @@ T = TypeVar("T")
 
 _ROWS = 32
 """Number of bundle rows per read."""
+_CLAIMS = 1_000
+"""Number of claims that one transaction purges."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +139,7 @@ class LogStore:
                     yield page
 
     async def leaf(self, seq: int) -> bytes | None:
-        """Return one leaf, or None if it is beyond the end of the log."""
+        """Return one leaf, or None if it is pruned or beyond the end of the log."""
         async for page in self.leaves(seq, seq + 1):
             return page[0]
         return None
@@ -230,9 +232,46 @@ class LogStore:
         """Store the latest cosigned checkpoint."""
         await self._store.commit([self._commit(LOG_SHARD, [Put(COSIGNED, COSIGNED, note)])])
 
+    async def oldest_ms(self) -> int | None:
+        """Return the UTC time at which the oldest stored bundle was recorded, if there is one."""
+        rows = await self._store.list_rows(LEAVES, "", limit=1)
+        return _recorded_ms(parse_bundle(rows[0].body)) if rows else None
+
+    async def prune(self, end: int, *, before_ms: int, claims_before_ms: int) -> int:
+        """Delete old bundles and their level 0 tiles, and return the number of deleted leaves.
+
+        Args:
+            end: Only leaves before this index are deleted.
+            before_ms: Only leaves that were recorded before this UTC time are deleted.
+            claims_before_ms: The IDs of deleted records stay reserved if they are newer than this.
+        """
+        count = last_ms = 0
+        while True:
+            changes: list[Change] = []
+            for row in await self._store.list_rows(LEAVES, "", limit=_ROWS):
+                first, leaves = int(row.key), parse_bundle(row.body)
+                if first + len(leaves) > end or _recorded_ms(leaves) >= before_ms:
+                    break
+                tiles = range(first // WIDTH, (first + len(leaves)) // WIDTH)
+                changes += [
+                    Delete(LEAVES, row.key),
+                    *(Delete(TILE, _row(Tile(0, n))) for n in tiles),
+                ]
+                count, last_ms = count + len(leaves), _recorded_ms(leaves)
+            if not changes:
+                break
+            await self._store.commit([self._commit(LOG_SHARD, changes)])
+        while await self._store.purge_claims(RID, min(last_ms, claims_before_ms), limit=_CLAIMS):
+            pass
+        return count
+
     def _commit(self, shard: int, changes: Sequence[Change]) -> ShardCommit:
         head = self._heads()[shard]
         return ShardCommit(shard=shard, epoch=head.epoch, first_seq=0, changes=changes)
+
+
+def _recorded_ms(bundle: Sequence[bytes]) -> int:
+    return int(json.loads(bundle[-1])["recorded_ms"])
 
 
 def _order(seq: int) -> str:

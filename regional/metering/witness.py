@@ -21,10 +21,11 @@ CALL_TIMEOUT_S = 20.0
 
 @dataclass(frozen=True, slots=True)
 class Witnessed:
-    """The latest cosigned checkpoint, and the number of mirrored entries."""
+    """The latest cosigned checkpoint, and the numbers of mirrored and archived entries."""
 
     head: Checkpoint | None
     mirrored: int
+    archived: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +44,7 @@ class WitnessClient:
         stub: Creates a stub for each call, so that renewed certificates are used.
         clock: Sent to the server for the clock skew check.
         origin: Name of this region's log.
-        log_key: This region's public log key.
+        log_keys: Returns this region's past and current public log keys.
         witnesses: Trusted witness keys. One of them must have cosigned.
     """
 
@@ -52,13 +53,13 @@ class WitnessClient:
         stub: Callable[[], MeteringServiceStub],
         clock: Clock,
         origin: str,
-        log_key: Key,
+        log_keys: Callable[[], Sequence[Key]],
         witnesses: Sequence[Key],
     ) -> None:
         self._stub = stub
         self._clock = clock
         self._origin = origin
-        self._log_key = log_key
+        self._log_keys = log_keys
         self._witnesses = tuple(witnesses)
 
     async def witnessed(self) -> Witnessed:
@@ -75,13 +76,15 @@ class WitnessClient:
             raise error_from_rpc(failure) from failure
         if not response.note:
             return Witnessed(None, response.mirrored_size)
-        return Witnessed(self._verified(response.note), response.mirrored_size)
+        return Witnessed(
+            self._verified(response.note), response.mirrored_size, response.archived_size
+        )
 
     def _verified(self, signed: bytes) -> Checkpoint:
         try:
             note = Note.parse(signed)
             head = Checkpoint.parse(note.text)
-            good = note.verified([self._log_key]) and note.verified(self._witnesses)
+            good = note.verified(self._log_keys()) and note.verified(self._witnesses)
         except MeteringError as exc:
             raise _mismatch_error(self._origin, exc.message) from exc
         if not good or head.origin != self._origin:
@@ -94,7 +97,7 @@ class WitnessClient:
         """Return whether a note is signed by this region and cosigned by a trusted witness."""
         try:
             note = Note.parse(signed)
-            return bool(note.verified([self._log_key]) and note.verified(self._witnesses))
+            return bool(note.verified(self._log_keys()) and note.verified(self._witnesses))
         except MeteringError:
             return False
 

@@ -23,6 +23,7 @@ from intertie.metering import canonical, records
 from intertie.metering.cursor import Cursor
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import Grant, sign_grants
+from intertie.metering.grant_file import encode_grant_file
 from intertie.metering.intervals import RunTime
 from intertie.metering.log import checkpoint
 from intertie.metering.log.merkle import CompactRange, consistency_proof, leaf_hash
@@ -203,7 +204,7 @@ class Month:
         (directory / GRANTS).mkdir(exist_ok=True)
         for digest, observed in self.observations.items():
             (grant,) = sign_grants([observed.grant.encode()], self.signer)
-            data = pulled._encode(grant, observed.sign(self.signer))
+            data = encode_grant_file(grant, observed.sign(self.signer))
             (directory / GRANTS / f"{digest}.json").write_bytes(data)
         for version in self.prices:
             path = pulled.prices_file(directory, version)

@@ -5,6 +5,7 @@
 - Entries beyond the last cosigned checkpoint are unverified, and the region may replace them.
 - The store is not trusted either. Entries for rating and receipts are hashed again and compared
   with the root that the region signed.
+- Entries of closed periods move to the archive, and stay readable (docs/retention.md).
 
 The mirror treats entries as opaque bytes.
 """
@@ -14,25 +15,37 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 
+from federation.adapters.mirror.export import export_log
 from federation.adapters.mirror.reader import MirrorReader
-from federation.adapters.mirror.rows import HEAD, SHARD, LogHead, delete_entry, put_entry, put_tile
+from federation.adapters.mirror.rows import (
+    HEAD,
+    SHARD,
+    TILE,
+    LogHead,
+    delete_entry,
+    put_entry,
+    put_tile,
+    tile_key,
+)
+from intertie.blobs.archive import Archive
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering.errors import MeteringError
 from intertie.metering.log.merkle import CompactRange, leaf_hash, verify_consistency
 from intertie.metering.log.note import Key, Signer
 from intertie.metering.log.receipt import Receipt, check_receipt
-from intertie.metering.log.tiles import TreeEdge, tiles_after_append
+from intertie.metering.log.tiles import WIDTH, Tile, TreeEdge, tiles_after_append
 from intertie.metering.log.trust import Trust, open_checkpoint
 from intertie.metering.log.witness import Decision, decide, request_origin
 from intertie.ports import (
     Change,
     Clock,
+    Delete,
     FencedError,
     Put,
     ShardCommit,
     Store,
 )
-from intertie.store.codec import decoder, encode
+from intertie.store.codec import encode
 from intertie.telemetry.logs import logger
 
 PAGE = 500
@@ -42,7 +55,6 @@ RETRY_MS = 1_000
 BAD_PROOF = 422
 
 _log = logger(__name__)
-_decode_head = decoder(LogHead)
 
 
 @dataclass(slots=True)
@@ -67,6 +79,7 @@ class Mirror:
         on_fork: Called when a region presents two conflicting histories.
         on_corruption: Called when the stored copy does not match the cosigned checkpoint.
         max_uncosigned: Maximum number of entries beyond the last cosigned checkpoint.
+        archive: Holds the pruned entries.
     """
 
     def __init__(
@@ -79,10 +92,12 @@ class Mirror:
         on_fork: Callable[[], None],
         on_corruption: Callable[[], None],
         max_uncosigned: int = MAX_UNCOSIGNED,
+        archive: Archive | None = None,
     ) -> None:
         assert max_uncosigned > 0, "the limit must be positive"
         self._store = store
-        self._reader = MirrorReader(store)
+        self._reader = MirrorReader(store, archive)
+        self._archive = archive
         self._max_uncosigned = max_uncosigned
         self._clock = clock
         self._witness = witness
@@ -184,6 +199,39 @@ class Mirror:
             check_receipt(receipt.encode(), self._trust(origin))
             return receipt
 
+    async def export(self, origin: str) -> None:
+        """Copy the published entries to the archive. Calls must not overlap.
+
+        Raises:
+            IntertieError: LOG_CHANGED, CONFIG_INVALID or STORE_UNAVAILABLE.
+        """
+        assert self._archive is not None, "there is no archive"
+        log, head, trust = self._log(origin), await self.head(origin), self._trust(origin)
+        with self._reporting_corruption(origin):
+            opened = open_checkpoint(head.published, trust)
+            await export_log(self._reader, self._archive, trust, head.archived, opened)
+        async with log.lock:
+            after = replace(await self._load(log), archived=opened.checkpoint.size)
+            await self._commit(log, after, log.edge, ())
+
+    async def prune(self, origin: str, end: int) -> int:
+        """Delete the archived entries before index `end` from the store. Return their number.
+
+        Their full level 0 tiles are deleted too. Higher levels take 32 bytes per 256 entries.
+        """
+        log, count = self._log(origin), 0
+        while True:
+            async with log.lock:
+                head = await self._load(log)
+                seqs = range(head.pruned, min(end, head.archived, head.pruned + PAGE))
+                if not seqs:
+                    return count
+                changes = [delete_entry(origin, seq) for seq in seqs]
+                for index in range(seqs.start // WIDTH, seqs.stop // WIDTH):
+                    changes.append(Delete(TILE, tile_key(origin, Tile(0, index))))
+                await self._commit(log, replace(head, pruned=seqs.stop), log.edge, changes)
+            count += len(seqs)
+
     def _trust(self, origin: str) -> Trust:
         """Trust the log's keys only: they sign the root, and the witness key may have rotated."""
         return Trust(logs=tuple(self._log_keys(origin)))
@@ -284,7 +332,8 @@ class Mirror:
         try:
             decision = decide(
                 {origin: head.witness},
-                {origin: self._log_keys(origin)} if origin else {},
+                # Only the newest key may sign. An older one may have been stolen.
+                {origin: self._log_keys(origin)[-1:]} if origin else {},
                 body,
                 witness=self._witness,
                 time_s=self._clock.now().utc_ms // 1000,
@@ -350,8 +399,7 @@ class Mirror:
 
     async def _load(self, log: _Log) -> LogHead:
         if log.head is None:
-            body = await self._store.get(SHARD, HEAD, log.origin)
-            head = _decode_head(body) if body is not None else LogHead()
+            head = await self._reader.head(log.origin)
             log.edge = await self._reader.edge_at(log.origin, head.mirrored)
             log.head = head
         return log.head

@@ -1,29 +1,43 @@
-"""Read entries, roots and proofs of mirrored logs from the store."""
+"""Read entries, roots and proofs of mirrored logs from the store and the archive."""
 
+import asyncio
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from federation.adapters.mirror.rows import ENTRY, SHARD, TILE, sort_key, tile_key
+from federation.adapters.mirror.rows import ENTRY, HEAD, SHARD, TILE, LogHead, sort_key, tile_key
+from intertie.blobs.archive import Archive
 from intertie.metering.errors import ErrorCode, MeteringError
 from intertie.metering.log.merkle import CompactRange, consistency_proof, inclusion_proof
 from intertie.metering.log.tiles import (
+    WIDTH,
+    Tile,
     TileReader,
     TreeEdge,
     load_edge,
     load_range,
+    parse_bundle,
     stored_nodes,
     with_tiles,
 )
 from intertie.ports import Store
+from intertie.store.codec import decoder
 
 T = TypeVar("T")
 
+_decode_head = decoder(LogHead)
+
 
 class MirrorReader:
-    """Read-only access to mirrored logs, by origin."""
+    """Read-only access to mirrored logs, by origin. What was pruned is read from the archive."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, archive: Archive | None = None) -> None:
         self._store = store
+        self._archive = archive
+
+    async def head(self, origin: str) -> LogHead:
+        """Return the committed state of a log."""
+        body = await self._store.get(SHARD, HEAD, origin)
+        return _decode_head(body) if body is not None else LogHead()
 
     async def entries(self, origin: str, start: int, end: int) -> Sequence[bytes]:
         """Return entries [start, end). Raises MeteringError if any is missing."""
@@ -34,11 +48,30 @@ class MirrorReader:
             before=sort_key(end),
             limit=end - start,
         )
-        if len(rows) != end - start:
+        leaves = [row.body for row in rows]
+        # The head is read second, because a concurrent commit may have pruned the rows.
+        if len(leaves) != end - start and start < (head := await self.head(origin)).pruned:
+            split = min(end, head.archived)
+            leaves = await self._archived_entries(origin, start, split, head.archived)
+            leaves += await self.entries(origin, split, end) if split < end else ()
+        if len(leaves) != end - start:
             raise MeteringError(
-                ErrorCode.SEQ_GAP, f"expected entries [{start}, {end}), found {len(rows)} of them"
+                ErrorCode.SEQ_GAP, f"expected entries [{start}, {end}), found {len(leaves)} of them"
             )
-        return [row.body for row in rows]
+        return leaves
+
+    async def _archived_entries(self, origin: str, start: int, end: int, size: int) -> list[bytes]:
+        firsts = range(start - start % WIDTH, end, WIDTH)
+        tiles = [Tile(-1, first // WIDTH, min(WIDTH, size - first)) for first in firsts]
+        bundles = await asyncio.gather(*(self._archived(origin, tile) for tile in tiles))
+        leaves = [leaf for bundle in bundles for leaf in parse_bundle(bundle)]
+        return leaves[start - firsts[0] : end - firsts[0]]
+
+    async def _archived(self, origin: str, tile: Tile) -> bytes:
+        data = await self._archive.get(f"{origin}/{tile.path()}") if self._archive else None
+        if data is None:
+            raise MeteringError(ErrorCode.SEQ_GAP, f"the archive has no {tile.path()}")
+        return data
 
     async def edge_at(self, origin: str, size: int) -> TreeEdge:
         """Return the right edge of the tree at `size`, which is needed to append."""
@@ -65,6 +98,14 @@ class MirrorReader:
         )
 
     async def _with_tiles(self, origin: str, compute: Callable[[TileReader], T]) -> T:
-        return await with_tiles(
-            compute, lambda tile: self._store.get(SHARD, TILE, tile_key(origin, tile))
-        )
+        return await with_tiles(compute, lambda tile: self._tile(origin, tile))
+
+    async def _tile(self, origin: str, tile: Tile) -> bytes | None:
+        data = await self._store.get(SHARD, TILE, tile_key(origin, tile))
+        if (
+            data is None
+            and not tile.level
+            and tile.index < (await self.head(origin)).pruned // WIDTH
+        ):
+            return await self._archived(origin, Tile(0, tile.index))
+        return data

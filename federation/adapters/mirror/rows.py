@@ -18,10 +18,12 @@ class LogHead:
     """The state of one mirrored log.
 
     Attributes:
-        mirrored: Number of stored entries.
+        mirrored: Number of received entries, including the pruned ones.
         witnessed: The latest cosigned checkpoint.
         published: The latest cosigned checkpoint whose entries are all stored and verified.
         fork: How the region last contradicted its cosigned history, at the UTC time `fork_ms`.
+        archived: Number of entries in the archive.
+        pruned: Number of entries at the start of the log that are only in the archive.
     """
 
     mirrored: int = 0
@@ -32,6 +34,8 @@ class LogHead:
     published: bytes = b""
     fork: str = ""
     fork_ms: int = 0
+    archived: int = 0
+    pruned: int = 0
 
     @property
     def witness(self) -> WitnessState:
@@ -50,7 +54,7 @@ def put_entry(origin: str, seq: int, leaf: bytes) -> Change:
 
 
 def delete_entry(origin: str, seq: int) -> Change:
-    """Return the change that deletes an entry that is not cosigned."""
+    """Return the change that deletes an entry that is archived or not cosigned."""
     return Delete(ENTRY, f"{origin}/{sort_key(seq)}")
 
 

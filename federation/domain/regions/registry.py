@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from federation.domain.effects import EffectBuffer
 from federation.domain.rows import REGION
 from intertie.errors import IntertieError, Reason, error
+from intertie.metering.log.rotation import follow_rotations
 from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
 from intertie.model.states import RegionState
@@ -102,11 +103,12 @@ def identity_error(record: RegionRecord | None, hello: RegionHello) -> IntertieE
     """Return an error if a hello has another log key or jurisdiction than the region's record."""
     if record is None:
         return None
-    if record.log_vkeys and hello.log_vkey not in ("", *record.log_vkeys):
+    keys = follow_rotations(record.log_vkeys, hello.log_key_rotations)
+    if keys and hello.log_vkey not in ("", keys[-1]):
         return error(
             Reason.PERMISSION_DENIED,
             f"{hello.region} presents a different log key than before.",
-            remedy="Restore the region's log key. A new log under the same name is a fork.",
+            remedy="Restore the region's newest log key. A new log under the same name is a fork.",
             metadata={"region": hello.region},
         )
     if record.jurisdiction and hello.jurisdiction != record.jurisdiction:
@@ -134,7 +136,7 @@ def record_after_hello(
     assert identity_error(before, hello) is None, "the hello was not validated"
     record = before or RegionRecord(id=hello.region, joined_ms=now_ms)
     assert record.id == hello.region, "the record belongs to another region"
-    keys = record.log_vkeys
+    keys = follow_rotations(record.log_vkeys, hello.log_key_rotations)
     if hello.log_vkey and hello.log_vkey not in keys:
         keys = (*keys, hello.log_vkey)
     return changed(

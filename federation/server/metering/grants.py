@@ -1,30 +1,39 @@
-"""Serve signed grants to clients that verify usage.
+"""Find, sign and archive grants.
 
 The store holds only the bytes of each grant. Grants are signed again on request, with one signature
 per response, which avoids storing an envelope for every task.
 """
 
+import asyncio
 import re
 from collections.abc import Sequence
 
 from federation.domain.rows import GRANT
-from federation.server.metering.grant_cache import observe
-from intertie.errors import Reason, error, invalid
+from federation.domain.tasks.ledger import RESERVATION, RESYNCED, SETTLEMENT, Reservation
+from intertie.blobs.archive import Archive
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import Grant, SignedGrant, grant_sha256, parse_grant, sign_grants
+from intertie.metering.grant_file import encode_grant_file, open_grant_file
 from intertie.metering.observation import Observation
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
-from intertie.ports import Clock, Store
+from intertie.ports import Clock, Delete, Row, ShardCommit, ShardHead, Store
+from intertie.store.codec import decoder
 
 MAX_GRANTS = 1_000
+EXPORT_BATCH = 256
 _DIGEST = re.compile(r"[0-9a-f]{64}")
+_decode = decoder(Reservation)
 
 
 class Grants:
-    """Finds grants by digest, and signs them together with their timestamped observations."""
+    """Finds grants by digest in the store or the archive, and signs them with observations."""
 
-    def __init__(self, store: Store, signer: StatementSigner, clock: Clock) -> None:
+    def __init__(
+        self, store: Store, signer: StatementSigner, clock: Clock, archive: Archive | None = None
+    ) -> None:
+        self._archive = archive
         self._clock = clock
         self._store = store
         self._signer = signer
@@ -53,28 +62,81 @@ class Grants:
                 raise invalid(
                     f"sha256[{number}]", "is not a SHA-256 digest of 64 hexadecimal digits"
                 )
-        observations: dict[bytes, bytes] = {}
-        for digest in dict.fromkeys(digests):
-            data = await self._find(digest)
-            if data is None or not _may_see(grant := parse_grant(data), identity):
-                continue
-            observed = await observe(self._store, self._clock, grant, digest)
-            if observed is not None:
-                observations[data] = observed.sign(self._signer)
-        signed = sign_grants(list(observations), self._signer)
-        return [(each, observations[each.grant]) for each in signed]
+        found = await asyncio.gather(*map(self.find, dict.fromkeys(digests)))
+        return self._sign([each for each in found if each and _may_see(each.grant, identity)])
 
     async def find(self, digest: str) -> Observation | None:
-        """Return a grant with its observation, or None if it is unknown."""
-        data = await self._find(digest)
-        return await observe(self._store, self._clock, parse_grant(data), digest) if data else None
+        """Return a grant with its observation, or None if the federation issued no such grant.
 
-    async def _find(self, digest: str) -> bytes | None:
-        rows = await self._store.list_rows(GRANT, digest, limit=1)
-        if not rows:
+        Raises:
+            IntertieError: STORE_UNAVAILABLE or GRANT_INVALID if the archive is down or damaged.
+        """
+        if _DIGEST.fullmatch(digest) is None:
             return None
-        assert grant_sha256(rows[0].body) == digest, "grant does not match its digest"
-        return rows[0].body
+        rows = await self._store.list_rows(GRANT, digest, limit=1)
+        return await self._observe(rows[0]) if rows else await self._archived(digest)
+
+    async def export(self, head: ShardHead, before_ms: int) -> int:
+        """Copy a shard's grants to the archive, and delete those whose run ended before a UTC time.
+
+        Returns the number of deleted grants.
+        """
+        count, batch = 0, list[Observation]()
+        async for row in self._store.scan(head.shard, GRANT):
+            if observed := await self._observe(row):
+                batch.append(observed)
+            if len(batch) == EXPORT_BATCH:
+                count, batch = count + await self._export(head, batch, before_ms), []
+        return count + await self._export(head, batch, before_ms)
+
+    async def _export(self, head: ShardHead, batch: Sequence[Observation], before_ms: int) -> int:
+        assert self._archive is not None, "there is no archive"
+        await self._archive.put(
+            (_path(each.grant.sha256), encode_grant_file(*signed, each.labels))
+            for each, signed in zip(batch, self._sign(batch), strict=True)
+        )
+        ended = [each.grant.sha256 for each in batch if each.ended and each.until_ms <= before_ms]
+        if ended:
+            changes = [Delete(kind, key) for kind in (GRANT, SETTLEMENT) for key in ended]
+            changes += [Delete(SETTLEMENT, key + RESYNCED) for key in ended]
+            await self._store.commit([ShardCommit(head.shard, head.epoch, 0, changes)])
+        return len(ended)
+
+    def _sign(self, observed: Sequence[Observation]) -> list[tuple[SignedGrant, bytes]]:
+        signed = sign_grants([each.grant.encode() for each in observed], self._signer)
+        return list(zip(signed, (each.sign(self._signer) for each in observed), strict=True))
+
+    async def _observe(self, row: Row) -> Observation | None:
+        """Read what the federation has observed of the run under a stored grant."""
+        digest, reservation = row.key, None
+        assert grant_sha256(row.body) == digest, "grant does not match its digest"
+        settled = (SETTLEMENT, digest)
+        # The settlement is read twice because the run may end between the first two reads.
+        for kind, key in (settled, (RESERVATION, digest), settled, (SETTLEMENT, digest + RESYNCED)):
+            if (body := await self._store.get(row.shard, kind, key)) is not None:
+                reservation = _decode(body)
+                break
+        # A region reports old grants again after a restore. The original settlement stays valid.
+        if reservation is None or reservation.resynced:
+            archived = await self._archived(digest)
+            if reservation is None or (archived and archived.ended):
+                return archived
+        return reservation.observe(parse_grant(row.body), self._clock.now())
+
+    async def _archived(self, digest: str) -> Observation | None:
+        data = await self._archive.get(_path(digest)) if self._archive else None
+        try:
+            return None if data is None else open_grant_file(data, digest, [self._signer.key])
+        except IntertieError as exc:
+            raise error(
+                Reason.GRANT_INVALID,
+                f"{_path(digest)} in the archive is damaged: {exc.message}",
+                remedy="Restore the file from a backup of the archive.",
+            ) from exc
+
+
+def _path(digest: str) -> str:
+    return f"grants/{digest}.json"
 
 
 def _may_see(grant: Grant, identity: Identity) -> bool:

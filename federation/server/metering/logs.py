@@ -15,11 +15,14 @@ from intertie.metering.errors import MeteringError
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.log.note import Key
 from intertie.metering.log.receipt import Receipt
+from intertie.metering.log.trust import Trust, format_trust
 from intertie.metering.log.witness import Decision
 from intertie.metering.verify import region_of
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
 
+WITNESS = "federation"
+"""The name of the federation's witness in the trust file."""
 _OF_ONE_REGION = frozenset({Role.SCHEDULER, Role.OPERATOR})
 _SEES_ALL = frozenset({Role.BILLING, Role.ADMIN})
 
@@ -57,6 +60,16 @@ class Head(Protocol):
         """The UTC time of `fork`."""
         ...
 
+    @property
+    def archived(self) -> int:
+        """Number of entries in the archive."""
+        ...
+
+    @property
+    def pruned(self) -> int:
+        """Number of entries that are only in the archive."""
+        ...
+
 
 class MeteringLogs(Protocol):
     """The mirror. See `federation.adapters.mirror.log.Mirror`."""
@@ -87,6 +100,14 @@ class MeteringLogs(Protocol):
         """Return the inclusion proof of an entry."""
         ...
 
+    async def export(self, origin: str) -> None:
+        """Copy the published entries to the archive."""
+        ...
+
+    async def prune(self, origin: str, end: int) -> int:
+        """Delete archived entries from the store, and return their number."""
+        ...
+
 
 class LogDirectory:
     """Lists the metering logs by origin (log name) and checks access to them.
@@ -94,9 +115,13 @@ class LogDirectory:
     Args:
         regions: Returns all regions that have ever connected.
         trust_domain: The federation's trust domain.
+        witness: The public key of the federation's witness.
     """
 
-    def __init__(self, regions: Callable[[], Iterable[RegionRecord]], trust_domain: str) -> None:
+    def __init__(
+        self, regions: Callable[[], Iterable[RegionRecord]], trust_domain: str, witness: Key
+    ) -> None:
+        self._witness = witness
         self._regions = regions
         self.trust_domain = trust_domain
 
@@ -119,6 +144,12 @@ class LogDirectory:
             for record in self._regions()
             if record.log_vkeys
         )
+
+    def trust_file(self) -> bytes:
+        """Return the trust file (C2SP tlog-policy) with the past and current keys of all logs."""
+        logs = [key for origin in self.all_origins() for key in self.keys(origin)]
+        trust = Trust(logs=tuple(logs), witnesses={WITNESS: self._witness}, quorum=WITNESS)
+        return format_trust(trust, fingerprints=True).encode()
 
     def readable(self, origin: str, identity: Identity) -> list[str]:
         """Return `origin` after an access check or, if it is empty, all readable logs."""

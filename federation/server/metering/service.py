@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 from federation.domain.tasks.payers import project_name_error
 from federation.server.metering import statements
+from federation.server.metering.archiver import Archiver
 from federation.server.metering.billing import Billing
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import LogDirectory, MeteringLogs, is_visible
@@ -15,9 +16,7 @@ from intertie.api.metering.v1 import metering_service_pb2_grpc as pb_grpc
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.log.merkle import leaf_hash
-from intertie.metering.log.note import Key
 from intertie.metering.log.tiles import MAX_ENTRY
-from intertie.metering.log.trust import Trust, format_trust
 from intertie.metering.log.witness import request_origin
 from intertie.metering.rids import MONTH
 from intertie.model.meters import HOUR_MS
@@ -30,9 +29,6 @@ MAX_PUSH = 10_000
 MAX_MESSAGE_BYTES = 1 << 20
 """Maximum bytes of entries per PullEntries message, well below gRPC's message limit."""
 
-WITNESS = "federation"
-"""The name of the federation's witness in the trust file."""
-
 
 class MeteringServicer(pb_grpc.MeteringServiceServicer):
     """Implements MeteringService. See docs/protocol.md for the methods.
@@ -44,7 +40,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         grants: Finds grants.
         prices: Finds price lists.
         signer: Signs statements.
-        witness: The public key of the witness.
+        archiver: Archives closed periods.
         check_payer: Raises NOT_FOUND for a payer that is not a known project.
     """
 
@@ -56,7 +52,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         grants: Grants,
         prices: PriceLists,
         signer: StatementSigner,
-        witness: Key,
+        archiver: Archiver,
         check_payer: Callable[[str, Identity], None],
     ) -> None:
         self._logs = logs
@@ -65,7 +61,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         self._grants = grants
         self._prices = prices
         self._signer = signer
-        self._witness = witness
+        self._archiver = archiver
         self._check_payer = check_payer
 
     # --- readers ---------------------------------------------------------------------------------
@@ -108,10 +104,8 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     async def GetTrustFile(
         self, request: pb.GetTrustFileRequest, context: Context
     ) -> pb.GetTrustFileResponse:
-        logs = [key for origin in self._origins.all_origins() for key in self._origins.keys(origin)]
-        trust = Trust(logs=tuple(logs), witnesses={WITNESS: self._witness}, quorum=WITNESS)
         return pb.GetTrustFileResponse(
-            trust=format_trust(trust, fingerprints=True).encode(),
+            trust=self._origins.trust_file(),
             grant_keys=self._grants.keys_file(self._origins.trust_domain),
         )
 
@@ -189,6 +183,16 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
             message = f"There is no invoice {number[:40]!r} that you may read."
             raise error(Reason.NOT_FOUND, message, remedy="List them: intertie bill invoices")
 
+    async def ArchiveLogs(
+        self, request: pb.ArchiveLogsRequest, context: Context
+    ) -> pb.ArchiveLogsResponse:
+        await self._archiver.run()
+        response = pb.ArchiveLogsResponse()
+        for origin in self._origins.all_origins():
+            head = await self._logs.head(origin)
+            response.logs.add(origin=origin, size=head.published_size, archived_size=head.pruned)
+        return response
+
     # --- regions ---------------------------------------------------------------------------------
 
     async def GetWitnessed(
@@ -196,7 +200,9 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     ) -> pb.GetWitnessedResponse:
         self._origins.check_own(request.origin, caller())
         head = await self._logs.head(request.origin)
-        return pb.GetWitnessedResponse(note=head.witnessed, mirrored_size=head.mirrored)
+        return pb.GetWitnessedResponse(
+            note=head.witnessed, mirrored_size=head.mirrored, archived_size=head.pruned
+        )
 
     async def AddLogCheckpoint(
         self, request: pb.AddLogCheckpointRequest, context: Context

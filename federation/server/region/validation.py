@@ -12,6 +12,7 @@ from intertie.latency import MAX_RTT_US
 from intertie.metering.dsse import StatementKey
 from intertie.metering.grant import SignedGrant, verify_grant
 from intertie.metering.log.note import ED25519_NOTE, Key
+from intertie.metering.log.rotation import MAX_ROTATIONS
 from intertie.model.federation_session import (
     RESTORES,
     AssignAck,
@@ -96,6 +97,8 @@ def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
     if hello.coordinates and parse_position(hello.coordinates) is None:
         problem = f"{hello.coordinates[:60]!r} is not latitude,longitude"
         raise invalid("hello.coordinates", problem)
+    if len(hello.log_key_rotations) > MAX_ROTATIONS:
+        raise invalid("hello.log_key_rotations", f"has more than {MAX_ROTATIONS} entries")
     if hello.log_vkey:
         _check_log_key(hello.log_vkey, origin_of(trust_domain, hello.region))
     return negotiate(hello.region, hello.protocol_min, hello.protocol_max)

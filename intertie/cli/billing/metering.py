@@ -19,7 +19,7 @@ from intertie.cli.printing import (
 )
 from intertie.errors import Reason, error
 from intertie.metering.log.checkpoint import Checkpoint
-from intertie.metering.log.note import Note
+from intertie.metering.log.note import Key, Note
 from intertie.metering.log.trust import Trust, parse_trust
 from intertie.pki.files import make_private_directory, write_private
 from intertie.sdk.client import Client
@@ -27,7 +27,7 @@ from intertie.sdk.metering.directory import TRUST, LogDirectory, read_file
 from intertie.sdk.metering.grants import KEYS, fetch_grants
 from intertie.sdk.metering.pull import PullResult, pull
 
-app = typer.Typer(no_args_is_help=True, help="Pull metering logs and verify them offline.")
+app = typer.Typer(no_args_is_help=True, help="Pull, verify and archive metering logs.")
 app.command("verify")(verify)
 app.command("check-receipt")(check_receipt)
 
@@ -208,3 +208,40 @@ def adjust(
         print_structured({"rid": rid}, output)
     else:
         print_lines([rid])
+
+
+@app.command()
+def archive(ctx: typer.Context, output: Output = Format.TABLE) -> None:
+    """Move the records and grants of closed periods to the federation's archive now.
+
+    The federation also does this every hour. Archived records can still be pulled and proved.
+
+    Example: intertie metering archive
+    """
+    if should_show_progress():
+        print_notice("archiving closed periods; the federation's log shows the progress")
+    logs = call_api(open_client(ctx), lambda client: client.metering.archive())
+    if output in (Format.JSON, Format.YAML):
+        items = [{"origin": name, "size": size, "archived": n} for name, size, n in logs]
+        print_structured({"logs": items}, output)
+    elif output is Format.NAME:
+        print_lines(name for name, _, _ in logs)
+    else:
+        rows = [[name, str(n), str(size - n)] for name, size, n in logs]
+        print_table(["LOG", "ARCHIVED", "IN STORE"], rows)
+
+
+@app.command("rotate-key")
+def rotate_key(ctx: typer.Context, output: Output = Format.TABLE) -> None:
+    """Replace the key that signs your region's log. Earlier records and receipts stay valid.
+
+    Afterwards, back up the region and send the new fingerprint to those who verify the log.
+
+    Example: intertie metering rotate-key
+    """
+    key = Key.parse(call_api(open_pool(ctx), lambda client: client.rotate_log_key()))
+    if output in (Format.JSON, Format.YAML):
+        print_structured({"vkey": key.vkey, "fingerprint": key.fingerprint}, output)
+    else:
+        print_lines([f"# current key of {key.name}  {key.fingerprint}", f"log {key.vkey}"])
+    print_notice("notice: back up the region now; older backups do not contain the new key.")

@@ -53,7 +53,7 @@ class Verified:
 
 def verify(
     directory: Annotated[
-        Path, typer.Argument(metavar="DIR", help="Directory from `metering pull`.")
+        Path, typer.Argument(metavar="DIR", help="Directory from `metering pull`, or an archive.")
     ],
     policy: Policy,
     max_age: Annotated[

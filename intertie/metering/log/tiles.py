@@ -111,6 +111,15 @@ def tiles_after_append(
     return TreeEdge(edge.range.extend(leaf_hashes), tuple(map(bytes, partial))), writes
 
 
+def edge_tiles(edge: TreeEdge) -> list[tuple[Tile, bytes]]:
+    """Return the partial hash tiles of a tree, each with its contents."""
+    return [
+        (Tile(level, edge.size >> (HEIGHT * (level + 1)), len(data) // HASH_BYTES), data)
+        for level, data in enumerate(edge.partial)
+        if data
+    ]
+
+
 def load_edge(reader: TileReader, size: int) -> TreeEdge:
     """Rebuild the edge of a stored tree of `size` leaves."""
     partial, level = [], 0

@@ -23,6 +23,7 @@ MAX_GRANTS = 1_000
 """Maximum number of grants per call."""
 CLOSE_S = 3_600.0
 """Timeout of a close, which first rates any backlog."""
+ARCHIVE_TIMEOUT_S = 86_400.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,6 +190,13 @@ class MeteringClient:
                 if response.last:
                     yield decode_invoice(payload_of(envelope)), envelope
                     envelope = b""
+
+    async def archive(self) -> list[tuple[str, int, int]]:
+        """Archive the closed periods now. Return each log's origin, size and archived entries."""
+        response = await self._connection.unary(
+            MeteringServiceStub, "ArchiveLogs", pb.ArchiveLogsRequest(), ARCHIVE_TIMEOUT_S
+        )
+        return [(log.origin, log.size, log.archived_size) for log in response.logs]
 
     async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self._connection.unary(MeteringServiceStub, method, request)

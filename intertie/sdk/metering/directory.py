@@ -11,6 +11,8 @@
     <dir>/prices/<version>.json    tariffs that grants refer to
 
 Leaves beyond the cursor come from an interrupted pull. The next pull overwrites them.
+
+A federation's archive can be read too. Its entries are in `<dir>/<origin>/tile/entries/`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,6 +22,8 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.cursor import Cursor
 from intertie.metering.errors import MeteringError
 from intertie.metering.log import strict
+from intertie.metering.log.checkpoint import Checkpoint
+from intertie.metering.log.note import Note
 from intertie.metering.log.tiles import WIDTH, Tile, encode_bundle, parse_bundle
 from intertie.metering.verify import HiddenLeaf, Leaf
 from intertie.model.texts import relative_path_error
@@ -72,6 +76,8 @@ class LogDirectory:
             if name.startswith(".") or path.is_symlink() or path.is_file():
                 raise self._conflict_error(f"{path} is hidden, a symbolic link or a file")
             path = path.parent
+        if (self.path / "tile").exists():
+            raise self._conflict_error(f"{self.path} is an archive")
         checkpoint = self.path / CHECKPOINT
         if checkpoint.exists():
             if not read_file(checkpoint).startswith(f"{self.origin}\n".encode()):
@@ -160,6 +166,10 @@ class LogDirectory:
 
     def _read(self, index: int) -> list[Leaf]:
         entries = self._file("entries", index)
+        if not entries.exists() and (self.path / "tile").is_dir():
+            size = Checkpoint.parse(Note.parse(self.checkpoint()).text).size
+            if (width := min(WIDTH, size - index * WIDTH)) > 0:
+                entries = self.path / Tile(-1, index, width).path()
         if not entries.exists():
             return []
         leaves: list[Leaf] = list(parse_bundle(entries.read_bytes()))

@@ -1,26 +1,21 @@
 """Store signed grants as `<dir>/grants/<sha256>.json`, to check spending caps offline.
 
-    {"grant": base64, "index": 0, "proof": [base64, ...], "envelope": base64, "observation": base64}
-
 Each grant must be signed by a key in `<dir>/grant.keys`, which has one `grant-key <hex>` per line.
 The first pull downloads that file from the federation, like the trust file, so its fingerprints
 should be verified once out of band. An empty `<sha256>.open` file marks a run that had not ended;
 every pull fetches its observation again.
 """
 
-import binascii
-import json
 import re
-from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote
 
 from intertie.billing.prices import PriceList
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.dsse import StatementKey
-from intertie.metering.grant import SignedGrant, grant_sha256, verify_grant
+from intertie.metering.grant import grant_sha256, verify_grant
+from intertie.metering.grant_file import encode_grant_file, open_grant_file
 from intertie.metering.observation import Observation, verify_observation
 from intertie.pki.files import make_private_directory, write_private
 from intertie.sdk.metering.client import MAX_GRANTS, MeteringClient, PublishedPrices
@@ -74,7 +69,7 @@ async def _fetch(
         marker = _file(directory, digest).with_suffix(".open")
         if not observed.ended:
             write_private(marker, b"")
-        write_private(_file(directory, digest), _encode(signed, envelope))
+        write_private(_file(directory, digest), encode_grant_file(signed, envelope))
         if observed.ended:
             marker.unlink(missing_ok=True)
         count += 1
@@ -123,10 +118,7 @@ def load_grant(directory: Path, digest: str, keys: Sequence[StatementKey]) -> Ob
     if not path.exists():
         return None
     try:
-        signed, envelope = _parse(read_file(path))
-        if grant_sha256(signed.grant) != digest:
-            raise error(Reason.GRANT_INVALID, "the grant does not match the name of the file.")
-        return verify_observation(envelope, verify_grant(signed, keys), keys)
+        return open_grant_file(read_file(path), digest, keys)
     except IntertieError as exc:
         raise error(exc.reason, f"{path}: {exc.message}") from None
 
@@ -169,28 +161,3 @@ def parse_keys(data: bytes, source: str) -> tuple[StatementKey, ...]:
 
 def _file(directory: Path, digest: str) -> Path:
     return directory / GRANTS / f"{digest}.json"
-
-
-def _encode(signed: SignedGrant, observation: bytes) -> bytes:
-    state = {
-        "grant": b64encode(signed.grant).decode(),
-        "index": signed.index,
-        "proof": [b64encode(part).decode() for part in signed.proof],
-        "envelope": b64encode(signed.envelope).decode(),
-        "observation": b64encode(observation).decode(),
-    }
-    return json.dumps(state).encode() + b"\n"
-
-
-def _parse(data: bytes) -> tuple[SignedGrant, bytes]:
-    try:
-        state: Any = json.loads(data)
-        proof = tuple(b64decode(part, validate=True) for part in state["proof"])
-        grant, envelope = (b64decode(state[k], validate=True) for k in ("grant", "envelope"))
-        observation = b64decode(state["observation"], validate=True)
-        index = state["index"]
-    except (ValueError, KeyError, TypeError, binascii.Error) as exc:
-        raise error(Reason.CONFIG_INVALID, f"is not a signed grant: {exc}.") from None
-    if type(index) is not int:
-        raise error(Reason.CONFIG_INVALID, "is not a signed grant: index must be a number.")
-    return SignedGrant(grant, index, proof, envelope), observation

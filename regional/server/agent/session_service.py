@@ -9,7 +9,7 @@ Each node has one session, which starts with a hello. The region guarantees:
 - The updates and samples of a run are processed in the order sent. Agents send samples first.
 """
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
 from intertie.api.agent.v1 import session_pb2
@@ -17,7 +17,7 @@ from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
 from intertie.enrollment.listener import peer_address
 from intertie.errors import invalid
-from intertie.model.agent_session import AgentByteChunk, AgentHello
+from intertie.model.agent_session import AgentByteChunk, AgentHello, CheckpointOffer
 from intertie.model.requires import SERVICES
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
@@ -41,6 +41,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         hello_timeout_s: Timeout for the first message.
         idle_timeout_s: Time without messages after which a session is closed.
         has_service_gateway: Whether requests can reach replicas in this region.
+        on_offer: Receives the node and each snapshot that it offers.
     """
 
     def __init__(
@@ -52,7 +53,9 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         hello_timeout_s: float,
         idle_timeout_s: float,
         has_service_gateway: bool = False,
+        on_offer: Callable[[str, CheckpointOffer], None] = lambda *_: None,
     ) -> None:
+        self._on_offer = on_offer
         self._core = core
         self._has_service_gateway = has_service_gateway
         self._sessions = sessions
@@ -103,6 +106,8 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
             message = agent_message_from_pb(envelope)
             check_message(message)
             check_telemetry(message, session.hello)
+            if isinstance(message, CheckpointOffer):
+                self._on_offer(session.hello.node, message)
             if isinstance(message, AgentByteChunk):
                 self._sessions.on_response(session.hello.node, message)
             else:

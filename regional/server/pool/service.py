@@ -6,7 +6,7 @@ Mutations carry a request_id, and a repeated request returns the original result
 import asyncio
 import hashlib
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Protocol
 
@@ -55,7 +55,7 @@ class Log(Protocol):
     """The part of the metering log that adjustments need."""
 
     async def leaf(self, seq: int) -> bytes | None:
-        """Return one leaf, or None if it is beyond the end of the log."""
+        """Return one leaf, or None if it is pruned or beyond the end of the log."""
         ...
 
     async def is_taken(self, rid: str) -> bool:
@@ -75,6 +75,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         ids: Generates the IDs of native tasks and reclaims.
         region: ID of this region.
         kill_ms: Maximum time to kill a task.
+        rotate_key: Replaces the log key, and returns the new vkey.
     """
 
     def __init__(
@@ -87,8 +88,10 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         ids: IdSource,
         region: str,
         kill_ms: int,
+        rotate_key: Callable[[], str],
     ) -> None:
         super().__init__(commit_loop, store, tokens, ids, kill_ms)
+        self._rotate_key = rotate_key
         self._blobs = blobs
         self._log = log
         self._region = region
@@ -242,7 +245,13 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
                 return _decode(body)
         raise error(Reason.NOT_FOUND, f"The run {key} of this request has been purged.")
 
-    # --- adjustments -----------------------------------------------------------------------------
+    # --- the metering log ------------------------------------------------------------------------
+
+    async def RotateLogKey(
+        self, request: pb.RotateLogKeyRequest, context: Context
+    ) -> pb.RotateLogKeyResponse:
+        """Replace the log key."""
+        return pb.RotateLogKeyResponse(vkey=self._rotate_key())
 
     async def CreateAdjustment(
         self, request: pb.CreateAdjustmentRequest, context: Context
@@ -281,7 +290,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             raise error(
                 Reason.NOT_FOUND,
                 f"The metering log has no record {seq}.",
-                remedy="Use the seq of a record of this region's log.",
+                remedy="Use the seq of a record of this region's log. An archived record cannot be "
+                "corrected after retention.records.",
             )
         record = records.parse_record(leaf)
         if record["kind"] != "usage":

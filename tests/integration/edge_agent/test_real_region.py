@@ -28,6 +28,7 @@ from intertie.wire.tasks import spec_to_pb
 from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.egress import Egress
 from regional.adapters.run_reader import RunReader
+from regional.adapters.snapshots import Snapshots
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
 from regional.metering.store import LogStore
@@ -126,7 +127,8 @@ class Pool:
         )
         assert self.region._commit_loop is not None
         egress = Egress(self.region._commit_loop, "DE", self.region._clock)
-        index = CheckpointIndex(blobs, self.region._clock)
+        snapshots = Snapshots(self.region._commit_loop, blobs, self.region._clock, 0)
+        index = CheckpointIndex(blobs, self.region._clock, snapshots.keep)
         reader = RunReader(self.region._store, blobs, self.region.nodes.read, egress, index)
         answer = await reader.read(request)
         assert isinstance(answer, ByteChunk)

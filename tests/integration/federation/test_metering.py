@@ -25,6 +25,7 @@ from intertie.metering.log.merkle import (
 )
 from intertie.metering.log.note import Note, Signer
 from intertie.metering.log.receipt import check_receipt
+from intertie.metering.log.rotation import sign_rotation
 from intertie.metering.log.trust import open_checkpoint, parse_trust
 from intertie.metering.log.witness import SIZE_TYPE, build_request
 from intertie.metering.observation import with_tolerance
@@ -561,3 +562,28 @@ async def test_payer_without_usage_gets_an_empty_statement(
     await harness.tasks(replica.address).CreateTask(make_create())
     statement = await get_statement(harness, replica, "demo")
     assert (statement["lines"], statement["totals"]) == ([], [])
+
+
+async def test_rotation_needs_the_current_key_and_retires_it(
+    harness: FederationHarness, replica: Application, eu: FakeRegion, log: Log
+) -> None:
+    old, new, thief = log.signer, *(Signer.from_seed(ORIGIN, bytes([n]) * 32) for n in (8, 9))
+    scheduler = MeteringServiceStub(harness.channel(replica.address, "eu:scheduler"))
+
+    async def attach(key: Signer, *rotations: str) -> None:
+        await eu.detach()
+        eu.log_vkey, eu.log_key_rotations = key.key.vkey, rotations
+        await eu.attach()
+
+    forged = sign_rotation(thief, thief.key).replace(thief.key.vkey, old.key.vkey, 1)
+    for rotation in (forged, sign_rotation(new, thief.key), "not a note"):
+        assert (await refusal_of(attach(thief, rotation))).reason is Reason.PERMISSION_DENIED
+    await attach(new, sign_rotation(old, new.key))
+
+    log.add_heartbeats(2)
+    assert (await cosign(scheduler, log.request(0))).status == 403
+    log.signer = new
+    assert (await cosign(scheduler, log.request(0))).status == 200
+    for key, by in ((old, new), (thief, old)):
+        refused = await refusal_of(attach(key, sign_rotation(by, key.key)))
+        assert refused.reason is Reason.PERMISSION_DENIED

@@ -129,7 +129,7 @@ async def test_publisher_mirrors_a_backlog_larger_than_the_limit(
     gone = error(Reason.UNREACHABLE, "The witness is away.", remedy="Try again.")
     calls.faults = [gone] * away
     log = LogStore(store, lambda: heads, ORIGIN, "eu")
-    client = WitnessClient(lambda: calls, FakeClock(), ORIGIN, LOG.key, [WITNESS.key])  # type: ignore[arg-type,return-value] # answers as a stub does
+    client = WitnessClient(lambda: calls, FakeClock(), ORIGIN, lambda: [LOG.key], [WITNESS.key])  # type: ignore[arg-type,return-value] # answers as a stub does
     cosigned: list[int] = []
 
     async def nothing(*_: int) -> None:
@@ -138,7 +138,7 @@ async def test_publisher_mirrors_a_backlog_larger_than_the_limit(
     publisher = Publisher(
         log,
         client,
-        DurableSigner(log, LOG),
+        DurableSigner(log, lambda: LOG),
         FakeClock(),
         random.Random(1),
         on_behind=nothing,

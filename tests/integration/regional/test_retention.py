@@ -11,7 +11,9 @@ from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.ports import Now
 from intertie.store.codec import decoder
+from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.retention import BlobReferences, RunRetention
+from regional.adapters.snapshots import Snapshots
 from regional.app import Application
 from regional.domain.rows import DONE, RUN, SHARD
 from regional.domain.runs.run import RegionRun
@@ -115,3 +117,46 @@ async def test_only_unreferenced_blobs_can_be_deleted(
 
     await eventually(is_closed, what="the run is closed")
     assert not await free(weights), "another task may resume from a run that succeeded"
+
+
+async def test_superseded_snapshots_are_deleted_unless_they_were_requested(
+    harness: RegionHarness, spec: TaskSpec
+) -> None:
+    harness.overrides["blob.gc_interval"] = "50ms"
+    region = await harness.start()
+    agent = await harness.agent()
+    await harness.wait_connected()
+    task = harness.federation.assign("eu", spec).task
+    await eventually(lambda: agent.runs, what="the start")
+    blobs = BlobStore(region.config.blobs_url)
+    shared = FileRef(path="tokenizer", sha256=await blobs.put(b"shared"), size=6, mode=0o644)
+
+    async def save(step: int) -> set[str]:
+        ref = FileRef(path="weights", sha256=await blobs.put(b"%d" % step), size=1, mode=0o644)
+        manifest = await blobs.put(encode_manifest(Manifest(files=(shared, ref))))
+        agent.checkpoint(task, step, manifest)
+
+        async def is_committed() -> bool:
+            runs = await rows(region, RUN)
+            return any(run.checkpoint and run.checkpoint.manifest == manifest for run in runs)
+
+        await eventually(is_committed, what=f"step {step} is committed")
+        return {manifest, ref.sha256}
+
+    def stored() -> dict[str, Path]:
+        paths = Path(region.config.blobs_url).glob("??/*")
+        return {path.name: path for path in paths}
+
+    requested = await save(1)
+    (run,) = await rows(region, RUN)
+    # A new instance shows that the request is durable.
+    snapshots = Snapshots(commit_loop_of(region), blobs, SystemClock(), DAY_MS)
+    await CheckpointIndex(blobs, SystemClock(), snapshots.keep).load(task, run.checkpoint)
+    second, third, previous, newest = [await save(step) for step in (2, 3, 4, 5)]
+    assert second | third <= set(stored()), "recent blobs may be part of an upload"
+    three_hours_ago_s = SystemClock().now().utc_ms // 1000 - 3 * 3_600
+    # Files before manifests, as an agent uploads them.
+    for path in sorted(stored().values(), key=lambda path: path.stat().st_size):
+        os.utime(path, (three_hours_ago_s, three_hours_ago_s))
+    await eventually(lambda: not (second | third) & set(stored()), what="the deletion")
+    assert set(stored()) == requested | previous | newest | {shared.sha256}

@@ -104,6 +104,7 @@ class FakeRegion(Peer[FromFederation]):
     jurisdiction: str = "DE/DE-HE/fra1"
     incarnation: str = "life-1"
     log_vkey: str = ""
+    log_key_rotations: tuple[str, ...] = ()
     features: tuple[str, ...] = ()
     grant_keys: tuple[StatementKey, ...] = ()
     runs_at_once: bool = True
@@ -248,6 +249,7 @@ class FakeRegion(Peer[FromFederation]):
             protocol_min=self.protocol[0],
             protocol_max=self.protocol[1],
             log_vkey=self.log_vkey,
+            log_key_rotations=self.log_key_rotations,
             features=self.features,
             high_water=self.high_water,
         )

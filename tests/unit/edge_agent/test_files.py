@@ -172,6 +172,20 @@ async def test_pinned_blob_is_not_evicted(cache: BlobCache) -> None:
     assert cache.bytes <= 100
 
 
+async def test_abandoned_downloads_are_evicted_before_blobs(cache: BlobCache) -> None:
+    async def broken(part: Path) -> None:
+        part.write_bytes(bytes(40))
+        raise OSError("cut")
+
+    for name in ("aa1", "bb2", "cc3", "dd4"):
+        with cache.pin([name]), pytest.raises(OSError, match="cut"):
+            await cache.get(name, 50, broken)
+    assert sum(map(cache.partial_size, ("aa1", "bb2", "cc3", "dd4"))) == 80
+    blob = await put(cache, "ee5", 90)
+    assert blob.exists()
+    assert sum(map(cache.partial_size, ("aa1", "bb2", "cc3", "dd4"))) == 0
+
+
 async def test_failed_fetch_keeps_partial_file(cache: BlobCache) -> None:
     async def broken(part: Path) -> None:
         part.write_bytes(b"half")

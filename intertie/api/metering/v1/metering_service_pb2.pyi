@@ -61,12 +61,14 @@ class GetWitnessedRequest(_message.Message):
     def __init__(self, origin: _Optional[str] = ...) -> None: ...
 
 class GetWitnessedResponse(_message.Message):
-    __slots__ = ("note", "mirrored_size")
+    __slots__ = ("note", "mirrored_size", "archived_size")
     NOTE_FIELD_NUMBER: _ClassVar[int]
     MIRRORED_SIZE_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVED_SIZE_FIELD_NUMBER: _ClassVar[int]
     note: bytes
     mirrored_size: int
-    def __init__(self, note: _Optional[bytes] = ..., mirrored_size: _Optional[int] = ...) -> None: ...
+    archived_size: int
+    def __init__(self, note: _Optional[bytes] = ..., mirrored_size: _Optional[int] = ..., archived_size: _Optional[int] = ...) -> None: ...
 
 class AddLogCheckpointRequest(_message.Message):
     __slots__ = ("body",)
@@ -217,3 +219,23 @@ class SignedPriceList(_message.Message):
     common: bool
     regions: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, envelope: _Optional[bytes] = ..., common: bool = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ArchiveLogsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ArchiveLogsResponse(_message.Message):
+    __slots__ = ("logs",)
+    LOGS_FIELD_NUMBER: _ClassVar[int]
+    logs: _containers.RepeatedCompositeFieldContainer[ArchivedLog]
+    def __init__(self, logs: _Optional[_Iterable[_Union[ArchivedLog, _Mapping]]] = ...) -> None: ...
+
+class ArchivedLog(_message.Message):
+    __slots__ = ("origin", "size", "archived_size")
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVED_SIZE_FIELD_NUMBER: _ClassVar[int]
+    origin: str
+    size: int
+    archived_size: int
+    def __init__(self, origin: _Optional[str] = ..., size: _Optional[int] = ..., archived_size: _Optional[int] = ...) -> None: ...

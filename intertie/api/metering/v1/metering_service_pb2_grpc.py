@@ -96,6 +96,11 @@ class MeteringServiceStub(object):
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesResponse.FromString,
                 _registered_method=True)
+        self.ArchiveLogs = channel.unary_unary(
+                '/intertie.api.metering.v1.MeteringService/ArchiveLogs',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsResponse.FromString,
+                _registered_method=True)
 
 
 class MeteringServiceServicer(object):
@@ -187,6 +192,13 @@ class MeteringServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ArchiveLogs(self, request, context):
+        """Moves the entries and grants of closed periods to the archive now. Idempotent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MeteringServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -249,6 +261,11 @@ def add_MeteringServiceServicer_to_server(servicer, server):
                     servicer.PullInvoices,
                     request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesRequest.FromString,
                     response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesResponse.SerializeToString,
+            ),
+            'ArchiveLogs': grpc.unary_unary_rpc_method_handler(
+                    servicer.ArchiveLogs,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -577,6 +594,33 @@ class MeteringService(object):
             '/intertie.api.metering.v1.MeteringService/PullInvoices',
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesRequest.SerializeToString,
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PullInvoicesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ArchiveLogs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.metering.v1.MeteringService/ArchiveLogs',
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -246,6 +246,16 @@ class CreateAdjustmentResponse(_message.Message):
     rid: str
     def __init__(self, rid: _Optional[str] = ...) -> None: ...
 
+class RotateLogKeyRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class RotateLogKeyResponse(_message.Message):
+    __slots__ = ("vkey",)
+    VKEY_FIELD_NUMBER: _ClassVar[int]
+    vkey: str
+    def __init__(self, vkey: _Optional[str] = ...) -> None: ...
+
 class GetQueueRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -93,6 +93,11 @@ class PoolServiceStub(object):
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateAdjustmentRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateAdjustmentResponse.FromString,
                 _registered_method=True)
+        self.RotateLogKey = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/RotateLogKey',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.RotateLogKeyRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.RotateLogKeyResponse.FromString,
+                _registered_method=True)
         self.GetLendingPolicy = channel.unary_unary(
                 '/intertie.api.regional.v1.PoolService/GetLendingPolicy',
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetLendingPolicyRequest.SerializeToString,
@@ -217,6 +222,13 @@ class PoolServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RotateLogKey(self, request, context):
+        """Replaces the key that signs the metering log. Each call creates another key.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetLendingPolicy(self, request, context):
         """Returns the lending policy.
         """
@@ -330,6 +342,11 @@ def add_PoolServiceServicer_to_server(servicer, server):
                     servicer.CreateAdjustment,
                     request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateAdjustmentRequest.FromString,
                     response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateAdjustmentResponse.SerializeToString,
+            ),
+            'RotateLogKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.RotateLogKey,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.RotateLogKeyRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.RotateLogKeyResponse.SerializeToString,
             ),
             'GetLendingPolicy': grpc.unary_unary_rpc_method_handler(
                     servicer.GetLendingPolicy,
@@ -670,6 +687,33 @@ class PoolService(object):
             '/intertie.api.regional.v1.PoolService/CreateAdjustment',
             intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateAdjustmentRequest.SerializeToString,
             intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateAdjustmentResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RotateLogKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/RotateLogKey',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.RotateLogKeyRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.RotateLogKeyResponse.FromString,
             options,
             channel_credentials,
             insecure,
