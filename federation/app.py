@@ -234,6 +234,7 @@ class Application(BaseApplication):
         )
         await mirror.start()
         self._charges = await ChargeStore.open(config.store_url)
+        await self._charges.set_terms(config.settlement.as_terms())
         tasks = TaskReader(commit_loop, self._clock)
         blobs = BlobStore(config.blobs_url, limits=config.blob.as_limits())
         egress = self._egress()

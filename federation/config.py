@@ -5,12 +5,14 @@ Flags override `INTERTIE_FEDERATION_*` environment variables, which override the
 """
 
 import re
+from decimal import Decimal
 from pathlib import Path
 
 from pydantic import Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from federation.domain.timing import MAX_GRANT_MS, Timing
+from intertie.billing.reports.settlement import Terms
 from intertie.blobs.store import BlobLimits
 from intertie.config import (
     Bytes,
@@ -248,6 +250,30 @@ class ArchiveSection(Section):
         return self
 
 
+class SettlementSection(Section):
+    """The federation's fee and the operators (docs/settlement.md). Closed months keep theirs."""
+
+    fee_percent: Decimal = Field(
+        default=Decimal(0),
+        ge=0,
+        le=100,
+        decimal_places=4,
+        description="The federation's share of each region's invoiced sales.",
+    )
+    regions: dict[str, str] = Field(
+        default={}, description="The operator of each region. Default: the region's ID."
+    )
+    payers: dict[str, str] = Field(
+        default={},
+        description="The operator that owns each payer. Its invoices are netted against that "
+        "operator's earnings.",
+    )
+
+    def as_terms(self) -> Terms:
+        """Convert to the terms of a settlement."""
+        return Terms(self.fee_percent, self.regions, self.payers)
+
+
 class ReplicasSection(Section):
     """High availability. Replicas share one store, and standbys forward calls to the leader."""
 
@@ -338,6 +364,7 @@ class Config(ServiceSettings):
     retention: RetentionSection = RetentionSection()
     mirror: MirrorSection = MirrorSection()
     archive: ArchiveSection = ArchiveSection()
+    settlement: SettlementSection = SettlementSection()
     etcd: EtcdSection = EtcdSection()
     replicas: ReplicasSection = ReplicasSection()
 

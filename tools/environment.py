@@ -19,6 +19,7 @@ VENV = ROOT / ".venv"
 TOOLS = ROOT / ".tools"
 ML_VENV = TOOLS / "ml"
 CONDA_PREFIX = TOOLS / "conda"
+FOCUS_PREFIX = TOOLS / "focus"
 WHEELS = TOOLS / "wheels"
 TORCH = "torch==2.13.0"
 """The version of examples/finetune. Nodes in tests find it in `WHEELS`."""
@@ -88,6 +89,7 @@ def main(purpose: str) -> int:
         install_buf()
     if purpose == "heavy":
         install_heavy_software()
+        install_focus_validator()
     return 0
 
 
@@ -109,6 +111,22 @@ def install_heavy_software() -> None:
     if not any(WHEELS.glob("torch-*.whl")):
         progress("downloading the PyTorch wheel into .tools/")
         subprocess.run([*pip, "download", "-qq", "--no-deps", "-d", str(WHEELS), TORCH], check=True)
+
+
+def install_focus_validator() -> Path:
+    """Install the FinOps Foundation's validator if it is missing, and return its interpreter.
+
+    It needs Python 3.12 and an older pyarrow than ours, so it gets its own environment.
+    """
+    python = FOCUS_PREFIX / "bin" / "python"
+    if not (FOCUS_PREFIX / "bin" / "focus-validator").exists():
+        progress("installing the FOCUS validator into .tools/")
+        create = ["micromamba", "create", "-qy", "-p", str(FOCUS_PREFIX), "-c", "conda-forge"]
+        if not python.exists():
+            subprocess.run([*create, "python=3.12", "pip"], check=True)
+        packages = ["focus-validator==2.2.1", "pyarrow<22"]
+        subprocess.run([str(python), "-m", "pip", "install", "-qq", *packages], check=True)
+    return python
 
 
 def missing_packages(purpose: str) -> list[str]:

@@ -28,6 +28,8 @@ from federation.server.region.bans import BanPublisher
 from federation.server.region.latency import LatencyTracker
 from federation.server.region.session_service import FederationSessionServicer
 from federation.server.region.sessions import RegionSessions
+from federation.server.reports.reconcile import Reconciler
+from federation.server.reports.service import ReportServicer
 from federation.server.secrets import Secrets
 from federation.server.serving import ServingServicer
 from federation.server.task.capabilities import Capabilities
@@ -58,6 +60,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServ
 from intertie.api.metering.v1.metering_service_pb2_grpc import (
     add_MeteringServiceServicer_to_server,
 )
+from intertie.api.metering.v1.report_service_pb2_grpc import add_ReportServiceServicer_to_server
 from intertie.audit.trail import AuditTrail
 from intertie.billing.prices import SignedPrices
 from intertie.blobs.service import BlobServicer
@@ -127,6 +130,9 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     tunnels = Tunnels(deps.sessions.send, Reason.REGION_UNREACHABLE)
     add_DebugServiceServicer_to_server(DebugServicer(tasks, deps.egress, tunnels, trail), server)
     add_MeteringServiceServicer_to_server(_metering_servicer(deps), server)
+    reconciler = Reconciler(deps.billing, deps.logs, deps.origins, tasks, deps.clock)
+    reports = ReportServicer(deps.billing, tasks, reconciler, deps.clock, deps.origins)
+    add_ReportServiceServicer_to_server(reports, server)
     add_BlobServiceServicer_to_server(BlobServicer(deps.blobs, deps.blob_access), server)
     projects = ProjectServicer(deps.commit_loop, tasks, deps.tokens, deps.clock)
     add_ProjectServiceServicer_to_server(projects, server)

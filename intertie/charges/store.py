@@ -16,6 +16,7 @@ from msgspec.structs import astuple
 
 from intertie.billing.charges import BILLED, Charge, Kind
 from intertie.billing.invoice import Close, Invoice, decode_invoice
+from intertie.billing.reports.settlement import Terms
 from intertie.charges.database import Database, Write, open_database
 from intertie.metering.dsse import payload_of
 from intertie.metering.log.merkle import CompactRange
@@ -48,6 +49,7 @@ _SCHEMA = (
     "TABLE IF NOT EXISTS closes (period TEXT, part BIGINT, body TEXT, PRIMARY KEY (period, part))",
     "TABLE IF NOT EXISTS invoices (serial BIGINT PRIMARY KEY, payer TEXT, period TEXT,"
     " envelope TEXT)",
+    "TABLE IF NOT EXISTS settlement_terms (after_serial BIGINT PRIMARY KEY, body TEXT)",
 )
 # A stale version yields NULL, which violates the constraint and aborts the transaction.
 _NEXT_VERSION = "UPDATE charge_version SET version = CASE WHEN version = $1 THEN version + 1 END"
@@ -65,6 +67,7 @@ _ADD = """
     last_seq = CASE WHEN excluded.records = 0 THEN t.last_seq ELSE excluded.last_seq END
 """
 _decode_close, _decode_tree = decoder(Close), decoder(CompactRange)
+_decode_terms = decoder(Terms)
 
 
 class ChargeStore:
@@ -129,6 +132,24 @@ class ChargeStore:
             for _, envelope in rows:
                 yield decode_invoice(payload_of(envelope.encode())), envelope.encode()
             after = rows[-1][0]
+
+    async def terms(self, period: str) -> Terms:
+        """Return the settlement terms at a period's first invoice, or else the current ones."""
+        sql = (
+            "SELECT body FROM settlement_terms WHERE after_serial < coalesce("
+            "(SELECT min(serial) FROM invoices WHERE period = $1), after_serial + 1)"
+            " ORDER BY after_serial DESC LIMIT 1"
+        )
+        rows = await self._database.fetch(sql, period)
+        return _decode_terms(rows[0][0].encode()) if rows else Terms()
+
+    async def set_terms(self, terms: Terms) -> None:
+        """Set the settlement terms of the periods that have no invoice yet."""
+        sql = (
+            "INSERT INTO settlement_terms VALUES ($1, $2)"
+            " ON CONFLICT (after_serial) DO UPDATE SET body = $2"
+        )
+        await self._database.write([(sql, [(await self.last_serial(), encode(terms).decode())])])
 
     async def rated(self, region: str = "") -> dict[str, CompactRange]:
         """Return the part of each region's log that is rated. Its `size` counts the entries."""

@@ -20,6 +20,7 @@ if TYPE_CHECKING:  # a command imports only the client that it opens
     from intertie.sdk.client import Client
     from intertie.sdk.membership.admin import AdminClient
     from intertie.sdk.membership.operator import OperatorClient
+    from intertie.sdk.metering.reports import ReportClient
     from intertie.sdk.policy.client import PolicyClient
     from intertie.sdk.pool import PoolClient
     from intertie.sdk.projects import ProjectClient
@@ -98,6 +99,15 @@ def open_projects(ctx: typer.Context) -> "ProjectClient":
     from intertie.sdk.projects import ProjectClient
 
     return ProjectClient.from_context(
+        _context(ctx), timeouts=_timeouts(ctx), on_retry=_retry_notifier()
+    )
+
+
+def open_reports(ctx: typer.Context) -> "ReportClient":
+    """Return a client for billing reports."""
+    from intertie.sdk.metering.reports import ReportClient
+
+    return ReportClient.from_context(
         _context(ctx), timeouts=_timeouts(ctx), on_retry=_retry_notifier()
     )
 

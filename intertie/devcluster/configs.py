@@ -63,6 +63,7 @@ def federation(
         **_replicas(description, ports),
         "readers": readers,
         "archive": {"url": str(layout.root / "archive")},
+        "settlement": {"fee_percent": "5"},
         "region_prices": _region_prices(layout, description),
         **_federation_enrollment(layout, description, name),
         "timing": {

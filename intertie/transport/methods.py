@@ -146,6 +146,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _METERING + "MeteringService/ClosePeriod": frozenset({Role.BILLING, Role.ADMIN}),
     _METERING + "MeteringService/PullInvoices": frozenset({Role.BILLING, Role.ADMIN, Role.PROJECT}),
     _METERING + "MeteringService/GetStatement": frozenset({Role.BILLING, Role.ADMIN, Role.PROJECT}),
+    _METERING + "ReportService/ReadReport": _PEOPLE | {Role.BILLING, Role.OPERATOR},
     "/grpc.health.v1.Health/Check": _CERTIFIED,
     "/grpc.health.v1.Health/List": _CERTIFIED,
     "/grpc.health.v1.Health/Watch": _CERTIFIED,

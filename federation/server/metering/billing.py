@@ -1,7 +1,8 @@
 """Keeps the charge store up to date with the mirrored logs, and closes periods."""
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
 
 from federation.domain.regions.registry import RegionRecord
 from federation.server.metering.logs import MeteringLogs
@@ -53,6 +54,12 @@ class Billing:
         """Rate all cosigned entries. Call this before reading the store for a report."""
         async with self._lock:
             await self._rate_logs()
+
+    @asynccontextmanager
+    async def snapshot(self) -> AsyncIterator[None]:
+        """Pause rating and closing, so that several queries see the same charges."""
+        async with self._lock:
+            yield
 
     async def sweep(self) -> int:
         """Catch up, and apply the current limits to running tasks. Runs periodically."""

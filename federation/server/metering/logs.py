@@ -41,6 +41,11 @@ class Head(Protocol):
         ...
 
     @property
+    def witnessed_size(self) -> int:
+        """Number of entries that `witnessed` covers."""
+        ...
+
+    @property
     def published(self) -> bytes:
         """The latest cosigned checkpoint whose entries are all stored."""
         ...

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
+from intertie.cli.billing import reports
 from intertie.cli.billing.invoices import close, invoice, invoices, trace, verify
 from intertie.cli.billing.prices import prices
 from intertie.cli.clients import call_api, open_client
@@ -27,6 +28,9 @@ app = typer.Typer(no_args_is_help=True, help="Show statements, invoices and pric
 app.command()(prices)
 for _command in (close, invoices, invoice, verify, trace):
     app.command()(_command)
+
+
+app.add_typer(reports.app)
 
 
 @app.callback()

@@ -1,0 +1,1 @@
+"""ReportService: usage, FOCUS, settlement, payback and reconciliation."""

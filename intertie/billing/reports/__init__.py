@@ -1,0 +1,1 @@
+"""Turns charges and invoices into tables: usage, FOCUS, settlement and payback."""

@@ -1,0 +1,62 @@
+"""Client for the federation's reports, and a writer for Parquet files (docs/reports.md)."""
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from typing import BinaryIO, Literal
+
+from intertie.api.metering.v1 import report_service_pb2 as pb
+from intertie.api.metering.v1.report_service_pb2_grpc import ReportServiceStub
+from intertie.billing.reports.table import CellType, Page, Row
+from intertie.errors import invalid
+from intertie.sdk.calls.client import ServiceClient
+
+ReportKind = Literal["usage", "focus", "settlement", "payback", "reconcile"]
+_ROW_GROUP = 20_000
+
+
+class ReportClient(ServiceClient):
+    """Reads reports. What they cover depends on the caller's role."""
+
+    async def read(self, kind: ReportKind, **query: str) -> AsyncGenerator[Page, None]:
+        """Yield the pages of a report. There is at least one, even if the report has no rows.
+
+        Args:
+            kind: The report.
+            query: Fields of `ReadReportRequest`, such as `month="2026-11", group_by="label:team"`.
+        """
+        request = pb.ReadReportRequest(kind=f"REPORT_KIND_{kind.upper()}", **query)
+        stream = self.connection.stream(ReportServiceStub, "ReadReport", request)
+        async with aclosing(stream) as responses:
+            async for response in responses:
+                columns = {column.name: CellType(column.type) for column in response.columns}
+                yield Page(columns, [list(row.cells) for row in response.rows], response.notice)
+
+
+async def write_parquet(pages: AsyncIterator[Page], file: BinaryIO) -> None:
+    """Write a report as Parquet, one row group at a time. Decimals are decimal128(38, 18)."""
+    try:
+        import pyarrow as pa  # optional, and slow to import
+        from pyarrow import parquet
+    except ImportError:
+        raise invalid("--output", "Parquet needs pyarrow", remedy="pip install pyarrow") from None
+    types = {
+        CellType.TEXT: pa.string(),
+        CellType.INTEGER: pa.int64(),
+        CellType.DECIMAL: pa.decimal128(38, 18),
+        CellType.TIME: pa.timestamp("ms", "UTC"),
+    }
+    first = await anext(pages)
+    schema = pa.schema([(name, types[type_]) for name, type_ in first.columns.items()])
+
+    def table(rows: list[Row]) -> pa.Table:
+        cells = [[row[at] or None for row in rows] for at in range(len(schema))]
+        return pa.table([pa.array(each, pa.string()) for each in cells], schema.names).cast(schema)
+
+    with parquet.ParquetWriter(file, schema, compression="zstd") as writer:
+        rows = list(first.rows)
+        async for page in pages:
+            if len(rows) >= _ROW_GROUP:
+                writer.write_table(table(rows))
+                rows = []
+            rows += page.rows
+        writer.write_table(table(rows))
