@@ -190,13 +190,10 @@ class Application(BaseApplication):
             await self._grant_reader.stop()
         if self._commit_loop is not None:
             await self._commit_loop.stop()
-        if self._charges is not None:
-            await self._charges.close()
-            self._charges = None
-        if self._store is not None:
-            await self._store.close()
+        for store in filter(None, (self._charges, self._store)):
+            await store.close()
         self._server = self._join_listener = self._telemetry = self._ban_publisher = None
-        self._commit_loop = self._store = self._grant_reader = None
+        self._commit_loop = self._store = self._charges = self._grant_reader = None
         self._sweepers = ()
 
     async def _start(self) -> None:

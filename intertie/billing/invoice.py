@@ -1,6 +1,6 @@
 """Invoices, credit notes, and the close of a billing period (docs/invoices.md)."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 
 from msgspec.json import Decoder
@@ -117,7 +117,7 @@ class Invoice(Value, frozen=True, kw_only=True, omit_defaults=False):
         return Decimal(self.exact) < 0
 
 
-decode_invoice = Decoder(Invoice).decode
+decode_invoice: Callable[[bytes], Invoice] = Decoder(Invoice).decode
 
 
 def minor_digits(currency: str) -> int:

@@ -83,12 +83,12 @@ class Rater:
         await self._commit(grants, refused, {region: reached})
         return reached
 
-    async def recheck(self, payer: str = "") -> None:
-        """Apply the current limits to the grants whose runs had not ended, of one or all payers."""
+    async def recheck(self, *, only_exceeded: bool = False) -> None:
+        """Apply the current limits to the grants whose runs had not ended when last rated."""
         after = ""
         while True:
             await self._begin()
-            states = await self._store.open_grants(after, payer)
+            states = await self._store.open_grants(after, int(only_exceeded))
             if not states:
                 return
             grants = {}
@@ -118,7 +118,7 @@ class Rater:
             charges += usage.charges
             observed, state = usage.observed, encode(usage.state).decode()
             exceeded_ms = observed.until_ms if usage.is_exceeded else 0
-            rows.append((digest, observed.grant.payer, int(not observed.ended), exceeded_ms, state))
+            rows.append((digest, int(not observed.ended), exceeded_ms, state))
         await self._store.add(self._version, charges, rows, logs)
         self._version += 1
 

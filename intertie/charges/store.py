@@ -2,7 +2,8 @@
 
 `charges` has one row per task, SKU and hour. `charge_totals` sums them without task and hour, once
 for all tasks and once for each label. A report that reads it does not depend on the number of
-records or tasks.
+records or tasks. `charge_grants` holds each grant's `GrantState`. Its `exceeded_ms` is the time of
+the last observation if the grant is over its limit, and otherwise 0.
 
 Every commit names the version of the tables that it has read, and fails if that has changed. A
 commit also stores how far each log is rated, so no entry is rated twice or skipped.
@@ -42,7 +43,7 @@ _SCHEMA = (
     ),
     "TABLE IF NOT EXISTS charge_version (id BIGINT PRIMARY KEY, version BIGINT NOT NULL)",
     "TABLE IF NOT EXISTS charge_logs (region TEXT PRIMARY KEY, tree TEXT)",
-    "TABLE IF NOT EXISTS charge_grants (sha256 TEXT PRIMARY KEY, payer TEXT, is_open BIGINT,"
+    "TABLE IF NOT EXISTS charge_grants (sha256 TEXT PRIMARY KEY, is_open BIGINT,"
     " exceeded_ms BIGINT, state TEXT)",
     "INDEX IF NOT EXISTS open_grants ON charge_grants (sha256) WHERE is_open = 1",
     "INDEX IF NOT EXISTS exceeded_grants ON charge_grants (exceeded_ms) WHERE exceeded_ms > 0",
@@ -55,8 +56,8 @@ _SCHEMA = (
 _NEXT_VERSION = "UPDATE charge_version SET version = CASE WHEN version = $1 THEN version + 1 END"
 _PUT_LOG = "INSERT INTO charge_logs VALUES ($1, $2) ON CONFLICT (region) DO UPDATE SET tree = $2"
 _PUT_GRANT = (
-    "INSERT INTO charge_grants VALUES ($1, $2, $3, $4, $5)"
-    " ON CONFLICT (sha256) DO UPDATE SET is_open = $3, exceeded_ms = $4, state = $5"
+    "INSERT INTO charge_grants VALUES ($1, $2, $3, $4)"
+    " ON CONFLICT (sha256) DO UPDATE SET is_open = $2, exceeded_ms = $3, state = $4"
 )
 _ADD = """
     INSERT INTO {table} AS t VALUES ({values}) ON CONFLICT ({key}) DO UPDATE SET
@@ -110,7 +111,7 @@ class ChargeStore:
     ) -> AsyncIterator[Charge]:
         """Stream the sums by part, payer and `Charge.line`, ordered by period and payer.
 
-        With `label`, the sums cover only the tasks that have this label, and are split by its value.
+        With `label`, the sums cover only the tasks with this label, and are split by its value.
         """
         equal = {"label": label, "period": period or None, "payer": payer or None}
         return self._scan("charge_totals", equal, kinds)
@@ -204,13 +205,13 @@ class ChargeStore:
         sql = f"SELECT sha256, state FROM charge_grants WHERE sha256 IN ({_marks(len(digests))})"  # noqa: S608 - constants
         return dict(map(tuple, await self._database.fetch(sql, *digests))) if digests else {}
 
-    async def open_grants(self, after: str, payer: str) -> dict[str, str]:
+    async def open_grants(self, after: str, min_exceeded_ms: int) -> dict[str, str]:
         """Return the states of the next page of grants whose run had not ended."""
         sql = (
             "SELECT sha256, state FROM charge_grants WHERE is_open = 1 AND sha256 > $1"
-            " AND $2 IN ('', payer) ORDER BY sha256 LIMIT 500"
+            " AND exceeded_ms >= $2 ORDER BY sha256 LIMIT 500"
         )
-        return dict(map(tuple, await self._database.fetch(sql, after, payer)))
+        return dict(map(tuple, await self._database.fetch(sql, after, min_exceeded_ms)))
 
     async def exceeded_grants(self, since_ms: int) -> dict[str, str]:
         """Return the states of the grants over their limit that were observed since a UTC time."""
@@ -225,7 +226,7 @@ class ChargeStore:
         self,
         version: int,
         charges: Sequence[Charge],
-        grants: Sequence[tuple[str, str, int, int, str]] = (),
+        grants: Sequence[tuple[str, int, int, str]] = (),
         logs: Mapping[str, CompactRange] | None = None,
     ) -> None:
         """Commit charges, together with rows of `charge_grants` and the logs' new positions."""

@@ -62,10 +62,10 @@ class Billing:
             yield
 
     async def sweep(self) -> int:
-        """Catch up, and apply the current limits to running tasks. Runs periodically."""
+        """Catch up, and bill what a renewed grant now allows. Runs periodically."""
         async with self._lock:
             await self._rate_logs()
-            await self._rater.recheck()
+            await self._rater.recheck(only_exceeded=True)
         return 0
 
     async def close(self, period: str, *, early: bool) -> tuple[int, list[str]]:

@@ -62,8 +62,12 @@ def close(
     now_ms = SystemClock().now().utc_ms
     month = month or month_of(now_ms - (0 if early else int(day_of(now_ms)[-2:]) * 86_400_000))
     closed = call_api(open_client(ctx), lambda c: c.metering.close_period(month, early=early))
-    if not closed.is_new:
-        print_notice(f"{month} has no usage left to invoice; nothing was changed.")
+    if closed.is_new:
+        print_notice(f"closed {month}{' so far' * early}; invoices issued: {len(closed.invoices)}")
+    elif early:
+        print_notice(f"{month} has no new usage. Usage arrives a few seconds after a task ends.")
+    else:
+        print_notice(f"{month} was already closed; nothing was changed.")
     for warning in closed.warnings:
         print_notice(f"warning: {warning}")
     extra = {"period": month, "closed": closed.is_new, "warnings": closed.warnings}
@@ -190,7 +194,7 @@ def verify(
         result = {"ok": not verdict.errors, "number": of.number, **to_builtins(verdict)}
         print_structured(result, output)
     else:
-        confirmed = f"OK: {of.number} over {of.total} {of.currency} follows from the logs"
+        confirmed = f"OK: {of.number} matches the logs; its total is {of.total} {of.currency}"
         print_lines([*verdict.refused, *verdict.errors, "NOT OK" if verdict.errors else confirmed])
     raise typer.Exit(Exit.ERROR if verdict.errors else Exit.OK)
 

@@ -113,7 +113,7 @@ def load_grants(directory: Path, keys: Iterable[StatementKey]) -> dict[str, Obse
 
 
 def load_grant(directory: Path, digest: str, keys: Sequence[StatementKey]) -> Observation | None:
-    """Like `load_grants`, for one grant. Return None if the directory does not have it."""
+    """Like `load_grants`, for the file that is named `digest`. Return None if it is missing."""
     path = _file(directory, digest)
     if not path.exists():
         return None

@@ -33,6 +33,7 @@ from intertie.sdk.metering.directory import LogDirectory, read_file
 from intertie.sdk.metering.grants import load_grant, load_prices
 
 BATCH = 5_000
+_TOTALS = ("exact", "total", "prepaid", "due")
 
 
 @dataclass
@@ -95,9 +96,9 @@ class Verifier:
             store = await ChargeStore.open(f"sqlite:///{temporary}/charges.sqlite")
             try:
                 if invoice.previous is not None:
-                    await self._rate(store, invoice.previous, lambda *_: None)
+                    await self._rate(store, invoice.previous)
                     await store.add_close(await store.version(), invoice.previous)
-                await self._rate(store, close, self.on_record)
+                await self._rate(store, close)
                 sums = [charge async for each in sums_by_payer(store, close) for charge in each]
                 expected = await with_amounts(invoice, sums, store)
                 refused = [c async for c in store.totals(close.period, kinds=[Kind.REFUSED])]
@@ -125,15 +126,16 @@ class Verifier:
         is_same = tree.root().hex() == cited.root
         return "" if is_same else "fork: the invoice cites another history of this log"
 
-    async def _rate(
-        self, store: ChargeStore, close: Close, on_record: Callable[[int, Record, Charge], None]
-    ) -> None:
+    async def _rate(self, store: ChargeStore, close: Close) -> None:
         async def find(digest: str) -> Observation | None:
             observed = load_grant(self.directory, digest, self.keys)
             return observed and _as_of(close, observed, digest)
 
         prices = cache(lambda version: load_prices(self.directory, version, self.keys))
-        rater, rated = Rater(store, find, prices, SystemClock(), on_record), await store.rated()
+        rater, rated = (
+            Rater(store, find, prices, SystemClock(), self.on_record),
+            await store.rated(),
+        )
         mark = f'"payer":"{self.invoice.payer}"'.encode()  # Canonical JSON has only this spelling.
         for region, root in close.logs.items():
             tree = rated.get(region, CompactRange())
@@ -167,7 +169,5 @@ def _differences(stated: Invoice, expected: Invoice) -> list[str]:
             found.append(
                 f"line {number} (region {(ours or theirs)['region']}): {'; '.join(values)}"
             )
-    for name in ("exact", "total", "prepaid", "due"):
-        if getattr(stated, name) != getattr(expected, name):
-            found.append(f"{name} is {getattr(stated, name)}, expected {getattr(expected, name)}")
-    return found
+    totals = [(n, getattr(stated, n), getattr(expected, n)) for n in _TOTALS]
+    return found + [f"{name} is {a}, expected {b}" for name, a, b in totals if a != b]

@@ -23,6 +23,7 @@ from edge_agent.supervisor.disk.journal import LOG_NAME, Journal
 from edge_agent.supervisor.domain.record import Run
 from intertie.billing.prices import PriceList
 from intertie.devcluster.layout import FORMAT, Description, Layout
+from intertie.metering.log.merkle import CompactRange
 from intertie.model.money import Money
 from intertie.store.codec import decoder, encode
 from intertie.store.journal import _Entry
@@ -37,6 +38,8 @@ _WRITE_CALL = re.compile(r"\b(Write|Put|PutRow|write_global|write_with_task)\(")
 _OTHER_TYPES = (Restored, _Entry, Run, Description)
 """Stored types that are not read with `decoder`."""
 _FIXED_VALUES: dict[tuple[type, str], Json] = {
+    (CompactRange, "size"): 1,
+    (CompactRange, "hashes"): ["A" * 43 + "="],
     (Run, "state"): report.ENDED,
     (Description, "format"): FORMAT,
     (Money, "currency"): "EUR",

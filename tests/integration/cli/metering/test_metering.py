@@ -176,6 +176,7 @@ def test_statement_lines_add_up_to_total(metered: CliHarness) -> None:
 def test_invoice_is_issued_printed_verified_and_traced(metered: CliHarness, tmp_path: Path) -> None:
     billing = {"identity": "billing/acme"}
     assert metered.cli("bill", "close", "--early").exit_code == 6
+    assert metered.json("bill", "close", **billing)["invoices"] == []
     for is_new in (True, False):
         closed = metered.json("bill", "close", "--early", **billing)
         assert (closed["closed"], closed["warnings"]) == (is_new, [])

@@ -95,7 +95,7 @@ class Log:
             "proof": [b64encode(part).decode() for part in matches.proof],
             "envelope": b64encode(matches.envelope).decode(),
         }
-        (path / "grants" / "1.json").write_text(json.dumps(state))
+        (path / "grants" / f"{self.grant.sha256}.json").write_text(json.dumps(state))
         return policy
 
 
@@ -173,6 +173,6 @@ def test_verify_names_grant_file_with_bad_signature(tmp_path: Path) -> None:
     (tmp_path / "grant.keys").write_text(f"grant-key {'ab' * 32}\n")
     result = verify(tmp_path, policy)
     assert result.exit_code == 4
-    assert "1.json" in result.stderr
+    assert f"{log.grant.sha256}.json" in result.stderr
     (tmp_path / "grant.keys").write_text("grant-key zz\n")
     assert verify(tmp_path, policy).exit_code == 2
