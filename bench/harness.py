@@ -155,6 +155,7 @@ async def replica(
             "log_level=WARNING",
             "limits.calls_per_second=1000000.0",
             "limits.burst=1000000",
+            "quotas.requests_per_second=1000000",
             *settings,
         ]
         process = await asyncio.create_subprocess_exec(

@@ -53,6 +53,7 @@ from federation.server.region.validation import POLICY
 from federation.server.rows import DECODERS
 from federation.server.secrets import Secrets
 from federation.server.services import ServiceDeps, add_enrollment, add_services, open_server
+from federation.server.spending import SPENDING_INTERVAL_S, SpendingReader
 from federation.server.status import add_status
 from federation.server.task.event_feed import EventFeed
 from federation.server.task.lists import decode_event
@@ -242,7 +243,7 @@ class Application(BaseApplication):
         new_server = partial(
             open_server, config, self.bans, self._clock, self._ids, self.metrics, auditing.trail
         )
-        self._server = new_server()
+        self._server = new_server(partial(tasks.request_rate, config.quotas.requests_per_second))
         join_listener = self._join_listener = JoinListener(
             new_server(), config.enrollment.listen, config.replica
         )
@@ -294,6 +295,7 @@ class Application(BaseApplication):
             Sweeper("deletions at regions", resend, RESEND_DELETIONS_S),
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
             Sweeper("rating", deps.billing.sweep, RATING_INTERVAL_S),
+            Sweeper("spending", deps.spending.sweep, SPENDING_INTERVAL_S),
             auditing,
         )
         if self._archive is not None:
@@ -449,7 +451,7 @@ class Application(BaseApplication):
             latencies=self._latencies,
             spec_digest=self._specs.digest,
             policy=self._policies.policy if self._policies is not None else EMPTY_POLICY,
-            max_open=self.config.limits.open_tasks_per_project,
+            default_quotas=self.config.quotas.as_quotas(),
             replica=self.config.replica,
             shard_epochs={head.shard: head.epoch for head in self._commit_loop.heads.values()},
             place=self.config.jurisdiction,
@@ -497,7 +499,9 @@ class Application(BaseApplication):
             return prices[version].prices if version in prices else None
 
         rater = Rater(charges, grants.find, tariff, clock)
-        issuer = Issuer(self.config.trust_domain, keys.statements)
+        issuer = Issuer(
+            self.config.trust_domain, keys.statements, lambda payer: tasks.core.accounts.get(payer)
+        )
         return Billing(charges, rater, mirror, self._regions, is_synced, issuer, clock)
 
     def _make_deps(
@@ -547,6 +551,7 @@ class Application(BaseApplication):
             logs=mirror,
             origins=origins,
             billing=billing,
+            spending=SpendingReader(commit_loop, tasks, billing, self._clock),
             prices=prices,
             current_prices=self._prices,
             signer=keys.statements,

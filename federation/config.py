@@ -24,6 +24,7 @@ from intertie.config import (
 )
 from intertie.model.jurisdiction import path_error
 from intertie.model.names import REGION
+from intertie.model.project import DEFAULT_QUOTAS, Quotas
 from intertie.model.spec import Priority
 from intertie.scheduling.order import DEFAULT_ORDER
 from intertie.store.request_ids import KEEP_MS
@@ -121,16 +122,42 @@ class TimingSection(Section):
 
 
 class LimitsSection(Section):
-    """Quotas and rate limits."""
+    """Rate limits of each identity."""
 
-    open_tasks_per_project: int = Field(
-        default=1_000_000, gt=0, description="Maximum number of unfinished tasks per project."
-    )
     calls_per_second: float = Field(
         default=2_000, gt=0, description="Sustained call rate per identity."
     )
     burst: int = Field(default=4_000, gt=0, description="Maximum burst of calls per identity.")
     streams: int = Field(default=200, gt=0, description="Maximum open streams per identity.")
+
+
+class QuotasSection(Section):
+    """The quotas of projects for which `intertie project update` has set no others."""
+
+    devices: int | None = Field(
+        default=None, ge=0, description="Maximum accelerators in use. Default: no limit."
+    )
+    queued_tasks: int = Field(
+        default=DEFAULT_QUOTAS.queued_tasks or 0,
+        ge=0,
+        description="Maximum number of waiting tasks.",
+    )
+    spec_bytes: Bytes = Field(
+        default=DEFAULT_QUOTAS.spec_bytes or 0, description="Maximum size of all unfinished specs."
+    )
+    stored_bytes: Bytes = Field(
+        default=DEFAULT_QUOTAS.stored_bytes or 0, description="Maximum size of all uploaded files."
+    )
+    requests_per_second: int = Field(
+        default=DEFAULT_QUOTAS.requests_per_second or 0,
+        gt=0,
+        description="Sustained call rate of all the project's users together.",
+    )
+
+    def as_quotas(self) -> Quotas:
+        """Return the quotas for the core."""
+        millis = None if self.devices is None else self.devices * 1000
+        return Quotas(device_millis=millis, **self.model_dump(exclude={"devices"}))
 
 
 class QueueSection(Section):
@@ -359,6 +386,7 @@ class Config(ServiceSettings):
     )
     timing: TimingSection = TimingSection()
     limits: LimitsSection = LimitsSection()
+    quotas: QuotasSection = QuotasSection()
     queue: QueueSection = QueueSection()
     blob: BlobSection = BlobSection()
     retention: RetentionSection = RetentionSection()

@@ -484,6 +484,11 @@ class GatewaySection(Section):
             "`blob.upload_timeout`."
         ),
     )
+    max_stored: Bytes = Field(
+        default=1 << 40,
+        gt=0,
+        description="Maximum size of all uploads of one project, including those that tasks use.",
+    )
 
     @model_validator(mode="after")
     def _check_services(self) -> Self:

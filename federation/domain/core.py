@@ -48,6 +48,7 @@ from federation.domain.rows import LIVE, SPEC
 from federation.domain.services.catalog import Catalog
 from federation.domain.services.controller import ServiceController
 from federation.domain.services.routes import Routes
+from federation.domain.tasks.accounts import Accounts
 from federation.domain.tasks.admission import Admission
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.assignment import Assigner
@@ -57,19 +58,23 @@ from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.explain import Explainer
 from federation.domain.tasks.fence import FenceCheck
+from federation.domain.tasks.funds import Funds, Hold
 from federation.domain.tasks.ledger import Ledger, Reservation, Spent
 from federation.domain.tasks.price_changes import AnnouncedPrices, PriceAnnouncer
 from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.purge import purge_decisions, purge_tasks
 from federation.domain.tasks.queue import TaskQueue
+from federation.domain.tasks.quotas import QuotaTracker, StoredBytes
 from federation.domain.tasks.requests import TaskRequests
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
+from intertie.errors import IntertieError
 from intertie.failure.circuit_breaker import CircuitBreaker
 from intertie.model import federation_session as protocol
+from intertie.model.account import BillingAccount, Spending
 from intertie.model.inputs import FEDERATION
 from intertie.model.pool import Summary
-from intertie.model.project import Project
+from intertie.model.project import DEFAULT_QUOTAS, Project, Quotas
 from intertie.model.service_routes import ServiceLoadReport
 from intertie.model.services import Service
 from intertie.model.spec import Priority, TaskSpec
@@ -93,7 +98,7 @@ class FederationCore:
         timing: Intervals and timeouts.
         price_version: The price list that grants cite if a region has no list of its own.
         spec_digest: Returns the SHA-256 (hex) of a spec's canonical bytes, which grants cite.
-        max_open: Maximum number of live tasks per project.
+        default_quotas: The quotas of projects that no administrator has configured.
         replica: Name of this replica, the actor of the task events that it causes.
         shard_epochs: The ownership epoch of each shard, which is sent with assignments.
         prices: Price lists by region. Without them there are no quotes.
@@ -116,7 +121,7 @@ class FederationCore:
         timing: Timing,
         price_version: str,
         spec_digest: Callable[[TaskSpec], str],
-        max_open: int,
+        default_quotas: Quotas = DEFAULT_QUOTAS,
         replica: str,
         shard_epochs: Mapping[int, int],
         prices: Prices | None = None,
@@ -134,9 +139,10 @@ class FederationCore:
         self.effects = effects = EffectBuffer(now, fleet.session_of, is_shared=is_shared)
         self.tasks = tasks = TaskStore(effects, replica)
         self.registry = registry = RegionRegistry(effects)
-        self.projects = Projects(effects, order, default_max_priority, registry.records)
+        self.projects = Projects(
+            effects, order, default_max_priority, default_quotas, registry.records
+        )
         self.queue = TaskQueue()
-        self.ledger = Ledger(effects, timing.grant_ahead_ms)
         self.blob_usage = BlobUsage()
         self.router = router = Router(fleet, timing, rng)
         router.prices, router.latencies, router.policy = prices or Prices(), latencies, policy
@@ -144,21 +150,33 @@ class FederationCore:
         if place:
             router.places[FEDERATION] = place
 
+        self._init_spending(timing)
+
         # Restores.
         self.generations = Generations(effects, fleet, mark_key)
         self._resync = ResyncTracker(effects, timing, fleet, registry, tasks, self.generations)
         self._region_resync = RegionResync(effects, timing, fleet)
 
-        self.arrays = Arrays(effects, tasks, lambda task: self._enqueuer.release(task), max_open)
+        self.arrays = Arrays(
+            effects, tasks, lambda task: self._enqueuer.release(task), self.quotas.queue_space
+        )
         self._dependencies = Dependencies(effects, tasks)
         breaker = new_breaker(timing)
         self._deadlines = Deadlines(effects, tasks, self._resync.blocks, is_clock_confirmed)
         self._init_placement(timing, rng, breaker, spec_digest, price_version, shard_epochs)
         self._init_regions(timing, breaker, replica, shard_epochs.get(GLOBAL_SHARD, 0))
         self._init_services()
-        self._init_requests(timing, max_open)
+        self._init_requests(timing)
         self._init_watches()
         self._load(list(loaded))
+
+    def _init_spending(self, timing: Timing) -> None:
+        """Create the components that limit what projects use and spend."""
+        effects, projects = self.effects, self.projects
+        self.quotas = QuotaTracker(effects, projects.quotas)
+        self.accounts = Accounts(effects, self.router, self.registry.records, projects.records)
+        self.funds = Funds(effects, self.accounts, projects.get)
+        self.ledger = Ledger(effects, timing.grant_ahead_ms, self.funds)
 
     def _init_placement(
         self,
@@ -192,6 +210,8 @@ class FederationCore:
             fleet,
             self.generations,
             self.projects,
+            self.quotas,
+            self.funds,
             is_resyncing=self._region_resync.is_active,
             spec_digest=spec_digest,
             default_price_version=price_version,
@@ -230,7 +250,7 @@ class FederationCore:
             registry,
             generations,
             leader_epoch=leader_epoch,
-            is_project=self.projects.exists,
+            is_project=self.accounts.exists,
             on_open=self._on_session_open,
             on_close=self._on_session_close,
         )
@@ -271,7 +291,7 @@ class FederationCore:
             registry,
             generations,
             replica=replica,
-            is_project=self.projects.exists,
+            is_project=self.accounts.exists,
             end_session=self._sessions.close,
             wake_queue=self.queue.wake,
         )
@@ -290,12 +310,12 @@ class FederationCore:
             effects, self.catalog, routes, tasks, self.arrays, self.fleet, router, cancel
         )
 
-    def _init_requests(self, timing: Timing, max_open: int) -> None:
+    def _init_requests(self, timing: Timing) -> None:
         """Create the components that handle client requests."""
         effects, fleet, tasks = self.effects, self.fleet, self.tasks
         registry, router = self.registry, self.router
         self.admission = Admission(
-            effects, tasks, registry, router, self.projects, max_open, self.catalog.check
+            effects, registry, router, self.projects, self.quotas, self.catalog.check
         )
         self.explainer = Explainer(
             effects, fleet, registry, tasks, self.arrays, self.queue, router, self.projects
@@ -311,13 +331,14 @@ class FederationCore:
             self.arrays,
             self._dependencies,
         )
-        self._blob_owners = BlobOwners(effects, tasks, self.blob_usage)
+        self._blob_owners = BlobOwners(effects, tasks, self.blob_usage, self.quotas)
         self._price_announcer = PriceAnnouncer(effects, tasks, router.prices)
 
     def _init_watches(self) -> None:
         """Subscribe the components to changes of tasks and regions. They run in this order."""
         tasks, registry, enqueuer = self.tasks, self.registry, self._enqueuer
         tasks.watch(self.projects.on_task_change)
+        tasks.watch(self.quotas.on_task_change)
         tasks.watch(self.ledger.on_task_change)
         tasks.watch(self._unreachable.on_task_change)
         tasks.watch(self.blob_usage.on_task_change)
@@ -359,6 +380,12 @@ class FederationCore:
                     self._price_announcer.load(announced)
                 case Project() as project:
                     self.projects.load(project)
+                case BillingAccount() | Spending() as account_row:
+                    self.accounts.load(account_row)
+                case Hold() as hold:
+                    self.funds.load(hold)
+                case StoredBytes() as stored_bytes:
+                    self.quotas.load(stored_bytes)
                 case Service() as service:
                     self.catalog.load(service)
         self.region_states.schedule_cordon_expiry()
@@ -464,12 +491,31 @@ class FederationCore:
                 self.circuit_breaker.on_etcd_observed(event)
                 if event.mark is not None:
                     self.generations.check_mark(event.mark, "etcd")
-            case events.SetProject():
-                self.projects.set(event)
+            case events.SetProject() | events.SetAccount() | events.UsageRated():
+                self._change_limits(event)
             case events.PlannedStop():
                 self._leases.extend_for_stop(event)
             case _:
                 assert_never(event)
+
+    def _change_limits(
+        self, event: events.SetProject | events.SetAccount | events.UsageRated
+    ) -> None:
+        """Apply a change that may let waiting tasks start, and reply."""
+        reply = None
+        try:
+            if isinstance(event, events.SetProject):
+                reply = self.projects.set(event, self.accounts)
+            elif isinstance(event, events.SetAccount):
+                self.accounts.set(event)
+            else:
+                self.accounts.on_spending(event.spending)
+                self.funds.on_rated(event.rated_ms)
+        except IntertieError as rejection:
+            self.effects.fail(event.correlation_id, rejection)
+            return
+        self.queue.wake(self.effects.now.boot_ns)
+        self.effects.reply(event.correlation_id, reply)
 
     def _dispatch_message(self, event: events.MessageReceived) -> None:  # noqa: C901 - one case per type
         if not self._sessions.accept_message(event):

@@ -4,12 +4,16 @@ They come from clients, administrators, region sessions and background jobs. An 
 `correlation_id` is a request: the core answers it with a `Reply` or a `Fail` that has the same ID.
 """
 
+from collections.abc import Mapping
+
 from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
+from intertie.model.account import AccountSettings, Package, Spending
 from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
+from intertie.model.project import ProjectSettings
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import StoredSecret
 from intertie.model.services import ServiceKey
-from intertie.model.spec import Priority, Replicas, TaskSpec
+from intertie.model.spec import Replicas, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.task import Task
 from intertie.model.token import Epoch
@@ -168,17 +172,19 @@ class RetainBlob(Value, frozen=True, kw_only=True):
     project: str
     sha256: str
     size: int
+    is_new: bool = False
 
 
 class PurgeBlob(Value, frozen=True, kw_only=True):
     """Delete expired owner rows of a blob, unless a live task needs the blob.
 
-    The reply is whether the rows were deleted.
+    Each of `projects` has a row for `size` bytes. The reply is whether the rows were deleted.
     """
 
     correlation_id: int
     sha256: str
     projects: tuple[str, ...]
+    size: int = 0
 
 
 class AdoptBlobs(Value, frozen=True, kw_only=True):
@@ -300,8 +306,25 @@ class SetProject(Value, frozen=True, kw_only=True):
     correlation_id: int
     id: str
     create: bool
-    weight: int = 0
-    max_priority: Priority | None = None
+    settings: ProjectSettings = ProjectSettings()
+
+
+class SetAccount(Value, frozen=True, kw_only=True):
+    """Create or update a billing account, or add a package to it. The reply is None."""
+
+    correlation_id: int
+    id: str
+    create: bool = False
+    settings: AccountSettings = AccountSettings()
+    package: Package | None = None
+
+
+class UsageRated(Value, frozen=True, kw_only=True):
+    """New sums of the charges, and the run time that they include by grant. The reply is None."""
+
+    correlation_id: int
+    spending: Spending
+    rated_ms: Mapping[str, int]
 
 
 class PlannedStop(Value, frozen=True, kw_only=True):
@@ -337,4 +360,6 @@ Event = (
     | EtcdObserved
     | PlannedStop
     | SetProject
+    | SetAccount
+    | UsageRated
 )

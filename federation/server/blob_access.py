@@ -99,7 +99,18 @@ class BlobAccess:
     async def record_upload(self, identity: Identity, sha256: str, size: int) -> None:
         """Record that a project uploaded a blob. The caller must hold the blob's lock."""
         assert identity.project is not None, "only projects may upload"
-        await self._renew(identity.project, sha256, size)
+        is_new = await self._owner(identity.project, sha256) is None
+        await self._renew(identity.project, sha256, size, is_new=is_new)
+
+    def check_upload(self, identity: Identity, size: int) -> None:
+        """Raise QUOTA_EXCEEDED if the caller's project may not store `size` more bytes."""
+        assert identity.project is not None, "only projects may upload"
+        self._tasks.core.quotas.check_upload(identity.project, size)
+
+    async def _owner(self, project: str, sha256: str) -> BlobOwner | None:
+        key = blob_key(sha256, project)
+        body = await self._commit_loop.store.get(blob_shard(sha256), BLOB, key)
+        return None if body is None else _decode(body)
 
     async def missing(self, project: str, digests: Iterable[str]) -> frozenset[str]:
         """Return the digests that a project has not uploaded or that expired. Renew the others."""
@@ -111,22 +122,25 @@ class BlobAccess:
 
     async def _has(self, project: str, sha256: str) -> bool:
         async with self._blobs.lock(sha256):
-            key = blob_key(sha256, project)
-            body = await self._commit_loop.store.get(blob_shard(sha256), BLOB, key)
-            if body is None:
+            owner = await self._owner(project, sha256)
+            if owner is None:
                 return False
             (stat,) = await self._blobs.stat([sha256])
             if not stat.exists:
                 return False
-            self._cache(_decode(body))
+            self._cache(owner)
             if not self._is_fresh(project, sha256, self._clock.now().utc_ms):
                 await self._renew(project, sha256, stat.size)
         return True
 
-    async def _renew(self, project: str, sha256: str, size: int) -> None:
+    async def _renew(self, project: str, sha256: str, size: int, *, is_new: bool = False) -> None:
         def make_event(correlation_id: int) -> RetainBlob:
             return RetainBlob(
-                correlation_id=correlation_id, project=project, sha256=sha256, size=size
+                correlation_id=correlation_id,
+                project=project,
+                sha256=sha256,
+                size=size,
+                is_new=is_new,
             )
 
         owner = await self._commit_loop.call(make_event)
@@ -145,9 +159,10 @@ class BlobAccess:
         old = tuple(row.project for row in rows if row.used_ms < before_utc_ms)
         if rows and not old:
             return False
+        size = max((row.size for row in rows), default=0)
         is_free = await self._commit_loop.call(
             lambda correlation_id: PurgeBlob(
-                correlation_id=correlation_id, sha256=sha256, projects=old
+                correlation_id=correlation_id, sha256=sha256, projects=old, size=size
             )
         )
         if is_free:
@@ -160,7 +175,9 @@ class BlobAccess:
 
         async def purge_one(sha256: str) -> None:
             async with self._blobs.lock(sha256):
-                event = partial(PurgeBlob, sha256=sha256, projects=(project,))
+                owner = await self._owner(project, sha256)
+                projects, size = ((project,), owner.size) if owner else ((), 0)
+                event = partial(PurgeBlob, sha256=sha256, projects=projects, size=size)
                 if await self._commit_loop.call(lambda id_: event(correlation_id=id_)):
                     self._used_ms.pop((sha256, project), None)
                     if not await self._owners(sha256):

@@ -1,44 +1,51 @@
-"""ProjectService: read and change the scheduling settings of projects."""
+"""ProjectService: read and change the settings and quotas of projects."""
 
 from federation.domain.events import SetProject
+from federation.server.spending import SpendingReader
 from federation.server.task.lists import page_size
 from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import project_service_pb2 as pb
-from intertie.api.federation.v1 import task_spec_pb2
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceServicer
 from intertie.errors import invalid
+from intertie.model.money import Money
 from intertie.model.names import PROJECT as PROJECT_ID
-from intertie.model.project import MAX_WEIGHT, Project
-from intertie.model.spec import Priority
+from intertie.model.project import MAX_WEIGHT, ProjectSettings, Quotas
 from intertie.ports import Clock
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
-from intertie.wire.projects import PROJECT
+from intertie.values import changed
+from intertie.wire.projects import PROJECT, PROJECT_SETTINGS
 from intertie.wire.tokens import Tokens
-
-_PRIORITIES = {task_spec_pb2.Priority.Value(f"PRIORITY_{p.name}"): p for p in Priority}
 
 
 class ProjectServicer(ProjectServiceServicer):
     """Implements ProjectService. The authorization layer limits a user to their own project."""
 
     def __init__(
-        self, commit_loop: CommitLoop, tasks: TaskReader, tokens: Tokens, clock: Clock
+        self,
+        commit_loop: CommitLoop,
+        tasks: TaskReader,
+        tokens: Tokens,
+        clock: Clock,
+        spending: SpendingReader,
     ) -> None:
         self._commit_loop = commit_loop
         self._tasks = tasks
         self._tokens = tokens
         self._clock = clock
+        self._spending = spending
 
     async def GetProject(self, request: pb.GetProjectRequest, context: Context) -> pb.Project:
-        id_, projects = _project_id(request.name), self._tasks.core.projects
+        id_, projects = resource_id(request.name), self._tasks.core.projects
         if not projects.exists(id_) and id_ != caller().project:
             raise projects.not_found(id_)
+        await self._spending.refresh()
         return self._read(id_)
 
     async def ListProjects(
         self, request: pb.ListProjectsRequest, context: Context
     ) -> pb.ListProjectsResponse:
+        await self._spending.refresh()
         own, size = caller().project, page_size(request.page_size, 100)
         ids = [own] if own else self._tasks.core.projects.names
         page, token = self._tokens.paginate("projects", (), request.page_token, ids, size)
@@ -51,36 +58,51 @@ class ProjectServicer(ProjectServiceServicer):
         return await self._set(request, create=False)
 
     def _read(self, id_: str) -> pb.Project:
-        projects = self._tasks.core.projects
-        return PROJECT.to_pb(projects.with_usage(projects.get(id_), self._clock.now().utc_ms))
+        core, now_ms = self._tasks.core, self._clock.now().utc_ms
+        project, currency = core.projects.get(id_), core.accounts.currency
+        shown = changed(
+            core.projects.with_usage(project, now_ms),
+            quotas=core.projects.quotas(id_),
+            quota_usage=core.quotas.usage(id_),
+            spent=Money.of_nanos(currency, core.accounts.spent_nanos(id_, currency, now_ms)),
+        )
+        return PROJECT.to_pb(shown)
 
     async def _set(
         self, request: pb.CreateProjectRequest | pb.UpdateProjectRequest, *, create: bool
     ) -> pb.Project:
-        id_ = _project_id(request.name)
-        if not 0 <= request.weight <= MAX_WEIGHT:
-            raise invalid("weight", f"must be between 1 and {MAX_WEIGHT}")
-        if request.max_priority and request.max_priority not in _PRIORITIES:
-            raise invalid("max_priority", f"must be one of {', '.join(Priority)}")
-        project = await self._commit_loop.call(
-            lambda correlation_id: SetProject(
-                correlation_id=correlation_id,
-                id=id_,
-                create=create,
-                weight=request.weight,
-                max_priority=_PRIORITIES.get(request.max_priority),
-            )
+        id_, settings = resource_id(request.name), PROJECT_SETTINGS.from_pb(request.settings)
+        _validate(settings)
+        if settings.monthly_budget is not None:  # It must count what was spent before it.
+            await self._spending.refresh(force=True)
+        await self._commit_loop.call(
+            lambda n: SetProject(correlation_id=n, id=id_, create=create, settings=settings)
         )
-        assert isinstance(project, Project), "expected a Project"
-        return PROJECT.to_pb(project)
+        return self._read(id_)
 
 
-def _project_id(name: str) -> str:
-    collection, _, id_ = name.partition("/")
-    if collection != "projects" or not PROJECT_ID.fullmatch(id_):
+def _validate(settings: ProjectSettings) -> None:
+    if not 0 <= settings.weight <= MAX_WEIGHT:
+        raise invalid("weight", f"must be between 1 and {MAX_WEIGHT}")
+    if settings.payer:
+        resource_id(f"accounts/{settings.payer}", "accounts", "payer")
+    if settings.monthly_budget is not None and settings.monthly_budget.total_nanos < 0:
+        raise invalid("monthly_budget", "must not be negative")
+    for name in Quotas.__struct_fields__:
+        limit, lowest = getattr(settings.quotas, name), int(name == "requests_per_second")
+        if limit is not None and limit < lowest:
+            raise invalid(f"quotas.{name}", f"must be at least {lowest}")
+    if unknown := set(settings.reset) - {"monthly_budget", *Quotas.__struct_fields__}:
+        raise invalid("reset", f"{min(unknown)[:80]!r} is neither monthly_budget nor a quota")
+
+
+def resource_id(name: str, collection: str = "projects", field: str = "name") -> str:
+    """Return the ID in the name of a project or an account. Raises INVALID_FIELD."""
+    prefix, _, id_ = name.partition("/")
+    if prefix != collection or not PROJECT_ID.fullmatch(id_):
         raise invalid(
-            "name",
-            f"{name[:120]!r} is not projects/ID",
+            field,
+            f"{name[:120]!r} is not {collection}/ID",
             remedy="Use 2 to 63 lowercase letters, digits or hyphens, starting with a letter.",
         )
     return id_

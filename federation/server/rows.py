@@ -9,9 +9,13 @@ from federation.domain.restore.generation import GENERATION, Generation
 from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.rows import LIVE, PROJECT, REGION, SERVICE, SPEC
+from federation.domain.tasks.accounts import ACCOUNT, SPENDING
+from federation.domain.tasks.funds import HOLD, Hold
 from federation.domain.tasks.ledger import RESERVATION, SPENT, Reservation, Spent
 from federation.domain.tasks.price_changes import ANNOUNCED, AnnouncedPrices
+from federation.domain.tasks.quotas import STORED, StoredBytes
 from federation.server.task.reader import decode_spec, decode_task
+from intertie.model.account import BillingAccount, Spending
 from intertie.model.project import Project
 from intertie.model.services import Service
 from intertie.store.codec import decoder
@@ -23,6 +27,10 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     DELETION: decoder(Deletion),
     DRAIN: decoder(Drain),
     PROJECT: decoder(Project),
+    ACCOUNT: decoder(BillingAccount),
+    SPENDING: decoder(Spending),
+    HOLD: decoder(Hold),
+    STORED: decoder(StoredBytes),
     SERVICE: decoder(Service),
     HISTORY: decoder(HistoryRecord),
     GENERATION: decoder(Generation),

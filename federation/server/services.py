@@ -6,6 +6,7 @@ from functools import partial
 
 from federation.config import Config
 from federation.domain.routing.prices import Prices
+from federation.server.accounts import AccountServicer
 from federation.server.blob_access import BlobAccess
 from federation.server.debug import DebugServicer
 from federation.server.enrollment.approvals import Admit, Approvals
@@ -32,6 +33,7 @@ from federation.server.reports.reconcile import Reconciler
 from federation.server.reports.service import ReportServicer
 from federation.server.secrets import Secrets
 from federation.server.serving import ServingServicer
+from federation.server.spending import SpendingReader
 from federation.server.task.capabilities import Capabilities
 from federation.server.task.checkpoints import Checkpoints
 from federation.server.task.deletion import TaskDeletion
@@ -43,6 +45,7 @@ from federation.server.task.recovery import ManualRecovery
 from federation.server.task.service import TaskServicer
 from federation.server.task.submit import Submissions
 from federation.server.task.watch import TaskWatcher
+from intertie.api.federation.v1.account_service_pb2_grpc import add_AccountServiceServicer_to_server
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.federation.v1.debug_service_pb2_grpc import add_DebugServiceServicer_to_server
 from intertie.api.federation.v1.enrollment_service_pb2_grpc import (
@@ -120,6 +123,7 @@ class ServiceDeps:
     idle_timeout_s: float
     latencies: LatencyTracker
     bans: BanPublisher
+    spending: SpendingReader
 
 
 def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
@@ -133,9 +137,12 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     reconciler = Reconciler(deps.billing, deps.logs, deps.origins, tasks, deps.clock)
     reports = ReportServicer(deps.billing, tasks, reconciler, deps.clock, deps.origins)
     add_ReportServiceServicer_to_server(reports, server)
-    add_BlobServiceServicer_to_server(BlobServicer(deps.blobs, deps.blob_access), server)
-    projects = ProjectServicer(deps.commit_loop, tasks, deps.tokens, deps.clock)
+    blobs = BlobServicer(deps.blobs, deps.blob_access, check_upload=deps.blob_access.check_upload)
+    add_BlobServiceServicer_to_server(blobs, server)
+    projects = ProjectServicer(deps.commit_loop, tasks, deps.tokens, deps.clock, deps.spending)
     add_ProjectServiceServicer_to_server(projects, server)
+    accounts = AccountServicer(deps.commit_loop, tasks, deps.tokens, deps.clock, deps.spending)
+    add_AccountServiceServicer_to_server(accounts, server)
     serving = ServingServicer(deps.commit_loop, tasks, deps.clock)
     add_ServingServiceServicer_to_server(serving, server)
     jurisdiction = deps.egress.relay
@@ -205,7 +212,13 @@ def _task_servicer(deps: ServiceDeps, tasks: TaskReader, trail: AuditTrail) -> T
 
 
 def open_server(
-    config: Config, bans: Bans, clock: Clock, ids: IdSource, metrics: Metrics, trail: AuditTrail
+    config: Config,
+    bans: Bans,
+    clock: Clock,
+    ids: IdSource,
+    metrics: Metrics,
+    trail: AuditTrail,
+    project_rate: Callable[[str], float] | None = None,
 ) -> Server:
     """Create the gRPC server of a leader or a standby, without services and not started."""
     limits = config.limits
@@ -215,7 +228,9 @@ def open_server(
         clock=clock,
         ids=ids,
         metrics=metrics,
-        options=ServerOptions(limits=Limits(limits.calls_per_second, limits.burst, limits.streams)),
+        options=ServerOptions(
+            limits=Limits(limits.calls_per_second, limits.burst, limits.streams, project_rate)
+        ),
         trail=trail,
     )
 

@@ -92,14 +92,20 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         access: Decides which blobs a caller may access.
         fetch_missing: Called when ReadBlob does not find a blob. A region uses it to fetch the blob
             from the federation.
+        check_upload: Takes the caller and the size of a new blob, and raises an error to refuse it.
     """
 
     def __init__(
-        self, store: BlobStore, access: BlobAccess, fetch_missing: FetchMissing | None = None
+        self,
+        store: BlobStore,
+        access: BlobAccess,
+        fetch_missing: FetchMissing | None = None,
+        check_upload: Callable[[Identity, int], None] | None = None,
     ) -> None:
         self._store = store
         self._access = access
         self._fetch_missing = fetch_missing
+        self._check_upload = check_upload
 
     async def UploadBlob(
         self, request_iterator: AsyncIterator[pb.UploadBlobRequest], context: Context
@@ -121,6 +127,8 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
 
     async def _begin(self, first: pb.UploadBlobRequest) -> Upload:
         is_visible = await self._is_visible(first.sha256)
+        if self._check_upload is not None and not is_visible:
+            self._check_upload(caller(), first.size_bytes)
         return await self._store.begin(
             first.sha256, first.size_bytes, owner=str(caller()), prove=not is_visible
         )

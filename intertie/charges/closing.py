@@ -86,7 +86,7 @@ async def close_period(
         drawn: dict[str, Decimal] = {}
         if account.packages:
             async for earlier, _ in store.invoices(payer=account.id):
-                drawn = _drawn_after(earlier)
+                drawn = drawn_after(earlier)
         for currency in sorted({charge.currency for charge in sums}):
             draft = Invoice(
                 issuer=issuer.name,
@@ -99,7 +99,7 @@ async def close_period(
                 drawn_before=drawn,
             )
             invoice = await with_amounts(draft, sums, store)
-            serial, drawn = serial + 1, _drawn_after(invoice)
+            serial, drawn = serial + 1, drawn_after(invoice)
             prefix = "CN" if invoice.is_credit_note else "INV"
             payload = encode(changed(invoice, number=f"{prefix}-{serial:06}"))
             signed.append((serial, account.id, issuer.signer.sign(PAYLOAD_TYPE, payload)))
@@ -153,7 +153,8 @@ async def with_amounts(draft: Invoice, sums: Sequence[Charge], store: ChargeStor
     )
 
 
-def _drawn_after(invoice: Invoice) -> dict[str, Decimal]:
+def drawn_after(invoice: Invoice) -> dict[str, Decimal]:
+    """Return what this invoice and the earlier ones have used of each package."""
     drawn = dict(invoice.drawn_before)
     for draw in invoice.draws:
         drawn[draw.package] = rating.total([drawn.get(draw.package, Decimal(0)), draw.amount])

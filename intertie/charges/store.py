@@ -9,7 +9,7 @@ Every commit names the version of the tables that it has read, and fails if that
 commit also stores how far each log is rated, so no entry is rated twice or skipped.
 """
 
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from typing import Any, Self
 
 import msgspec
@@ -79,6 +79,8 @@ class ChargeStore:
 
     def __init__(self, database: Database) -> None:
         self._database = database
+        self.watchers: list[Callable[[int, Sequence[Charge]], None]] = []
+        """Called after each `add`, with its `version` and its charges."""
 
     @classmethod
     async def open(cls, url: str) -> Self:
@@ -249,6 +251,8 @@ class ChargeStore:
             (_PUT_GRANT, grants),
             (_PUT_LOG, trees),
         )
+        for watcher in self.watchers:
+            watcher(version, charges)
 
     async def add_close(
         self, version: int, close: Close, invoices: Sequence[tuple[int, str, bytes]] = ()

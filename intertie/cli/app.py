@@ -34,6 +34,9 @@ COMMANDS: Mapping[str, Entry] = {
     ),
     "service": Entry("intertie.cli.services", "app", "Deploy and manage services.", _TASKS),
     "project": Entry("intertie.cli.projects", "app", "Show and configure projects.", _TASKS),
+    "account": Entry(
+        "intertie.cli.accounts", "app", "Manage billing accounts and prepaid packages.", _TASKS
+    ),
     "secret": Entry(
         "intertie.cli.tasks.secrets", "app", "Store tokens and passwords for tasks.", _TASKS
     ),

@@ -1,5 +1,6 @@
-"""`intertie project`: fair-share weights and priority entitlements."""
+"""`intertie project`: payers, weights, entitlements, budgets and quotas."""
 
+from collections.abc import Callable
 from typing import Annotated
 
 import typer
@@ -9,8 +10,11 @@ from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View
 from intertie.errors import invalid
-from intertie.model.project import MAX_WEIGHT, Project
+from intertie.model.money import TEXT as MONEY_TEXT
+from intertie.model.money import Money
+from intertie.model.project import MAX_WEIGHT, Project, ProjectSettings, Quotas
 from intertie.model.spec import Priority
+from intertie.model.units import format_milli, format_size, parse_bytes, parse_milli
 from intertie.sdk.protojson import json_of
 
 app = typer.Typer(no_args_is_help=True, help="Show and configure projects.")
@@ -29,13 +33,39 @@ MaxPriority = Annotated[
 ]
 Why = Annotated[str, typer.Option("--reason", help="Recorded in the audit log.")]
 
+
+def _quota(what: str) -> object:
+    return typer.Option(metavar="LIMIT", help=f"{what}, or 'default'.", rich_help_panel="Quotas")
+
+
+def _used(name: str, text: Callable[[int], str] = str) -> Callable[[Project], str]:
+    """Return the formatter of one quota and its use."""
+
+    def format_used(project: Project) -> str:
+        used, limit = getattr(project.quota_usage, name), getattr(project.quotas, name)
+        return text(used) if limit is None else f"{text(used)} of {text(limit)}"
+
+    return format_used
+
+
+def _spent(project: Project) -> str:
+    return f"{project.spent}" + (f" of {project.monthly_budget}" if project.monthly_budget else "")
+
+
 PROJECTS: View[Project] = View(
     "projects",
     [
         Column("PROJECT", lambda project: project.id),
+        Column("PAYER", lambda project: project.payer),
         Column("WEIGHT", lambda project: str(project.weight)),
         Column("MAX PRIORITY", lambda project: project.max_priority),
-        Column("RECENT USAGE", lambda project: f"{project.usage_ms / 3.6e6:.2f} device-hours"),
+        Column("THIS MONTH", _spent),
+        Column("DEVICES", _used("device_millis", format_milli)),
+        Column("QUEUED TASKS", _used("queued_tasks")),
+        Column("SPEC BYTES", _used("spec_bytes", format_size), wide=True),
+        Column("STORED BYTES", _used("stored_bytes", format_size), wide=True),
+        Column("REQUEST RATE", lambda p: f"up to {p.quotas.requests_per_second}/s", wide=True),
+        Column("RECENT USAGE", lambda p: f"{p.usage_ms / 3.6e6:.2f} device-hours", wide=True),
         Column("CREATED", lambda project: format_time(project.created_ms), wide=True),
     ],
     lambda project: f"projects/{project.id}",
@@ -51,51 +81,82 @@ def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
 
 @app.command()
 def show(ctx: typer.Context, project: Id, output: Output = Format.TABLE) -> None:
-    """Show a project's weight, entitlement and recent usage."""
+    """Show a project's settings, and how much of its budget and quotas it uses."""
     PROJECTS.print_one(call_api(open_projects(ctx), lambda client: client.get(project)), output)
 
 
-@app.command()
-def create(
+@app.command(
+    "update",
+    help="Change a project. Runs that are already assigned keep the old settings.\n\n"
+    "Example: intertie project update vision --monthly-budget '500 EUR' --max-devices 8",
+)
+@app.command(
+    "create",
+    help="Create a project. Otherwise its first task creates it with default settings.\n\n"
+    "Example: intertie project create vision --payer acme --weight 3",
+)
+def set_(
     ctx: typer.Context,
     project: Id,
+    payer: Annotated[
+        str, typer.Option(help="Billing account. Default: one with the project's name.")
+    ] = "",
     weight: Weight = None,
     max_priority: MaxPriority = None,
+    monthly_budget: Annotated[
+        str, typer.Option(help="Spending limit per UTC month, such as '500 EUR', or 'none'.")
+    ] = "",
+    max_devices: Annotated[str, _quota("Accelerators in use at a time")] = "",
+    max_queued_tasks: Annotated[str, _quota("Unfinished tasks that are not running")] = "",
+    max_spec_bytes: Annotated[str, _quota("Size of all unfinished specs, such as 64MiB")] = "",
+    max_stored_bytes: Annotated[str, _quota("Size of all uploaded files, such as 1TiB")] = "",
+    max_request_rate: Annotated[str, _quota("API calls per second")] = "",
     reason: Why = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Create a project before its first task, which would create it with default settings.
-
-    Example: intertie project create vision --weight 3
-    """
-    created = call_api(
-        open_projects(ctx),
-        lambda client: client.set(
-            project, create=True, weight=weight or 0, max_priority=max_priority, reason=reason
-        ),
+    """Create or change a project, depending on the name of the command."""
+    create, quotas, reset = ctx.command.name == "create", {}, []
+    for name, option, text, parse in (
+        ("device_millis", "--max-devices", max_devices, parse_milli),
+        ("queued_tasks", "--max-queued-tasks", max_queued_tasks, _parse_count),
+        ("spec_bytes", "--max-spec-bytes", max_spec_bytes, parse_bytes),
+        ("stored_bytes", "--max-stored-bytes", max_stored_bytes, parse_bytes),
+        ("requests_per_second", "--max-request-rate", max_request_rate, _parse_count),
+    ):
+        if text == "default":
+            reset.append(name)
+        elif text:
+            quotas[name] = parse(text, option)
+    budget = None
+    if monthly_budget == "none":
+        reset.append("monthly_budget")
+    elif monthly_budget:
+        budget = parse_money(monthly_budget, "--monthly-budget", "'500 EUR'")
+    settings = ProjectSettings(
+        payer=payer,
+        weight=weight or 0,
+        max_priority=max_priority,
+        monthly_budget=budget,
+        quotas=Quotas(**quotas),
+        reset=tuple(reset),
     )
-    PROJECTS.print_one(created, output)
-
-
-@app.command()
-def update(
-    ctx: typer.Context,
-    project: Id,
-    weight: Weight = None,
-    max_priority: MaxPriority = None,
-    reason: Why = "",
-    output: Output = Format.TABLE,
-) -> None:
-    """Change a project. Runs that a region has already accepted keep the old settings.
-
-    Example: intertie project update vision --max-priority guaranteed
-    """
-    if weight is None and max_priority is None:
-        raise invalid("--weight", "or --max-priority is required")
-    updated = call_api(
+    if not create and settings == ProjectSettings():
+        raise invalid("options", "name no change", remedy="See: intertie project update --help")
+    result = call_api(
         open_projects(ctx),
-        lambda client: client.set(
-            project, weight=weight or 0, max_priority=max_priority, reason=reason
-        ),
+        lambda client: client.set(project, settings, create=create, reason=reason),
     )
-    PROJECTS.print_one(updated, output)
+    PROJECTS.print_one(result, output)
+
+
+def parse_money(text: str, option: str, example: str) -> Money:
+    """Parse an amount such as `500 EUR`. Raises INVALID_FIELD."""
+    if (match := MONEY_TEXT.fullmatch(text)) is None:
+        raise invalid(option, f"{text[:40]!r} is not an amount such as {example}")
+    return Money.parse(match[2], match[1])
+
+
+def _parse_count(text: str, option: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 16):
+        raise invalid(option, f"{text[:40]!r} is neither a whole number nor 'default'")
+    return int(text)

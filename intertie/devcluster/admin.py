@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from intertie.devcluster.layout import PROJECT, Layout
+from intertie.model.project import ProjectSettings
 from intertie.model.spec import Priority
 from intertie.residency import Policy
 from intertie.sdk.contexts import load_contexts
@@ -29,7 +30,8 @@ async def create_project(layout: Layout) -> None:
     federation = load_contexts(layout.context_file).get(ADMIN).federation()
     async with ProjectClient(federation) as client:
         if PROJECT not in [project.id async for project in client.list()]:
-            await client.set(PROJECT, create=True, max_priority=Priority.GUARANTEED, reason=REASON)
+            settings = ProjectSettings(max_priority=Priority.GUARANTEED)
+            await client.set(PROJECT, settings, create=True, reason=REASON)
 
 
 async def set_initial_policy(layout: Layout, policy: Policy) -> bool:

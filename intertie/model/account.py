@@ -1,8 +1,10 @@
 """Billing accounts and their prepaid packages (docs/accounts.md). Times are UTC milliseconds."""
 
+from collections.abc import Mapping
+
 from intertie.model.meters import HOUR_MS
 from intertie.model.money import Money
-from intertie.values import Value
+from intertie.values import Value, changed, field
 
 COMPUTE_UNITS = "CU-hours"
 """The unit of a package of compute units. The unit of any other package is a currency code."""
@@ -25,9 +27,22 @@ class Package(Value, frozen=True, kw_only=True):
     created_ms: int = 0
     expires_ms: int = 0
 
+    @property
+    def ends_ms(self) -> int:
+        """When it expires, or a time after all others if it does not."""
+        return self.expires_ms or 1 << 62
+
     def is_valid_at(self, time_ms: int) -> bool:
         """Return whether the package has not expired at that time."""
-        return not self.expires_ms or time_ms < self.expires_ms
+        return time_ms < self.ends_ms
+
+
+class AccountEvent(Value, frozen=True):
+    """Something that the payer should know. The only `reason` is `LOW_BALANCE`."""
+
+    at_ms: int
+    reason: str
+    message: str
 
 
 class BillingAccount(Value, frozen=True, kw_only=True):
@@ -41,6 +56,8 @@ class BillingAccount(Value, frozen=True, kw_only=True):
         low_balance_percent: The share of the valid packages below which the balance is low.
         packages: In the order in which they are used: earliest expiry first.
         created_ms: When it was created.
+        low_units: The units whose balance is low.
+        events: The latest events, oldest first.
     """
 
     id: str
@@ -50,11 +67,61 @@ class BillingAccount(Value, frozen=True, kw_only=True):
     low_balance_percent: int = 10
     packages: tuple[Package, ...] = ()
     created_ms: int = 0
+    low_units: tuple[str, ...] = ()
+    events: tuple[AccountEvent, ...] = ()
+
+    @property
+    def units(self) -> list[str]:
+        """The units of its packages, sorted."""
+        return sorted({package.unit for package in self.packages})
 
     @property
     def is_prepaid(self) -> bool:
         """Whether runs are limited to the balance of the packages."""
         return bool(self.packages) and not self.allow_overage
+
+
+class AccountSettings(Value, frozen=True, kw_only=True):
+    """A change of a `BillingAccount`. Fields that are None keep their value."""
+
+    display_name: str | None = None
+    address: str | None = None
+    allow_overage: bool | None = None
+    low_balance_percent: int | None = None
+
+    def apply(self, account: BillingAccount) -> BillingAccount:
+        """Return the changed account."""
+        given = {name: getattr(self, name) for name in self.__struct_fields__}
+        return changed(account, **{name: v for name, v in given.items() if v is not None})
+
+
+class AccountStatus(Value, frozen=True, kw_only=True):
+    """An account with its current balances. Amounts are in the units of `Package.amount`.
+
+    Attributes:
+        projects: The projects that it pays for.
+        balances: What rated charges have left of the valid packages, by unit.
+        reserved: The part of each balance that runs have reserved, by unit.
+        unused: What rated charges have left of each package, by package ID.
+    """
+
+    account: BillingAccount
+    projects: tuple[str, ...]
+    balances: Mapping[str, int]
+    reserved: Mapping[str, int]
+    unused: Mapping[str, int]
+
+
+class Spending(Value, frozen=True, kw_only=True):
+    """Sums of the rated charges, rounded up.
+
+    Attributes:
+        by_project: Nanos by `project/YYYY-MM/currency`, for the current month.
+        by_package: The used amount by `account/package`.
+    """
+
+    by_project: Mapping[str, int] = field(default_factory=dict)
+    by_package: Mapping[str, int] = field(default_factory=dict)
 
 
 def format_amount(unit: str, amount: int) -> str:

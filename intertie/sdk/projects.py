@@ -1,18 +1,28 @@
-"""Client for the projects of a federation."""
+"""Client for the projects and billing accounts of a federation."""
 
 from collections.abc import AsyncIterator
 
+from google.protobuf.message import Message
+
+from intertie.api.federation.v1 import account_service_pb2 as account_pb
 from intertie.api.federation.v1 import project_service_pb2 as pb
+from intertie.api.federation.v1.account_service_pb2_grpc import AccountServiceStub
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceStub
+from intertie.model.account import AccountSettings, AccountStatus, Package
 from intertie.model.names import full_name
-from intertie.model.project import Project
-from intertie.model.spec import Priority
+from intertie.model.project import Project, ProjectSettings
 from intertie.sdk.calls.client import ServiceClient
-from intertie.wire.projects import PROJECT
+from intertie.wire.projects import (
+    ACCOUNT_SETTINGS,
+    ACCOUNT_STATUS,
+    PACKAGE,
+    PROJECT,
+    PROJECT_SETTINGS,
+)
 
 
 class ProjectClient(ServiceClient):
-    """Reads and changes projects. Only administrators may change one or read another project."""
+    """Reads and changes projects and accounts. A user may only read their own."""
 
     async def get(self, project: str) -> Project:
         """Return a project by its ID or full name. Raises NOT_FOUND."""
@@ -29,31 +39,51 @@ class ProjectClient(ServiceClient):
                 yield PROJECT.from_pb(project)
 
     async def set(
-        self,
-        project: str,
-        *,
-        create: bool = False,
-        weight: int = 0,
-        max_priority: Priority | None = None,
-        reason: str = "",
+        self, project: str, settings: ProjectSettings, *, create: bool = False, reason: str = ""
     ) -> Project:
-        """Create or update a project, and return it.
-
-        Args:
-            project: Its ID or full name.
-            create: Whether the project is new.
-            weight: Its fair-share weight. 0 keeps the current or default weight.
-            max_priority: The highest priority class that it may use. None keeps the current one.
-            reason: Recorded in the audit log.
+        """Create or update a project, and return it. `reason` is recorded in the audit log.
 
         Raises:
             IntertieError: ALREADY_EXISTS or NOT_FOUND if `create` does not match.
         """
         request = (pb.CreateProjectRequest if create else pb.UpdateProjectRequest)(
             name=full_name("projects", project),
-            weight=weight,
-            max_priority=f"PRIORITY_{max_priority.name}" if max_priority else None,
+            settings=PROJECT_SETTINGS.to_pb(settings),
             reason=reason,
         )
         method = "CreateProject" if create else "UpdateProject"
         return PROJECT.from_pb(await self.connection.unary(ProjectServiceStub, method, request))
+
+    async def account(self, account: str = "") -> AccountStatus:
+        """Return a billing account, by default the payer of the caller's project."""
+        request = account_pb.GetAccountRequest(name=account and full_name("accounts", account))
+        return await self._account_call("GetAccount", request)
+
+    async def accounts(self) -> AsyncIterator[AccountStatus]:
+        """Yield the billing accounts that the caller may read, ordered by ID."""
+        request = account_pb.ListAccountsRequest(page_size=100)
+        async for page in self.connection.pages(AccountServiceStub, "ListAccounts", request):
+            for status in page.accounts:
+                yield ACCOUNT_STATUS.from_pb(status)
+
+    async def set_account(
+        self, account: str, settings: AccountSettings, *, create: bool = False, reason: str = ""
+    ) -> AccountStatus:
+        """Create or update a billing account. See `set`."""
+        request = (account_pb.CreateAccountRequest if create else account_pb.UpdateAccountRequest)(
+            name=full_name("accounts", account),
+            settings=ACCOUNT_SETTINGS.to_pb(settings),
+            reason=reason,
+        )
+        return await self._account_call("CreateAccount" if create else "UpdateAccount", request)
+
+    async def add_package(self, account: str, package: Package, reason: str = "") -> AccountStatus:
+        """Add a prepaid package. Repeating the call with the same package has no effect."""
+        request = account_pb.AddPackageRequest(
+            name=full_name("accounts", account), package=PACKAGE.to_pb(package), reason=reason
+        )
+        return await self._account_call("AddPackage", request)
+
+    async def _account_call(self, method: str, request: Message) -> AccountStatus:
+        response = await self.connection.unary(AccountServiceStub, method, request)
+        return ACCOUNT_STATUS.from_pb(response)

@@ -10,6 +10,7 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict
 
 from intertie.audit.entry import AuditEntry
+from intertie.model.account import AccountStatus
 from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.lending import Lending, Reclaim
@@ -49,7 +50,7 @@ from intertie.sdk.resources import (
 from intertie.wire.audit import ENTRY
 from intertie.wire.mapping import Mapper
 from intertie.wire.pool import PROJECT_SHARE, QUEUE_STATUS, QUEUED_RUN, RESERVED_NODES
-from intertie.wire.projects import PROJECT
+from intertie.wire.projects import ACCOUNT_STATUS, PROJECT
 from intertie.wire.secrets import RANK_STATS, SECRET_INFO
 from intertie.wire.status import STATUS
 from intertie.wire.tasks import EVENT, FILE_REF, PLAN, RUN, SERVICE, SERVICE_KEY, SPEC, TASK
@@ -66,6 +67,7 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     TaskEvent: EVENT,
     Plan: PLAN,
     Project: PROJECT,
+    AccountStatus: ACCOUNT_STATUS,
     Region: REGION,
     Node: NODE,
     PoolRun: POOL_RUN,

@@ -11,6 +11,7 @@ from intertie.pki.spiffe import Role
 _PEOPLE = frozenset({Role.PROJECT, Role.ADMIN})
 _PROJECT = frozenset({Role.PROJECT})
 _ADMIN = frozenset({Role.ADMIN})
+_ACCOUNTANTS = frozenset({Role.ADMIN, Role.BILLING})
 _SCHEDULER = frozenset({Role.SCHEDULER})
 _OPERATOR = frozenset({Role.OPERATOR})
 _LOG_READERS = frozenset(
@@ -93,10 +94,15 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "AuditService/ListAuditEntries": _ADMIN,
     _FEDERATION + "AuditService/ExportLogs": _ADMIN,
     _FEDERATION + "AuditService/ExchangeHeads": _SCHEDULER,
-    _FEDERATION + "ProjectService/GetProject": _PEOPLE,
-    _FEDERATION + "ProjectService/ListProjects": _PEOPLE,
+    _FEDERATION + "ProjectService/GetProject": _PEOPLE | _ACCOUNTANTS,
+    _FEDERATION + "ProjectService/ListProjects": _PEOPLE | _ACCOUNTANTS,
     _FEDERATION + "ProjectService/CreateProject": _ADMIN,
     _FEDERATION + "ProjectService/UpdateProject": _ADMIN,
+    _FEDERATION + "AccountService/GetAccount": _PEOPLE | _ACCOUNTANTS,
+    _FEDERATION + "AccountService/ListAccounts": _PEOPLE | _ACCOUNTANTS,
+    _FEDERATION + "AccountService/CreateAccount": _ACCOUNTANTS,
+    _FEDERATION + "AccountService/UpdateAccount": _ACCOUNTANTS,
+    _FEDERATION + "AccountService/AddPackage": _ACCOUNTANTS,
     _FEDERATION + "PolicyService/GetPolicy": _PEOPLE | _OPERATOR | _SCHEDULER,
     _FEDERATION + "PolicyService/SetPolicy": _ADMIN,
     _FEDERATION + "PolicyService/ListPolicyVersions": _PEOPLE | _OPERATOR | _SCHEDULER,

@@ -1,7 +1,12 @@
-"""Converter for projects (federation.v1)."""
+"""Converters for projects and billing accounts (federation.v1)."""
 
-from intertie.api.federation.v1 import project_service_pb2
-from intertie.model.project import Project
+from intertie.api.federation.v1 import account_service_pb2, project_service_pb2
+from intertie.model.account import AccountSettings, AccountStatus, Package
+from intertie.model.project import Project, ProjectSettings
 from intertie.wire.mapping import mapper
 
 PROJECT = mapper(Project, project_service_pb2.Project)
+PROJECT_SETTINGS = mapper(ProjectSettings, project_service_pb2.ProjectSettings)
+ACCOUNT_STATUS = mapper(AccountStatus, account_service_pb2.AccountStatus)
+ACCOUNT_SETTINGS = mapper(AccountSettings, account_service_pb2.AccountSettings)
+PACKAGE = mapper(Package, account_service_pb2.Package)

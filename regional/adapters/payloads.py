@@ -38,11 +38,12 @@ _CHECK_BATCH = 1_000
 
 @dataclass(slots=True)
 class _Upload:
-    """A blob or payload of one project. `cost` is in bytes, and 0 once it is claimed."""
+    """A blob or payload of one project. `cost` is its `size` in bytes until it is claimed, then 0."""
 
     cost: int
     expires_ms: int
     is_complete: bool = False
+    size: int = 0
 
 
 @dataclass(slots=True)
@@ -78,6 +79,7 @@ class PayloadStore:
         self._stored: dict[tuple[str, str], _Stored] = {}
         self._uploads: defaultdict[str, dict[str, _Upload]] = defaultdict(dict)
         self._unclaimed_bytes: defaultdict[str, int] = defaultdict(int)
+        self._stored_bytes: defaultdict[str, int] = defaultdict(int)
         self._cache: OrderedDict[tuple[str, str], tuple[TaskSpec, frozenset[str]]] = OrderedDict()
         self._lock = asyncio.Lock()
         self._checked_ms = 0
@@ -120,7 +122,14 @@ class PayloadStore:
                     remedy="Wait until they expire, or ask the operator to raise "
                     "`gateway.max_unclaimed`.",
                 )
-        self._set(project, sha256, _Upload(cost, self._upload_deadline_ms()))
+        if (used := self._stored_bytes[project]) + cost > self._config.gateway.max_stored:
+            raise error(
+                Reason.QUOTA_EXCEEDED,
+                f"Project {project} stores {format_bytes(used)} at {self._config.region}; the "
+                f"limit is {format_bytes(self._config.gateway.max_stored)}.",
+                remedy="Delete old tasks, or ask the operator to raise `gateway.max_stored`.",
+            )
+        self._set(project, sha256, _Upload(cost, self._upload_deadline_ms(), size=cost))
 
     def record_upload(self, project: str, sha256: str) -> None:
         """Record that a project has uploaded a whole blob."""
@@ -238,13 +247,13 @@ class PayloadStore:
         if found is None or stored is None:
             return
         digests = [sha256, *found[1]]
-        costs = dict.fromkeys(digests, 0)
-        if not stored.is_claimed:
-            costs = {s.sha256: max(s.size, MIN_COST) for s in await self._blobs.stat(digests)}
-        for digest, cost in costs.items():
-            old = self._uploads[project].get(digest) or _Upload(cost, 0)
+        for stat in await self._blobs.stat(digests):
+            size = max(stat.size, MIN_COST)
+            old = self._uploads[project].get(stat.sha256) or _Upload(size, 0)
+            cost = 0 if stored.is_claimed else min(size, old.cost)
             expires_ms = max(old.expires_ms, self._files_expire_ms(stored))
-            self._set(project, digest, _Upload(min(cost, old.cost), expires_ms, is_complete=True))
+            upload = _Upload(cost, expires_ms, is_complete=True, size=max(size, old.size))
+            self._set(project, stat.sha256, upload)
 
     def _files_expire_ms(self, stored: _Stored) -> int:
         blob = self._config.blob
@@ -256,6 +265,7 @@ class PayloadStore:
     def _set(self, project: str, sha256: str, upload: _Upload | None) -> None:
         old = self._uploads[project].pop(sha256, None)
         self._unclaimed_bytes[project] += (upload.cost if upload else 0) - (old.cost if old else 0)
+        self._stored_bytes[project] += (upload.size if upload else 0) - (old.size if old else 0)
         if upload is not None:
             self._uploads[project][sha256] = upload
 

@@ -2,8 +2,11 @@
 
 import json
 from pathlib import Path
+from typing import Any
 
-from tests.support.cluster import RealCluster
+from intertie.model.states import TaskState
+from tests.support.cluster import RealCluster, User
+from tests.support.waiting import eventually_sync
 
 URGENT = "priority: guaranteed\nrun: {command: ['true']}\nresources: {cpu: 0.1, memory: 64MiB}\n"
 
@@ -27,3 +30,33 @@ def test_administrator_controls_the_entitlement(cluster: RealCluster, tmp_path: 
     visible = json.loads(cluster.cli("project", "list", "-o", "json").stdout)["projects"]
     assert [project["id"] for project in visible] == ["demo"]
     assert "speech" in cluster.cli(*admin, "project", "list").stdout
+
+
+async def test_a_prepaid_project_waits_for_money_and_its_balance_matches_its_bill(
+    cluster: RealCluster, user: User
+) -> None:
+    def admin(*arguments: str) -> Any:
+        result = cluster.cli("--context", "dev-admin", *arguments, "-o", "json")
+        assert result.returncode == 0, result.stderr
+        return json.loads(result.stdout)
+
+    admin("account", "create", "acme", "--name", "Acme Ltd")
+    admin("account", "add-package", "acme", "0.000001 EUR", "--id", "first")
+    admin("project", "update", "demo", "--payer", "acme", "--monthly-budget", "900 EUR")
+    try:
+        task = await user.submit("true")
+        await user.wait_until(task, lambda t: bool(t.wait and "acme has" in t.wait.detail), "wait")
+        admin("account", "add-package", "acme", "1 EUR", "--expires", "30d")
+        assert (await user.wait(task)).state is TaskState.SUCCEEDED
+    finally:
+        admin("project", "update", "demo", "--payer", "demo", "--monthly-budget", "none")
+
+    def settled() -> Any:
+        status = admin("account", "show", "acme")
+        return status if status["reserved"] == {"EUR": "0"} else None
+
+    used_nanos = 1_000_001_000 - int(eventually_sync(settled, what="rating")["balances"]["EUR"])
+    total = admin("bill", "statement", "--payer", "acme")["statement"]["totals"][0]["amount"]
+    assert used_nanos > 0
+    assert abs(used_nanos - int(total["nanos"])) <= 501, "a statement rounds to 1e-6"
+    assert "may read only" in cluster.cli("account", "show", "acme").stderr

@@ -128,7 +128,6 @@ class SingleRegion:
                 timing=self.federation_timing,
                 price_version="prices-1",
                 spec_digest=spec_sha256,
-                max_open=100_000,
                 replica="fed-1",
                 shard_epochs={},
             )

@@ -42,6 +42,7 @@ from intertie.model.federation_session import (
 from intertie.model.gateway import Gateway
 from intertie.model.names import task_id
 from intertie.model.pool import NodeClass, Summary
+from intertie.model.project import DEFAULT_QUOTAS
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task, TaskEvent, Wait
@@ -89,6 +90,12 @@ def make_node_class(**changes: Any) -> NodeClass:
     return NodeClass(**(fields | changes))
 
 
+def make_gpu_class() -> NodeClass:
+    return make_node_class(
+        vendor="nvidia", model="NVIDIA H100 80GB HBM3", max_devices=8, free_blocks={8: 2}
+    )
+
+
 @dataclass
 class CoreHarness:
     """A core, all the effects that it has returned, and the rows that a store would hold."""
@@ -132,7 +139,7 @@ class CoreHarness:
             price_version=self.prices,
             prices=Prices(self.price_list),
             spec_digest=spec_sha256,
-            max_open=self.max_open,
+            default_quotas=changed(DEFAULT_QUOTAS, queued_tasks=self.max_open),
             replica="r1",
             is_clock_confirmed=lambda: self.is_clock_confirmed,
             shard_epochs=dict.fromkeys(range(64), 1),
@@ -427,7 +434,9 @@ class CoreHarness:
         assert held == {
             (region, id_) for region, ids in core.tasks.at_region.items() for id_ in ids
         }
-        assert sum(core.tasks.live_counts.values()) == len(core.tasks.live)
+        queued = (TaskState.PENDING, TaskState.ASSIGNED, TaskState.HELD)
+        counted = sum(core.quotas.usage(name).queued_tasks or 0 for name in core.projects.names)
+        assert counted == sum(task.state in queued for task in core.tasks.live.values())
         for task in core.tasks.live.values():
             assert task.spec is not None
             for _, sha256, _ in blobs_of(task.spec):

@@ -97,6 +97,8 @@ class OfferRounds:
                 self._on_timeout(queue, queue.round)
             if queue.round is not None or not (queue.tasks or queue.movable):
                 continue
+            if not self._queue.is_active(queue):
+                continue
             if queue.due_ns <= now_ns:
                 self._update_order(queue)
                 due.append(queue)
@@ -231,6 +233,7 @@ class OfferRounds:
         for region in round_.regions:
             self._outstanding[region] -= 1
             assert self._outstanding[region] >= 0, "more offers than requests"
+        queue.blocked = None
         parts, moved = self._move_runs(queue, self._rank(queue, round_))
         assigned = self._assign_tasks(queue, round_, parts)
         for region, offer in sorted(round_.offers.items()):
@@ -246,6 +249,8 @@ class OfferRounds:
             queue.due_ns = queue.min_due_ns = now_ns + (_MOVE_PAUSE_MS * NS_PER_MS if moved else 0)
             if round_.preferred:
                 queue.preferred_empty_since_ns = 0
+        elif queue.blocked is not None:
+            self._back_off(queue, *queue.blocked)
         else:
             self._on_empty_round(queue, round_)
         self._queue.end_round(queue)
@@ -320,6 +325,8 @@ class OfferRounds:
             filled.append(changed(part, assigned_units=count))
             if count:
                 assigned[part.region] = assigned.get(part.region, 0) + count
+        if queue.blocked is not None and not assigned:
+            return {}
         decision = Decision(
             id=decision_id,
             at_ms=self._effects.now.utc_ms,
@@ -339,7 +346,9 @@ class OfferRounds:
 
     def _fill(self, queue: ClassQueue, part: OfferPart, offer: Offer, decision_id: str) -> int:
         task_ids, live = list(islice(queue.tasks, part.units)), self._tasks.live
-        count = sum(self._assign(live[id_], part.region, offer, decision_id) for id_ in task_ids)
+        queue.blocked = None
+        tried = takewhile(lambda _: queue.blocked is None, task_ids)
+        count = sum(self._assign(live[id_], part.region, offer, decision_id) for id_ in tried)
         waits_long = part.wait_ms > MAX_QUEUE_WAIT_MS and not part.preempts
         if waits_long and queue.round and queue.round.sample.feasible > 1:
             for id_ in task_ids:
@@ -380,6 +389,7 @@ class OfferRounds:
             next="looks for a region again",
             next_ms=now.utc_ms + backoff_ms,
         )
+        self._queue.give_way(queue, now.boot_ns)
 
 
 def _spill_at_ns(queue: ClassQueue) -> int:

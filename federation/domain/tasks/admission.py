@@ -9,7 +9,7 @@ from federation.domain.tasks.deadlines import is_past_deadline
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.payers import project_name_error
 from federation.domain.tasks.projects import Projects
-from federation.domain.tasks.store import TaskStore
+from federation.domain.tasks.quotas import QuotaTracker
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.inputs import items_of
 from intertie.model.position import parse_position
@@ -20,7 +20,7 @@ from intertie.model.task import Task
 
 
 class Admission:
-    """Decides whether a project may submit a spec. `max_open` limits its live tasks.
+    """Decides whether a project may submit a spec.
 
     `check_service` takes a project and the spec of a service, and returns why it is rejected.
     """
@@ -28,19 +28,17 @@ class Admission:
     def __init__(
         self,
         effects: EffectBuffer,
-        tasks: TaskStore,
         registry: RegionRegistry,
         router: Router,
         projects: Projects,
-        max_open: int,
+        quotas: QuotaTracker,
         check_service: Callable[[str, TaskSpec], IntertieError | None],
     ) -> None:
         self._effects = effects
-        self._tasks = tasks
         self._registry = registry
         self._router = router
         self._projects = projects
-        self._max_open = max_open
+        self._quotas = quotas
         self._check_service = check_service
 
     def check(
@@ -60,17 +58,10 @@ class Admission:
             or origin_error(spec, records)
             or self._projects.entitlement_error(project, spec)
             or (self._check_service(project, spec) if spec.service else None)
+            or self._quotas.submit_error(project, spec, count)
         )
         if rejection is not None:
             return rejection
-        live = self._tasks.live_counts.get(project, 0)
-        if live + count > self._max_open:
-            return error(
-                Reason.QUOTA_EXCEEDED,
-                f"projects/{project} has {live} open tasks; {self._max_open} are allowed.",
-                remedy="Wait until some tasks end, or ask for a higher limit.",
-                metadata={"resource": f"projects/{project}"},
-            )
         return self._unmatched_error(project, spec) if must_match else None
 
     def check_reopen(self, task: Task, count: int = 1) -> None:

@@ -67,7 +67,7 @@ class Arrays:
         effects: Provides the time.
         tasks: The live tasks.
         release: Puts a member into the routing queue when its turn has come.
-        max_open: Maximum number of live tasks per project.
+        queue_space: Returns how many more tasks a project may queue.
     """
 
     def __init__(
@@ -75,12 +75,12 @@ class Arrays:
         effects: EffectBuffer,
         tasks: TaskStore,
         release: Callable[[Task], None],
-        max_open: int,
+        queue_space: Callable[[str], int],
     ) -> None:
         self._effects = effects
         self._tasks = tasks
         self._release = release
-        self._max_open = max_open
+        self._queue_space = queue_space
         self._arrays: dict[str, _Members] = {}
         self._dirty: dict[str, None] = {}
 
@@ -156,7 +156,7 @@ class Arrays:
             free = min(free, limit - members.admitted)
         if _creates_members(array) and members.counts[TaskState.HELD] < MAX_HELD:
             # One member may exceed the project's quota, so that every array makes progress.
-            quota = self._max_open - self._tasks.live_counts[array.project]
+            quota = self._queue_space(array.project)
             count = min(free, max(quota, 1 - members.admitted) + len(members.waiting))
             self._create(array, members, count - len(members.waiting))
         for member_id in list(islice(members.waiting, max(0, free))):
@@ -204,9 +204,9 @@ class Arrays:
         return self._store(array, after, "CANCEL", actor)
 
     def add_replica(self, revision: Task, region: str) -> None:
-        """Create a replica of a service in `region`, unless its project has too many live tasks."""
+        """Create a replica of a service in `region`, unless its project may queue no more tasks."""
         members, now_ms = self._arrays[revision.id], self._effects.now.utc_ms
-        if self._tasks.live_counts[revision.project] < self._max_open:
+        if self._queue_space(revision.project) > 0:
             index = members.status.size
             members.status = changed(members.status, size=index + 1, created=index + 1)
             member = new_member(revision, index)

@@ -15,11 +15,14 @@ from federation.domain.routing.router import Router
 from federation.domain.rows import GRANT
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.deadlines import remaining_ms
-from federation.domain.tasks.ledger import Ledger, Shortfall
+from federation.domain.tasks.funds import Funds
+from federation.domain.tasks.ledger import Ledger, Shortfall, min_funded_ms
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.queue import DelayedTask, TaskQueue
+from federation.domain.tasks.quotas import QuotaTracker
 from federation.domain.tasks.store import TaskStore
+from intertie.billing.prices import DEFAULT_TERMS
 from intertie.metering.grant import Grant, grant_sha256, parse_grant, resources_of
 from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.names import shard_of_id
@@ -55,6 +58,8 @@ class Assigner:
         fleet: Fleet,
         generations: Generations,
         projects: Projects,
+        quotas: QuotaTracker,
+        funds: Funds,
         *,
         is_resyncing: Callable[[str], bool],
         spec_digest: Callable[[TaskSpec], str],
@@ -69,6 +74,8 @@ class Assigner:
         self._fleet = fleet
         self._generations = generations
         self._projects = projects
+        self._quotas = quotas
+        self._funds = funds
         self._is_resyncing = is_resyncing
         self._spec_digest = spec_digest
         self._default_price_version = default_price_version
@@ -78,7 +85,7 @@ class Assigner:
         """Assign a queued task under a region's offer and a routing decision's ID.
 
         Returns:
-            False if the task's budget cannot pay for the run. The task then waits or fails.
+            False if a quota, a budget or a balance does not allow the run. The task then waits or fails.
         """
         assert region not in task.excluded, "the region is excluded (docs/safety.md, I10)"
         assert region not in task.regions, "a duplicate run needs another region"
@@ -93,13 +100,22 @@ class Assigner:
         if shortfall := self._ledger.shortfall(task, hourly_nanos, prices):
             self._wait_for_budget_or_fail(task, shortfall)
             return False
+        if detail := self._quotas.device_shortfall(task.project, request):
+            self._queue.block(task.id, WaitReason.QUOTA, detail)
+            return False
+        hold = self._funds.new_hold(task.project, prices, resources, DEFAULT_TERMS, request.nodes)
+        if hold is not None and (detail := self._funds.shortfall(hold, min_funded_ms(task))):
+            self._queue.block(task.id, WaitReason.BUDGET, detail)
+            return False
         jurisdiction = self._fleet.members[region].hello.jurisdiction
         generation = self._generations.current.number
         after = lifecycle.assign(task, region, jurisdiction, offer.variant, now.utc_ms, generation)
-        budget_ms = self._ledger.first_grant_ms(task, hourly_nanos, prices)
+        budget_ms = self._ledger.first_grant_ms(task, hourly_nanos, prices, hold)
         grant = self._new_grant(after, resources, budget_ms)
         sha256, placements = grant.sha256, 1 + _local_retries(after)
         self._ledger.open(after, grant, sha256, hourly_nanos, now, placements=placements)
+        if hold is not None:
+            self._funds.put(changed(hold, grant=sha256, granted_ms=budget_ms))
         after = lifecycle.with_decision(lifecycle.with_grant(after, sha256), decision)
         self._tasks.update(task, after, "ASSIGNED", _assigned_message(after))
         encoded = grant.encode()

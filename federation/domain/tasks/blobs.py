@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from federation.domain.effects import GLOBAL_SHARD, EffectBuffer
 from federation.domain.events import AdoptBlobs, PurgeBlob, RetainBlob
 from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.quotas import QuotaTracker
 from federation.domain.tasks.store import TaskStore
 from intertie.model.inputs import blob_items, class_of, digest_of, uploaded_digests
 from intertie.model.names import SHARDS
@@ -137,7 +138,10 @@ def _regions_of(task: Task | None) -> tuple[str, ...]:
 class BlobOwners:
     """Writes and deletes the rows that record which projects have uploaded a blob."""
 
-    def __init__(self, effects: EffectBuffer, tasks: TaskStore, usage: BlobUsage) -> None:
+    def __init__(
+        self, effects: EffectBuffer, tasks: TaskStore, usage: BlobUsage, quotas: QuotaTracker
+    ) -> None:
+        self._quotas = quotas
         self._effects = effects
         self._tasks = tasks
         self._usage = usage
@@ -146,6 +150,8 @@ class BlobOwners:
         """Write an owner row with the current time."""
         owner = self._new_owner(event.sha256, event.project, event.size)
         self._write(owner)
+        if event.is_new:
+            self._quotas.count_blob(event.project, event.size, 1)
         self._effects.reply(event.correlation_id, owner)
 
     def purge(self, event: PurgeBlob) -> None:
@@ -155,6 +161,7 @@ class BlobOwners:
             for project in event.projects:
                 key = blob_key(event.sha256, project)
                 self._effects.emit(Erase(blob_shard(event.sha256), BLOB, key))
+                self._quotas.count_blob(project, event.size, -1)
         self._effects.reply(event.correlation_id, is_unused)
 
     def adopt(self, event: AdoptBlobs) -> None:

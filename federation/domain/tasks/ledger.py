@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from federation.domain.effects import EffectBuffer
+from federation.domain.tasks.funds import Funds, Hold
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.timing import MAX_GRANT_MS
 from intertie.billing.prices import PriceList
@@ -49,7 +50,7 @@ class Reservation(Value, frozen=True, kw_only=True):
         ended_ms: UTC time of the settlement, 0 while it is open.
         account: the budget that pays, empty if there is none.
         hourly_nanos: price of one hour, if there is an account.
-        limited: whether `budget.total` applies. Other runs are granted time retroactively.
+        limited: whether the grant has a budget. Other runs are granted time retroactively.
         resynced: whether it was rebuilt from a region's report after a restore.
         labels: the task's labels, if it has any. Reports need them after the task is deleted.
     """
@@ -131,9 +132,11 @@ class Ledger:
     Args:
         effects: receives the writes to the store.
         ahead_ms: how much run time is granted in advance.
+        funds: reserves the same run time from prepaid balances and monthly budgets.
     """
 
-    def __init__(self, effects: EffectBuffer, ahead_ms: int) -> None:
+    def __init__(self, effects: EffectBuffer, ahead_ms: int, funds: Funds) -> None:
+        self._funds = funds
         self._effects = effects
         self._ahead_ms = ahead_ms
         self._open: dict[str, dict[tuple[str, Epoch], Reservation]] = {}
@@ -215,12 +218,19 @@ class Ledger:
             return Shortfall(f"other runs use {used} of budget.per_hour ({per_hour})", final=False)
         return None
 
-    def first_grant_ms(self, task: Task, hourly_nanos: int, prices: PriceList) -> int:
-        """Return the run time to reserve at assignment, or 0 if no total limits the run."""
-        if _total(task) is None or not hourly_nanos:
-            return 0
-        affordable_ms = self._affordable_ms(task, hourly_nanos, prices)
-        return min(affordable_ms, self._share_ms(task, affordable_ms))
+    def first_grant_ms(
+        self, task: Task, hourly_nanos: int, prices: PriceList, hold: Hold | None
+    ) -> int:
+        """Return the run time to reserve at assignment, or 0 if nothing limits the run."""
+        limits = []
+        if _total(task) is not None and hourly_nanos:
+            affordable_ms = self._affordable_ms(task, hourly_nanos, prices)
+            limits += [affordable_ms, self._share_ms(task, affordable_ms)]
+        if hold is not None:
+            min_ms = _min_grant_ms(task)
+            funded_ms = self._funds.grantable_ms(hold, used_ms=0, needed_ms=0, min_ms=min_ms)
+            limits += [funded_ms, self._ahead_ms]
+        return min(limits, default=0)
 
     def wait(self, task: Task) -> None:
         """Remember a task that waits for money; `take_woken` returns it when its turn comes."""
@@ -314,17 +324,28 @@ class Ledger:
         self, task: Task, reservation: Reservation, needed_ms: int, prices: PriceList, now: Now
     ) -> int:
         """Extend a grant past `needed_ms` as far as the budget allows; return its run time."""
-        if not reservation.limited or not reservation.account:
+        hold = self._funds.holds.get(reservation.grant_sha256)
+        if not reservation.limited or not (reservation.account or hold):
             return reservation.granted_ms
-        affordable_ms = self._affordable_ms(task, reservation.hourly_nanos, prices)
-        unused_ms = max(0, reservation.granted_ms - needed_ms)
-        granted_ms = min(
-            needed_ms + self._share_ms(task, affordable_ms + unused_ms),
-            reservation.granted_ms + affordable_ms,
-            reservation.elapsed_ms(now) + MAX_GRANT_MS,
-        )
+        granted_ms = min(needed_ms + self._ahead_ms, reservation.elapsed_ms(now) + MAX_GRANT_MS)
+        if reservation.account:
+            affordable_ms = self._affordable_ms(task, reservation.hourly_nanos, prices)
+            unused_ms = max(0, reservation.granted_ms - needed_ms)
+            share_ms = self._share_ms(task, affordable_ms + unused_ms)
+            granted_ms = min(
+                granted_ms, needed_ms + share_ms, reservation.granted_ms + affordable_ms
+            )
+        if hold is not None:
+            run = task.run_at(reservation.region)
+            used_ms = min(needed_ms, now.utc_ms - run.started_ms) if run and run.started_ms else 0
+            funded_ms = self._funds.grantable_ms(
+                hold, used_ms=used_ms, needed_ms=needed_ms, min_ms=_min_grant_ms(task)
+            )
+            granted_ms = min(granted_ms, funded_ms)
         if granted_ms <= reservation.granted_ms:
             return reservation.granted_ms
+        if hold is not None:
+            self._funds.put(changed(hold, granted_ms=granted_ms))
         self._remove(reservation)
         self._write(changed(reservation, granted_ms=granted_ms))
         return granted_ms
@@ -351,6 +372,7 @@ class Ledger:
         settled = changed(reservation, granted_ms=billable_ms, ended_ms=now.utc_ms)
         task_id, key = settled.task, settled.grant_sha256
         self._remove(reservation)
+        self._funds.settle(key, billable_ms)
         self._effects.erase_with_task(task_id, RESERVATION, key)
         settled_key = key + RESYNCED if settled.resynced else key
         self._effects.write_with_task(task_id, SETTLEMENT, settled_key, settled)
@@ -400,6 +422,11 @@ def _min_grant_ms(task: Task) -> int:
     """Three grace periods: enough to work, to ask for a renewal, and to save a checkpoint."""
     checkpoint = spec_of(task).checkpoint
     return 3 * min(max(_GRACE_MS, checkpoint.write_time if checkpoint else 0), _MAX_GRACE_MS)
+
+
+def min_funded_ms(task: Task) -> int:
+    """Return the run time that a balance or a monthly budget must pay for before a run starts."""
+    return _min_grant_ms(task) if _stopped_for_budget(task) else _GRACE_MS
 
 
 def _stopped_for_budget(task: Task) -> bool:

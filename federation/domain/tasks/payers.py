@@ -1,4 +1,4 @@
-"""Keep the names of projects and regions distinct.
+"""Keep the names of payers and regions distinct.
 
 Usage records identify the payer by name only, and a region's own work is recorded under its ID and
 is free (docs/billing.md). A project with the same name would run there for free and could read the
@@ -10,17 +10,19 @@ from collections.abc import Callable, Container
 from intertie.errors import IntertieError, Reason, error
 
 
-def project_name_error(project: str, regions: Container[str]) -> IntertieError | None:
-    """Return an error if a region has the project's name."""
+def project_name_error(
+    project: str, regions: Container[str], what: str = "project"
+) -> IntertieError | None:
+    """Return an error if a region has the name of a project, or of an account."""
     if project not in regions:
         return None
     return error(
         Reason.PERMISSION_DENIED,
         (
-            f"The project {project} has the name of the region {project}: usage records could not "
+            f"The {what} {project} has the name of the region {project}: usage records could not "
             "identify the payer."
         ),
-        remedy="Use certificates of a project with another name.",
+        remedy=f"Give the {what} another name.",
         metadata={"project": project, "region": project},
     )
 

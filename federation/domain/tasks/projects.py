@@ -8,10 +8,11 @@ from collections.abc import Container
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import SetProject
 from federation.domain.rows import PROJECT
+from federation.domain.tasks.accounts import Accounts
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.payers import project_name_error
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.project import Project
+from intertie.model.project import Project, Quotas
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import RunState
@@ -35,7 +36,7 @@ _ON_NODE = frozenset({RunState.STAGING, RunState.STARTING, RunState.RUNNING, Run
 class Projects:
     """Keeps the project records, and computes the place of a task in the queue order.
 
-    `default_max_priority` is the entitlement of a project that no administrator has configured.
+    `default_max_priority` and `default_quotas` apply where no administrator has set others.
     `regions` has the IDs of all regions, which a project must not use as its name.
     """
 
@@ -44,13 +45,16 @@ class Projects:
         effects: EffectBuffer,
         order: OrderPolicy,
         default_max_priority: Priority,
+        default_quotas: Quotas,
         regions: Container[str],
     ) -> None:
         self.order = order
         self._effects = effects
         self._regions = regions
         self._default_max_priority = default_max_priority
-        self._records: dict[str, Project] = {}
+        self._default_quotas = default_quotas
+        self._quotas: dict[str, Quotas] = {}
+        self.records: dict[str, Project] = {}
         self._usage = FairShare(order.usage_half_life_ms)
         self._rates: dict[str, float] = {}
         """The service rate of each task that is on a node, by task ID."""
@@ -58,20 +62,21 @@ class Projects:
     @property
     def names(self) -> list[str]:
         """The IDs of the projects that have a record, sorted."""
-        return sorted(self._records)
+        return sorted(self.records)
 
     def exists(self, name: str) -> bool:
         """Return whether a project has a record."""
-        return name in self._records
+        return name in self.records
 
     def load(self, project: Project) -> None:
         """Put a stored record into memory."""
-        self._records[project.id] = changed(project, payer=project.payer or project.id)
+        self.records[project.id] = changed(project, payer=project.payer or project.id)
+        self._quotas[project.id] = project.quotas.over(self._default_quotas)
         self._usage.restore(project.id, project.usage_ms, project.updated_ms)
 
     def get(self, name: str) -> Project:
         """Return a project's record, or the defaults if it has none yet."""
-        return self._records.get(name) or Project(
+        return self.records.get(name) or Project(
             id=name,
             payer=name,
             max_priority=self._default_max_priority,
@@ -83,32 +88,34 @@ class Projects:
         usage_ms = round(self._usage.usage_ms(project.id, now_ms))
         return changed(project, usage_ms=usage_ms, updated_ms=now_ms)
 
-    def set(self, event: SetProject) -> None:
-        """Create or update a project, and reply with its record."""
-        project = self.get(event.id)
-        after = changed(
-            project,
-            weight=event.weight or project.weight,
-            max_priority=event.max_priority or project.max_priority,
-        )
+    def quotas(self, name: str) -> Quotas:
+        """Return the quotas that apply to a project."""
+        return self._quotas.get(name, self._default_quotas)
+
+    def set(self, event: SetProject, accounts: Accounts) -> Project:
+        """Create or update a project. Raises an `IntertieError` before it changes anything."""
+        project, settings = self.get(event.id), event.settings
+        after = settings.apply(project)
         if rejection := project_name_error(event.id, self._regions):
-            self._effects.fail(event.correlation_id, rejection)
-        elif not event.create and not self.exists(event.id):
-            self._effects.fail(event.correlation_id, self.not_found(event.id))
-        elif event.create and self.exists(event.id) and after != project:  # Else: a retry.
+            raise rejection
+        if not event.create and not self.exists(event.id):
+            raise self.not_found(event.id)
+        if event.create and self.exists(event.id) and after != project:  # Else: a retry.
             message = f"The project {event.id} already exists."
             remedy = f"Change it with: intertie project update {event.id}"
-            self._effects.fail(
-                event.correlation_id, error(Reason.ALREADY_EXISTS, message, remedy=remedy)
-            )
-        else:
-            self._effects.reply(event.correlation_id, self._save(after))
+            raise error(Reason.ALREADY_EXISTS, message, remedy=remedy)
+        if after.payer != event.id and not accounts.exists(after.payer):
+            raise accounts.not_found(after.payer)
+        if settings.monthly_budget is not None:
+            accounts.check_currency("monthly_budget", settings.monthly_budget.currency)
+        self._quotas[event.id] = after.quotas.over(self._default_quotas)
+        return self._save(after)
 
     def not_found(self, name: str) -> IntertieError:
         """Return the error for a project without a record."""
         return error(
             Reason.NOT_FOUND,
-            f"There is no project {name}{suggestion(name, self._records)}.",
+            f"There is no project {name}{suggestion(name, self.records)}.",
             remedy=f"An administrator can create it: intertie project create {name}",
             metadata={"resource": f"projects/{name}"},
         )
@@ -177,6 +184,6 @@ class Projects:
             self._save(project)
 
     def _save(self, project: Project) -> Project:
-        project = self._records[project.id] = self.with_usage(project, self._effects.now.utc_ms)
+        project = self.records[project.id] = self.with_usage(project, self._effects.now.utc_ms)
         self._effects.write_global(PROJECT, project.id, project)
         return project

@@ -2,13 +2,17 @@
 
 Each class is a FIFO queue with at most one open offer round (docs/routing.md). A delayed task waits
 outside its class until it is due.
+
+Only `MAX_ACTIVE_CLASSES` classes of one project are active, and the others take turns with them.
+The cost of routing therefore does not grow with the number of classes that a project queues.
 """
 
 import heapq
 import operator
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import islice
 
 from federation.domain.routing.router import RegionSample
 from federation.domain.routing.scheduling_class import SchedulingClass
@@ -21,6 +25,9 @@ from intertie.values import Value, changed
 
 NEVER = 2**62
 """The `due_ns` of a task that stays delayed until it is requeued."""
+MAX_ACTIVE_CLASSES = 64
+"""The older half of a project's active classes never gives way, which preserves their order."""
+_MAX_TURN_NS = 1_000_000_000
 
 
 @dataclass(slots=True)
@@ -59,6 +66,7 @@ class ClassQueue:
             constantly, so waking must be limited.
         empty_rounds: The number of consecutive rounds that assigned nothing.
         preferred_empty_since_ns: Since when the preferred regions have offered nothing, or 0.
+        blocked: Why the current round could not use an offer: a quota, a budget or a balance.
         wait: Why the tasks wait.
         explain: Computes the reason and detail of `wait` on demand, because few are ever read.
     """
@@ -73,6 +81,7 @@ class ClassQueue:
     min_due_ns: int = 0
     empty_rounds: int = 0
     preferred_empty_since_ns: int = 0
+    blocked: tuple[WaitReason, str] | None = None
     wait: Wait | None = None
     explain: Callable[[], tuple[WaitReason, str]] | None = None
 
@@ -85,11 +94,22 @@ class DelayedTask(Value, frozen=True):
     wait: Wait
 
 
+@dataclass(slots=True)
+class _Turns:
+    """The classes of one project: active ones, those never tried, and those tried before."""
+
+    active: dict[SchedulingClass, None] = field(default_factory=dict)
+    new: OrderedDict[SchedulingClass, None] = field(default_factory=OrderedDict)
+    tried: OrderedDict[SchedulingClass, None] = field(default_factory=OrderedDict)
+
+
 class TaskQueue:
     """The class queues and the delayed tasks. Tasks are identified by ID."""
 
     def __init__(self) -> None:
         self._classes: dict[SchedulingClass, ClassQueue] = {}
+        self._active: dict[SchedulingClass, ClassQueue] = {}
+        self._turns: defaultdict[str, _Turns] = defaultdict(_Turns)
         self._class_of: dict[str, ClassQueue] = {}
         self._movable: dict[str, ClassQueue] = {}
         self._delayed: dict[str, DelayedTask] = {}
@@ -126,7 +146,35 @@ class TaskQueue:
 
     def _drop_if_empty(self, class_queue: ClassQueue) -> None:
         if not class_queue.tasks and not class_queue.movable and class_queue.round is None:
-            self._classes.pop(class_queue.scheduling_class, None)
+            key = class_queue.scheduling_class
+            turns = self._turns[key.project]
+            for classes in (self._classes, self._active, turns.active, turns.new, turns.tried):
+                classes.pop(key, None)
+            self._activate_next(turns, 0)
+
+    def _activate_next(self, turns: _Turns, due_ns: int) -> None:
+        if len(turns.active) < MAX_ACTIVE_CLASSES and (waiting := turns.new or turns.tried):
+            key, _ = waiting.popitem(last=False)
+            turns.active[key], self._active[key] = None, self._classes[key]
+            self._active[key].due_ns = self._active[key].min_due_ns = due_ns
+
+    def give_way(self, class_queue: ClassQueue, now_ns: int) -> None:
+        """Replace a class that backs off with the next one of its project, if any is waiting."""
+        key = class_queue.scheduling_class
+        turns = self._turns[key.project]
+        if not (turns.new or turns.tried) or key in islice(turns.active, MAX_ACTIVE_CLASSES // 2):
+            return
+        del turns.active[key], self._active[key]
+        turns.tried[key] = None
+        self._activate_next(turns, min(class_queue.due_ns, now_ns + _MAX_TURN_NS))
+
+    def is_active(self, class_queue: ClassQueue) -> bool:
+        """Return whether a class may start a round."""
+        return class_queue.scheduling_class in self._active
+
+    def block(self, task: str, reason: WaitReason, detail: str) -> None:
+        """End the assignments of a task's class in this round. The task keeps its place."""
+        self._class_of[task].blocked = reason, detail
 
     def _open(self, scheduling_class: SchedulingClass, now_ns: int) -> ClassQueue:
         class_queue = self._classes.get(scheduling_class)
@@ -134,6 +182,9 @@ class TaskQueue:
             class_queue = self._classes[scheduling_class] = ClassQueue(
                 scheduling_class, due_ns=now_ns
             )
+            turns = self._turns[scheduling_class.project]
+            turns.new[scheduling_class] = None
+            self._activate_next(turns, now_ns)
         elif class_queue.empty_rounds == 0 or not class_queue.tasks:
             class_queue.due_ns = min(class_queue.due_ns, now_ns)
         return class_queue
@@ -187,6 +238,11 @@ class TaskQueue:
         class_queue = self._class_of.get(task)
         if class_queue is None:
             return None
+        if class_queue.wait is None and not self.is_active(class_queue):
+            detail = (
+                f"its project queues over {MAX_ACTIVE_CLASSES} kinds of tasks, which take turns"
+            )
+            return Wait(reason=WaitReason.QUOTA, detail=detail)
         if class_queue.wait is not None and class_queue.explain is not None:
             reason, detail = class_queue.explain()
             class_queue.wait, class_queue.explain = (
@@ -210,8 +266,8 @@ class TaskQueue:
         return sum(len(q.tasks) for q in ahead) + operator.indexOf(own.tasks, task) + 1
 
     def classes(self) -> list[ClassQueue]:
-        """Return all classes that have tasks, movable runs or an open round."""
-        return list(self._classes.values())
+        """Return the active classes. Each has tasks, movable runs or an open round."""
+        return list(self._active.values())
 
     def end_round(self, class_queue: ClassQueue) -> None:
         """Clear the round of a class, and drop the class if it is empty."""
@@ -221,13 +277,13 @@ class TaskQueue:
 
     def wake(self, now_ns: int) -> None:
         """Shorten the backoff of all classes, because resources may have become available."""
-        for class_queue in self._classes.values():
+        for class_queue in self._active.values():
             class_queue.due_ns = min(class_queue.due_ns, max(now_ns, class_queue.min_due_ns))
 
     @property
     def deadline(self) -> int | None:
         """When the next round starts or times out, or a delayed task is due (boot_ns)."""
-        due_times = [w.round.until_ns if w.round else w.due_ns for w in self._classes.values()]
+        due_times = [w.round.until_ns if w.round else w.due_ns for w in self._active.values()]
         if self._due:
             due_times.append(self._due[0][0])
         return min(due_times, default=None)

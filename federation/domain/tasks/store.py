@@ -28,13 +28,11 @@ class TaskStore:
     Attributes:
         live: Tasks by ID. Callers only read it.
         at_region: IDs of the tasks that have a run at a region, by region. Callers only read it.
-        live_counts: Number of live tasks by project.
     """
 
     def __init__(self, effects: EffectBuffer, replica: str) -> None:
         self.live: dict[str, Task] = {}
         self.at_region: dict[str, set[str]] = {}
-        self.live_counts: dict[str, int] = {}
         self._effects = effects
         self._replica = replica
         self._watchers: list[TaskWatcher] = []
@@ -49,7 +47,6 @@ class TaskStore:
 
     def load(self, task: Task) -> None:
         """Put a live task into memory without storing it."""
-        self.live_counts[task.project] = self.live_counts.get(task.project, 0) + 1
         self._index(task)
         for watcher in self._watchers:
             watcher(None, task)
@@ -88,8 +85,6 @@ class TaskStore:
                 self.at_region[region].discard(after.id)
         if after.is_final:
             del self.live[after.id]
-            self.live_counts[after.project] -= 1
-            assert self.live_counts[after.project] >= 0, "more tasks ended than were submitted"
         else:
             self._index(after)
         for watcher in self._watchers:

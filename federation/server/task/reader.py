@@ -89,9 +89,15 @@ class TaskReader:
             raise not_found(name)
         return task
 
+    def request_rate(self, default: int, project: str) -> int:
+        """Return the calls per second of a project, or `default` while the core is not loaded."""
+        is_loaded = self._commit_loop.is_loaded
+        return (is_loaded and self.core.projects.quotas(project).requests_per_second) or default
+
     def check_project(self, project: str, caller: Identity, what: str = "project") -> None:
-        """Raise NOT_FOUND unless a project is the caller's own or has a record."""
-        if project != caller.project and not self.core.projects.exists(project):
+        """Raise NOT_FOUND unless a project, or a payer, is the caller's own or has a record."""
+        known = self.core.accounts if what == "payer" else self.core.projects
+        if project != caller.project and not known.exists(project):
             hint = suggestion(project, tuple(self.core.projects.names))
             raise error(
                 Reason.NOT_FOUND,

@@ -5,6 +5,7 @@ reach the core together and share a commit, but each has its own result.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol, TypeVar
@@ -46,6 +47,8 @@ T = TypeVar("T")
 
 MAX_BATCH = 1_000
 MAX_REASON = 1_000
+MAX_IN_PROGRESS = 2_000
+"""Items of one project. Its further batches wait, so that other projects do not queue behind them."""
 CHUNK_SIZE = 20
 """Number of specs to parse before yielding to the event loop, so that the core can commit one batch
 while the next is parsed.
@@ -98,6 +101,8 @@ class Submissions:
         self._ingress = ingress
         self.admit_secrets = admit_secrets
         self._parse_lock = asyncio.Lock()
+        self._in_progress: Counter[str] = Counter()
+        self._batch_done = asyncio.Condition()
 
     def check_areas(self, spec: TaskSpec) -> None:
         """Reject zones and data classes that the residency policy does not define."""
@@ -150,8 +155,20 @@ class Submissions:
                 f"requests: {len(request.requests)} items; 1 to {MAX_BATCH} are allowed.",
                 remedy="Split the batch.",
             )
-        actor = str(caller)
-        items = request.requests
+        size, in_progress = len(request.requests), self._in_progress
+        async with self._batch_done:
+            await self._batch_done.wait_for(lambda: in_progress[project] + size <= MAX_IN_PROGRESS)
+            in_progress[project] += size
+        try:
+            return await self._create_batch(request.requests, project, str(caller), principal)
+        finally:
+            in_progress[project] -= size
+            async with self._batch_done:
+                self._batch_done.notify_all()
+
+    async def _create_batch(
+        self, items: Sequence[pb.BatchCreateTasksItem], project: str, actor: str, principal: str
+    ) -> pb.BatchCreateTasksResponse:
         specs = await self._parse_specs(items, project)
         specs = await self._check_uploads(project, [item.request_id for item in items], specs)
         read = [

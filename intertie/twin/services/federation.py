@@ -105,7 +105,6 @@ class FederationService:
             timing=self.timing,
             price_version="prices-1",
             spec_digest=self._digest,
-            max_open=100_000,
             default_max_priority=Priority.GUARANTEED,
             replica=self.host.name,
             shard_epochs={head.shard: head.epoch for head in self.host.heads},

@@ -67,7 +67,7 @@ class BudgetTimers:
             outcome=Outcome.PREEMPTED,
             failure_class=FailureClass.BUDGET,
             reason=f"the {format_millis(run.billing.budget_ms)} of run time reserved "
-            "from budget.total are running out",
+            "from a budget or a prepaid balance are running out",
             cause="federation",
             notice_ms=max(self._lead_ms(run), self._default_grace_ms),
         )

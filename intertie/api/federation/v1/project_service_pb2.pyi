@@ -1,6 +1,7 @@
 import datetime
 
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
+from google.type import money_pb2 as _money_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
@@ -11,7 +12,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Project(_message.Message):
-    __slots__ = ("id", "weight", "max_priority", "create_time", "usage_ms", "update_time", "payer")
+    __slots__ = ("id", "weight", "max_priority", "create_time", "usage_ms", "update_time", "payer", "monthly_budget", "quotas", "quota_usage", "spent")
     ID_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
@@ -19,6 +20,10 @@ class Project(_message.Message):
     USAGE_MS_FIELD_NUMBER: _ClassVar[int]
     UPDATE_TIME_FIELD_NUMBER: _ClassVar[int]
     PAYER_FIELD_NUMBER: _ClassVar[int]
+    MONTHLY_BUDGET_FIELD_NUMBER: _ClassVar[int]
+    QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    QUOTA_USAGE_FIELD_NUMBER: _ClassVar[int]
+    SPENT_FIELD_NUMBER: _ClassVar[int]
     id: str
     weight: int
     max_priority: _task_spec_pb2.Priority
@@ -26,7 +31,41 @@ class Project(_message.Message):
     usage_ms: int
     update_time: _timestamp_pb2.Timestamp
     payer: str
-    def __init__(self, id: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., usage_ms: _Optional[int] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., payer: _Optional[str] = ...) -> None: ...
+    monthly_budget: _money_pb2.Money
+    quotas: Quotas
+    quota_usage: Quotas
+    spent: _money_pb2.Money
+    def __init__(self, id: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., usage_ms: _Optional[int] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., payer: _Optional[str] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., quota_usage: _Optional[_Union[Quotas, _Mapping]] = ..., spent: _Optional[_Union[_money_pb2.Money, _Mapping]] = ...) -> None: ...
+
+class Quotas(_message.Message):
+    __slots__ = ("device_millis", "queued_tasks", "spec_bytes", "stored_bytes", "requests_per_second")
+    DEVICE_MILLIS_FIELD_NUMBER: _ClassVar[int]
+    QUEUED_TASKS_FIELD_NUMBER: _ClassVar[int]
+    SPEC_BYTES_FIELD_NUMBER: _ClassVar[int]
+    STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    device_millis: int
+    queued_tasks: int
+    spec_bytes: int
+    stored_bytes: int
+    requests_per_second: int
+    def __init__(self, device_millis: _Optional[int] = ..., queued_tasks: _Optional[int] = ..., spec_bytes: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., requests_per_second: _Optional[int] = ...) -> None: ...
+
+class ProjectSettings(_message.Message):
+    __slots__ = ("payer", "weight", "max_priority", "monthly_budget", "quotas", "reset")
+    PAYER_FIELD_NUMBER: _ClassVar[int]
+    WEIGHT_FIELD_NUMBER: _ClassVar[int]
+    MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    MONTHLY_BUDGET_FIELD_NUMBER: _ClassVar[int]
+    QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    RESET_FIELD_NUMBER: _ClassVar[int]
+    payer: str
+    weight: int
+    max_priority: _task_spec_pb2.Priority
+    monthly_budget: _money_pb2.Money
+    quotas: Quotas
+    reset: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, payer: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., reset: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GetProjectRequest(_message.Message):
     __slots__ = ("name",)
@@ -51,25 +90,21 @@ class ListProjectsResponse(_message.Message):
     def __init__(self, projects: _Optional[_Iterable[_Union[Project, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class CreateProjectRequest(_message.Message):
-    __slots__ = ("name", "weight", "max_priority", "reason")
+    __slots__ = ("name", "settings", "reason")
     NAME_FIELD_NUMBER: _ClassVar[int]
-    WEIGHT_FIELD_NUMBER: _ClassVar[int]
-    MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     name: str
-    weight: int
-    max_priority: _task_spec_pb2.Priority
+    settings: ProjectSettings
     reason: str
-    def __init__(self, name: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[ProjectSettings, _Mapping]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class UpdateProjectRequest(_message.Message):
-    __slots__ = ("name", "weight", "max_priority", "reason")
+    __slots__ = ("name", "settings", "reason")
     NAME_FIELD_NUMBER: _ClassVar[int]
-    WEIGHT_FIELD_NUMBER: _ClassVar[int]
-    MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     name: str
-    weight: int
-    max_priority: _task_spec_pb2.Priority
+    settings: ProjectSettings
     reason: str
-    def __init__(self, name: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[ProjectSettings, _Mapping]] = ..., reason: _Optional[str] = ...) -> None: ...

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class ProjectServiceStub(object):
-    """Manages the scheduling settings of projects. Administrators may change them. A user may read
+    """Manages the settings and quotas of projects. Administrators may change them. A user may read
     their own project.
     """
 
@@ -59,7 +59,7 @@ class ProjectServiceStub(object):
 
 
 class ProjectServiceServicer(object):
-    """Manages the scheduling settings of projects. Administrators may change them. A user may read
+    """Manages the settings and quotas of projects. Administrators may change them. A user may read
     their own project.
     """
 
@@ -123,7 +123,7 @@ def add_ProjectServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ProjectService(object):
-    """Manages the scheduling settings of projects. Administrators may change them. A user may read
+    """Manages the settings and quotas of projects. Administrators may change them. A user may read
     their own project.
     """
 

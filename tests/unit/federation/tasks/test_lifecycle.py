@@ -199,11 +199,11 @@ def test_array_shares_one_stored_spec(harness: CoreHarness) -> None:
 
 def test_open_task_limit_rejects_submission() -> None:
     harness = CoreHarness(max_open=1)
-    task = harness.run_task()
+    task = harness.submit()
     rejection = one(harness.create(), Fail)
     assert rejection.error.reason is Reason.QUOTA_EXCEEDED
     assert isinstance(harness.submit(project="other").id, str)
-    harness.end(task)
+    harness.cancel(task)
     assert all_of(harness.create(), Reply)
 
 

@@ -12,6 +12,7 @@ from federation.domain.routing.history import counts_against
 from intertie.errors import Reason
 from intertie.model.decision import Decision
 from intertie.model.federation_session import CancelRun, OfferRequest
+from intertie.model.project import ProjectSettings
 from intertie.model.spec import Priority, Resources, TaskSpec, Tolerance
 from intertie.model.states import Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
@@ -88,7 +89,11 @@ class Regions:
 
 def _configure(harness: CoreHarness, project: str, **settings: Any) -> None:
     create = not harness.core.projects.exists(project)
-    harness.handle(SetProject(correlation_id=0, id=project, create=create, **settings))
+    harness.handle(
+        SetProject(
+            correlation_id=0, id=project, create=create, settings=ProjectSettings(**settings)
+        )
+    )
 
 
 def _with_deadline(name: str, deadline_ms: int) -> TaskSpec:

@@ -1,0 +1,147 @@
+"""Count what each project uses, and enforce its quotas (docs/projects.md)."""
+
+from collections import Counter
+from collections.abc import Callable
+
+import msgspec
+
+from federation.domain.effects import EffectBuffer
+from federation.domain.tasks.lifecycle import spec_of
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.pool import ResourceRequest
+from intertie.model.project import Quotas
+from intertie.model.spec import TaskSpec
+from intertie.model.states import TaskState
+from intertie.model.task import Task
+from intertie.model.units import format_milli, format_size
+from intertie.model.validate import resource_requests
+from intertie.values import Value
+
+STORED = "stored_bytes"
+"""Row kind of `StoredBytes`, in the global shard."""
+MIN_BLOB_BYTES = 4_096
+"""Each blob counts at least this much, so that the quota also limits their number."""
+_QUEUED = frozenset({TaskState.PENDING, TaskState.ASSIGNED, TaskState.HELD})
+
+
+class StoredBytes(Value, frozen=True):
+    """The total size of the blobs that a project owns."""
+
+    project: str
+    size: int
+
+
+class QuotaTracker:
+    """Counts by project. `limits` returns the quotas that apply to a project."""
+
+    def __init__(self, effects: EffectBuffer, limits: Callable[[str], Quotas]) -> None:
+        self.limits = limits
+        self._effects = effects
+        self._device_millis: Counter[str] = Counter()
+        self._queued: Counter[str] = Counter()
+        self._spec_bytes: Counter[str] = Counter()
+        self._stored: Counter[str] = Counter()
+
+    def load(self, row: StoredBytes) -> None:
+        """Load a stored row."""
+        self._stored[row.project] = row.size
+
+    def usage(self, project: str) -> Quotas:
+        """Return how much of its quotas a project uses."""
+        return Quotas(
+            device_millis=self._device_millis[project],
+            queued_tasks=self._queued[project],
+            spec_bytes=self._spec_bytes[project],
+            stored_bytes=self._stored[project],
+        )
+
+    def on_task_change(self, before: Task | None, after: Task) -> None:
+        """Update the counts of the task's project."""
+        project, live = after.project, None if after.is_final else after
+        was_queued = before is not None and before.state in _QUEUED
+        self._queued[project] += (after.state in _QUEUED) - was_queued
+        if before is None or live is None or before.spec is not live.spec:
+            self._spec_bytes[project] += _own_spec_bytes(live) - _own_spec_bytes(before)
+        if before is None or live is None or before.runs is not live.runs:
+            self._device_millis[project] += _held_millis(live) - _held_millis(before)
+
+    def count_blob(self, project: str, size: int, sign: int) -> None:
+        """Count a blob that a project now owns, or no longer owns if `sign` is -1."""
+        total = max(0, self._stored[project] + sign * max(size, MIN_BLOB_BYTES))
+        self._stored[project] = total
+        self._effects.write_global(STORED, project, StoredBytes(project, total))
+
+    def queue_space(self, project: str) -> int:
+        """Return how many more tasks a project may queue. It can be negative."""
+        return (self.limits(project).queued_tasks or 0) - self._queued[project]
+
+    def submit_error(self, project: str, spec: TaskSpec, count: int) -> IntertieError | None:
+        """Return an error if a project may not queue `count` more tasks that share a spec."""
+        limits, used = self.limits(project), self._spec_bytes[project]
+        if self.queue_space(project) < count:
+            detail = f"has {self._queued[project]} queued tasks; its quota is {limits.queued_tasks}"
+            return _exceeded(project, detail, "Cancel tasks or wait for them", "queued-tasks")
+        if used + (size := _spec_bytes(spec)) > (limit := limits.spec_bytes or 0):
+            detail = _too_many_bytes("unfinished specs", used, size, limit)
+            return _exceeded(project, detail, "Move long texts into files, or wait", "spec-bytes")
+        if (devices := limits.device_millis) is not None:
+            needed = min(map(_millis, resource_requests(spec)))
+            if needed > devices:
+                detail = f"may use {format_milli(devices)} devices, not {format_milli(needed)}"
+                return _exceeded(project, detail, "Request fewer", "devices")
+        return None
+
+    def check_upload(self, project: str, size: int) -> None:
+        """Raise QUOTA_EXCEEDED if a project may not store a new blob of `size` bytes."""
+        used, limit = self._stored[project], self.limits(project).stored_bytes or 0
+        if used + max(size, MIN_BLOB_BYTES) > limit:
+            detail = _too_many_bytes("uploaded files", used, size, limit)
+            remedy = "Delete old tasks (intertie task delete), wait until unused files expire"
+            raise _exceeded(project, detail, remedy, "stored-bytes")
+
+    def device_shortfall(self, project: str, request: ResourceRequest) -> str:
+        """Return why a run must wait for the project's device quota, or an empty string."""
+        limit, used = self.limits(project).device_millis, self._device_millis[project]
+        if limit is None or not request.device_millis or used + _millis(request) <= limit:
+            return ""
+        return (
+            f"the project {project} uses {format_milli(used)} of its {format_milli(limit)} "
+            f"devices, and this task needs {format_milli(_millis(request))}"
+        )
+
+
+def _millis(request: ResourceRequest) -> int:
+    return request.device_millis * request.nodes
+
+
+def _held_millis(task: Task | None) -> int:
+    if task is None or not task.regions:
+        return 0
+    requests, runs = resource_requests(spec_of(task)), map(task.run_at, task.regions)
+    return sum(_millis(requests[max(run.variant, 0)]) for run in runs if run is not None)
+
+
+def _spec_bytes(spec: TaskSpec) -> int:
+    return len(msgspec.json.encode(spec))
+
+
+def _own_spec_bytes(task: Task | None) -> int:
+    """The members of an array share its spec."""
+    return 0 if task is None or task.group else _spec_bytes(spec_of(task))
+
+
+def _too_many_bytes(what: str, used: int, size: int, limit: int) -> str:
+    return (
+        f"has {format_size(used)} of {what}; {format_size(size)} more would exceed its quota of "
+        f"{format_size(limit)}"
+    )
+
+
+def _exceeded(project: str, detail: str, remedy: str, quota: str) -> IntertieError:
+    return error(
+        Reason.QUOTA_EXCEEDED,
+        f"The project {project} {detail}.",
+        remedy=f"{remedy}, or ask an administrator to raise the quota: "
+        f"intertie project update {project} --max-{quota} LIMIT",
+        metadata={"resource": f"projects/{project}", "quota": quota},
+    )

@@ -1,0 +1,94 @@
+"""The quotas of projects in the federation's core."""
+
+import pytest
+
+from federation.domain.events import PurgeBlob, RetainBlob, SetProject
+from federation.domain.tasks.queue import MAX_ACTIVE_CLASSES
+from intertie.errors import IntertieError, Reason
+from intertie.model.project import ProjectSettings, Quotas
+from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
+from intertie.model.states import TaskState, WaitReason
+from intertie.runtime.effects import Fail
+from tests.support.federation import PROJECT, CoreHarness, all_of, make_gpu_class, make_spec
+
+
+def limited(**quotas: int) -> CoreHarness:
+    harness, settings = CoreHarness(), ProjectSettings(quotas=Quotas(**quotas))
+    harness.handle(SetProject(correlation_id=0, id=PROJECT, create=True, settings=settings))
+    return harness
+
+
+def refusal(effects: list[object]) -> str:
+    (fail,) = all_of(effects, Fail)
+    assert fail.error.reason is Reason.QUOTA_EXCEEDED
+    return fail.error.remedy
+
+
+def with_devices(count: int) -> TaskSpec:
+    return make_spec(resources=Resources(accelerators=Accelerators(count=count)))
+
+
+def test_running_tasks_do_not_count_as_queued() -> None:
+    harness = limited(queued_tasks=1)
+    harness.run_task()
+    harness.submit()
+    harness.restart()
+    assert "--max-queued-tasks" in refusal(harness.create())
+    harness.submit(project="other")
+
+
+def test_large_specs_are_refused_until_others_end() -> None:
+    harness = CoreHarness()
+    large = make_spec(run=RunSpec(command=("true",), env={"TEXT": "x" * 360_000}))
+    tasks = [harness.submit(large) for _ in range(186)]
+    harness.restart()
+    assert "--max-spec-bytes" in refusal(harness.create(large))
+    harness.cancel(tasks[0])
+    harness.submit(large)
+
+
+def test_runs_wait_in_order_for_the_device_quota() -> None:
+    harness = limited(device_millis=2_000)
+    harness.connect(classes=(make_gpu_class(),))
+    assert "--max-devices" in refusal(harness.create(with_devices(3)))
+    tasks = [harness.submit(with_devices(1)) for _ in range(4)]
+    assert len(harness.place()) == 2
+    harness.restart()
+    harness.connect(classes=(make_gpu_class(),))
+    assert not harness.place()
+    wait = harness.wait_of(tasks[3])
+    assert wait is not None
+    assert wait.reason is WaitReason.QUOTA
+    harness.end(tasks[0])
+    harness.advance(1)
+    assert [assignment.task.id for assignment in harness.place()] == [tasks[2].id]
+
+
+def test_blobs_for_no_task_count_until_they_are_purged() -> None:
+    harness, digest = limited(stored_bytes=10_000), "ab" * 32
+    for is_new in (True, False):
+        harness.handle(
+            RetainBlob(correlation_id=0, project=PROJECT, sha256=digest, size=5_000, is_new=is_new)
+        )
+    harness.restart()
+    harness.core.quotas.check_upload(PROJECT, 5_000)
+    with pytest.raises(IntertieError, match="uploaded files"):
+        harness.core.quotas.check_upload(PROJECT, 5_001)
+    harness.handle(PurgeBlob(correlation_id=0, sha256=digest, projects=(PROJECT,), size=5_000))
+    harness.core.quotas.check_upload(PROJECT, 10_000)
+
+
+def test_distinct_unplaceable_tasks_take_turns_and_delay_no_other_project() -> None:
+    harness = CoreHarness()
+    harness.connect()
+    for n in range(1, 301):
+        run = RunSpec(command=("true",), timeout=n * 60_000)
+        harness.submit(make_spec(run=run, resources=Resources(cpu=10**6)))
+    own, other = harness.submit(), harness.submit(project="other")
+    assert len(harness.core.queue.classes()) == MAX_ACTIVE_CLASSES + 1
+    assert [assignment.task.id for assignment in harness.place()] == [other.id]
+    for _ in range(40):
+        harness.advance(0.1)
+        harness.place()
+    assert harness.state(own) is TaskState.ASSIGNED
+    harness.check_invariants()
