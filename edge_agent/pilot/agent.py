@@ -66,6 +66,7 @@ class PilotAgent(Application):
                 await self._process.shut_down()
         if self._failure is not None:
             raise self._failure
+        _log.info("left", reason=self._leaving)
 
     def on_signal(self) -> None:
         """Leave, because the owner's scheduler has sent SIGTERM."""

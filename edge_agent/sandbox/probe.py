@@ -73,6 +73,8 @@ def advertise(node: NodeCapability, sandbox: Sandbox, support: Support) -> NodeC
         "images": "false" if support.images else "true",
         "guests": "false" if is_missing and not settings.guests_without_sandbox else "true",
     }
+    if is_missing and sandbox.helper_uid is not None:
+        tags["python_builds"] = "false"  # A build can run the task's code, which must not be root.
     problems = {name: text for name, text in msgspec.structs.asdict(support).items() if text}
     if problems:
         _log.warning("isolation is limited", **problems, accepts_guests=tags["guests"])

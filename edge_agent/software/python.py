@@ -2,7 +2,7 @@
 
 Installing a package can run the task's code. The build therefore runs in the sandbox, has its own
 download cache, and its result is used only by the same project. The agent does not open any path
-in the result.
+in the result. A node without a sandbox builds only if its tasks have the agent's user anyway.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ import uv
 
 from edge_agent.domain.settings import PythonSettings
 from edge_agent.sandbox.image import resolve
-from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.sandbox.runtime import HelperResult, Sandbox, run_process
 from edge_agent.software.limits import error_output, with_size_limit
 from edge_agent.software.requirements import INLINE, BuildPlan, plan_build
 from edge_agent.staging.directory_cache import DirectoryCache
@@ -41,6 +41,7 @@ _TOOLS = "/intertie/tools"
 SETUP_SCRIPT = f"{_TOOLS}/setup_venv.py"
 SETUP_VENV = "/intertie/scratch/.venv"
 _WORK = "/intertie/work"
+_ADD_PATH = "import os, sys; sys.path.append(os.environ.get('INTERTIE_WORK_DIR', '.') + {!r})"
 _GLIBC_LOADERS = ("/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1")
 _PIP_VARIABLES = {
     "PIP_INDEX_URL": "UV_INDEX_URL",
@@ -105,11 +106,12 @@ class PythonStep:
     ) -> Prepared:
         build, identity = await asyncio.to_thread(self._describe, run, python, prepared.image)
         entry = await self._cache.get(run, "run.python", identity, partial(self._build, build))
+        venv = f"{entry}/venv" if self._sandbox.unavailable else VENV
         return changed(
             prepared,
             mounts=(*prepared.mounts, Mount(source=str(entry), target=ROOT)),
-            env={**prepared.env, "VIRTUAL_ENV": VENV},
-            path=(f"{VENV}/bin", *prepared.path),
+            env={**prepared.env, "VIRTUAL_ENV": venv},
+            path=(f"{venv}/bin", *prepared.path),
         )
 
     def _describe(
@@ -181,11 +183,13 @@ class PythonStep:
         create = (program, "venv", "--directory", plan.project or ".", *options, VENV)
         await self._run(build, entry, create, {})
         project = os.path.normpath(f"{_WORK}/{plan.project}")
-        sources = self._sources(plan)[0]
+        sources, source_dirs = self._sources(plan)[0], [project, f"{project}/src"]
+        if self._sandbox.unavailable:  # The work directory then differs between runs.
+            source_dirs = [_ADD_PATH.format(path.removeprefix(_WORK)) for path in source_dirs]
         request = {
             "commands": [(program, *arguments, *sources) for arguments in plan.commands],
             "inherit": build.image is not None,
-            "source_dirs": [project, f"{project}/src"] if plan.project else [],
+            "source_dirs": source_dirs if plan.project else [],
         }
         python = f"{VENV}/bin/python"
         install = (python, "-I", f"{_TOOLS}/install_packages.py", json.dumps(request))
@@ -203,14 +207,16 @@ class PythonStep:
             "wheels": self._settings.wheel_dir,
         }
         mounts = [Mount(source=at, target=f"{_TOOLS}/{name}") for name, at in tools.items() if at]
+        mounts.append(Mount(source=str(entry), target=ROOT, writable=True))
+        env = {**self._environment(build, has_ca=bool(tools["ca.pem"])), **env}
+        cwd, rootfs = f"{_BUILD}/source", image.rootfs if image else None
         try:
-            result = await self._sandbox.run_helper(
-                argv,
-                mounts=[*mounts, Mount(source=str(entry), target=ROOT, writable=True)],
-                env={**self._environment(build, has_ca=bool(tools["ca.pem"])), **env},
-                cwd=f"{_BUILD}/source",
-                rootfs=image.rootfs if image else None,
-            )
+            if self._sandbox.unavailable and self._sandbox.helper_uid is None:
+                result = await _run_on_host(argv, mounts, env, cwd)
+            else:
+                result = await self._sandbox.run_helper(
+                    argv, mounts=mounts, env=env, cwd=cwd, rootfs=rootfs
+                )
         except OSError as exc:
             if image is None:
                 raise
@@ -258,6 +264,17 @@ class PythonStep:
             "UV_NO_WRAP": "1",
             "UV_PYTHON_INSTALL_DIR": f"{ROOT}/interpreters",
         }
+
+
+async def _run_on_host(
+    argv: Sequence[str], mounts: Sequence[Mount], env: Mapping[str, str], cwd: str
+) -> HelperResult:
+    """Run a step of the build without a sandbox, with the host's path in place of each mount."""
+    sources = {mount.target: mount.source for mount in mounts}
+    on_host = partial(re.compile("|".join(map(re.escape, sources))).sub, lambda m: sources[m[0]])
+    command = ("/bin/sh", "-c", 'cd "$0" && exec "$@"', cwd, *argv)
+    variables = {name: on_host(value) for name, value in env.items()}
+    return await run_process([on_host(each) for each in command], variables, b"", None)
 
 
 def _list_files(work: Path, excluded: Sequence[Path]) -> set[str]:

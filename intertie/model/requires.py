@@ -22,6 +22,7 @@ _NUMBER = re.compile(r"[0-9]+(?:\.[0-9]+)?")
 
 
 IMAGES = "images"
+PYTHON_BUILDS = "python_builds"
 SERVICES = "services"
 SANDBOX = "task_isolation>=sandbox"
 INTERNET = "task_network!=none"

@@ -84,6 +84,9 @@ TAGS: Mapping[str, Tag] = {
         default="host",
     ),
     "images": Tag(Flag(), "The node can run container images.", default="true"),
+    "python_builds": Tag(
+        Flag(), "The node builds `run.python`: it has a sandbox, or is not root.", default="true"
+    ),
     "services": Tag(
         Flag(), "The node runs replicas of services: its gateway can reach it.", default="false"
     ),
@@ -123,7 +126,7 @@ TAGS: Mapping[str, Tag] = {
     ),
 }
 
-SANDBOX_TAGS = ("task_network", "gang_network", "images", "services", "guests")
+SANDBOX_TAGS = ("task_network", "gang_network", "images", "python_builds", "services", "guests")
 """The tags that an agent reports itself, in `NodeCapability.sandbox_tags`."""
 
 

@@ -1,6 +1,8 @@
 """Real pilots of an ordinary user, which these tests start and signal as Slurm or a kubelet does."""
 
+import hashlib
 import os
+import random
 import signal
 import subprocess
 import sys
@@ -10,19 +12,36 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import grpc.aio
 import pytest
 
+from edge_agent.adapters.region.connection import Connection
+from edge_agent.pilot.identity import MemoryRenewal, enroll
 from edge_agent.supervisor.machine import procfs
-from intertie.model.pilots import PILOT_ARGUMENTS, TOKEN_VARIABLE, PilotLaunch
-from intertie.model.spec import Gang
+from intertie.api.agent.v1.session_service_pb2 import AttachRequest
+from intertie.api.federation.v1 import blob_service_pb2 as blob_pb
+from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.clock import SystemClock
+from intertie.errors import IntertieError
+from intertie.model.agent_session import FromAgent
+from intertie.model.pilots import PILOT_ARGUMENTS, TOKEN_VARIABLE, PilotLaunch, PilotStatus
+from intertie.model.spec import DataItem, Gang, PythonSpec
 from intertie.model.states import Outcome, TaskState
+from intertie.pki.authority import new_key
 from intertie.sdk.client import Client
 from intertie.sdk.membership.operator import OperatorClient
 from intertie.sdk.pool import PoolClient
+from intertie.telemetry.registry import Metrics
+from intertie.transport.channels import Channels
+from intertie.transport.client import clock_metadata
+from intertie.values import changed
+from intertie.wire.agent import agent_message_to_pb
 from tests.e2e.test_gangs import ALL_REDUCE
+from tests.simulation.scripted_node import ScriptedNode
 from tests.support import unprivileged
 from tests.support.cluster import RealCluster, User, last_run
 from tests.support.processes import alive
+from tests.support.registry import write_wheel
 from tests.support.waiting import eventually
 
 TRAIN = """
@@ -157,6 +176,7 @@ async def test_preempted_task_resumes_on_another_pilot_without_using_an_attempt(
     [node] = await site.pilots(1)
     offered = node.capability
     assert (offered.cpu, offered.memory, offered.disk) == (1_000, 1 << 30, 2 << 30)
+    assert (offered.isolation == "sandbox") == (offered.sandbox_tags["images"] == "true")
     await site.start(env)
     await site.pilots(2)
     task = await site.user.submit(TRAIN, attempts=1)
@@ -187,6 +207,32 @@ async def test_task_without_a_sandbox_finds_no_key_and_the_idle_pilot_exits(site
     assert (await site.user.logs(task)).split() == [b"devices=", b"token="]
     assert await _exit_code(pilot) == 0
     await site.pilots(0)
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("env", [{}, NO_SANDBOX], ids=["sandbox", "no-sandbox"])
+async def test_files_packages_and_upstream_outputs_reach_a_pilot(
+    site: Site, env: dict[str, str], tmp_path: Path
+) -> None:
+    wheels = site.cluster.layout.root / "wheels"
+    wheels.mkdir(exist_ok=True)
+    write_wheel(wheels, "alpha")
+    index = {"INDEX_URL": "none", "WHEEL_DIR": str(wheels)}
+    env = env | {f"INTERTIE_AGENT_PYTHON__{name}": value for name, value in index.items()}
+    first = await site.start(env)
+    producer = await site.user.submit('echo upstream > "$INTERTIE_OUTPUT_DIR/x"')
+    assert (await site.user.wait(producer, within_s=90)).state is TaskState.SUCCEEDED
+    first.terminate()
+    assert await _exit_code(first) == 0
+    await site.start(env)
+    (tmp_path / "main.py").write_text("import alpha; print('imported')")
+    data = (DataItem(name="d", uri=f"task:{producer.id}/x"),)
+    spec = site.user.spec('python main.py; cat "$INTERTIE_DATA_D"', data=data)
+    run = changed(spec.run, workdir=".", python=PythonSpec(requirements=("alpha",)))
+    task = await site.user.create(changed(spec, run=run), base=tmp_path)
+    ended = await site.user.wait(task, within_s=90)
+    assert ended.state is TaskState.SUCCEEDED, ended.message
+    assert await site.user.logs(task) == b"imported\nupstream\n"
 
 
 @pytest.mark.heavy
@@ -232,3 +278,57 @@ async def test_pilot_leaves_before_its_wall_time_and_when_it_is_cut_off(site: Si
     finally:
         site.cluster.thaw("region")
     await site.pilots(0)
+
+
+class Thief:
+    """Has the key of a pilot without a sandbox, and calls the region with it."""
+
+    async def attach(self, site: Site, name: str) -> None:
+        token, clock = await site.operator.create_node_token(node=name), SystemClock()
+        joined, identity = await enroll(token.endpoints[0], token.token, name, new_key())
+        self.channels = Channels(identity, clock, Metrics())
+        self._connection = Connection(
+            self.channels,
+            scheduler=joined.endpoints[0],
+            region=joined.region,
+            trust_domain=joined.trust_domain,
+        )
+        self.renewal = MemoryRenewal(identity, self._connection.renew, clock, random.Random(1))
+        self.stream: Any = self._connection.session_stub().Attach(metadata=clock_metadata(clock))
+        await self.send(changed(ScriptedNode(name).hello(), site="", pilot=PilotStatus()))
+        await self.stream.read()
+
+    async def send(self, message: FromAgent) -> None:
+        await self.stream.write(AttachRequest(messages=[agent_message_to_pb(message)]))
+
+    @property
+    def blobs(self) -> Any:
+        return self._connection._stub(BlobServiceStub)
+
+    async def can_read(self, sha256: str) -> bool:
+        with suppress(grpc.aio.AioRpcError):
+            return bool(
+                [c async for c in self.blobs.ReadBlob(blob_pb.ReadBlobRequest(sha256=sha256))]
+            )
+        return False
+
+
+async def test_identity_of_a_pilot_reads_only_its_own_blobs_and_ends_with_it(site: Site) -> None:
+    owner, other, data = Thief(), Thief(), b"the data of one project"
+    sha256 = hashlib.sha256(data).hexdigest()
+    await owner.attach(site, "pilot-owner")
+    await other.attach(site, "pilot-other")
+    chunk = blob_pb.UploadBlobRequest(sha256=sha256, size_bytes=len(data), data=data)
+    await owner.blobs.UploadBlob(iter([chunk]))
+    assert (await owner.can_read(sha256), await other.can_read(sha256)) == (True, False)
+    await other.renewal.renew()
+
+    for thief in (owner, other):
+        await thief.send(PilotStatus(leaving="done"))
+    await site.pilots(0)
+    assert not await owner.can_read(sha256)
+    with pytest.raises(IntertieError, match="has left"):
+        await owner.renewal.renew()
+    for thief in (owner, other):
+        thief.stream.cancel()
+        await thief.channels.close()

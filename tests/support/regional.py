@@ -17,6 +17,7 @@ from intertie.model.agent_session import (
     UsageSample,
 )
 from intertie.model.federation_session import Assignment, FromFederation, LeaseGrant
+from intertie.model.pilots import PilotStatus
 from intertie.model.pool import Device, NodeCapability, Summary
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, RunState
@@ -189,11 +190,14 @@ class Region:
         runs: Sequence[StartRun] = (),
         state: RunState = RunState.RUNNING,
         needs_start_command: bool = False,
+        pilot: PilotStatus | None = None,
+        incarnation: str = "a1",
     ) -> list[object]:
         session_id = self.sessions[node] = next(self._numbers)
         hello = AgentHello(
             node=node,
-            incarnation="a1",
+            incarnation=incarnation,
+            pilot=pilot,
             boot_id=boot,
             machine=machine,
             site="",

@@ -5,7 +5,15 @@ from collections.abc import Sequence
 from intertie.model.images import image_of
 from intertie.model.inputs import volume_requirements
 from intertie.model.pool import LEVELS, ResourceRequest
-from intertie.model.requires import GANG_NETWORK, IMAGES, INTERNET, OWN_NETWORK, SANDBOX, SERVICES
+from intertie.model.requires import (
+    GANG_NETWORK,
+    IMAGES,
+    INTERNET,
+    OWN_NETWORK,
+    PYTHON_BUILDS,
+    SANDBOX,
+    SERVICES,
+)
 from intertie.model.spec import Gang, TaskSpec, When
 
 BASE = -1
@@ -59,7 +67,8 @@ def requirements(spec: TaskSpec, variant: int = BASE) -> tuple[str, ...]:
         IMAGES: image_of(run, variant),
         SERVICES: spec.service is not None,
         OWN_NETWORK: spec.service is not None and run.network != "none",
-        SANDBOX: run.network == "none" or run.python is not None,
+        SANDBOX: run.network == "none",
+        PYTHON_BUILDS: run.python is not None,
         INTERNET: run.network == "internet" and (spec.gang is None or spec.gang.nodes == 1),
         GANG_NETWORK: spec.gang is not None and spec.gang.nodes > 1,
     }

@@ -58,7 +58,7 @@ class LeaseChecker(Checker):
     def _on_node_lease(self, entry: MessageSent) -> None:
         """Check a lease that a region grants to a node."""
         for run in self._abandoned.values():
-            if run.node == entry.target and run.is_move and not run.placement.unkillable:
+            if run.node == entry.target and run.has_lease and not run.placement.unkillable:
                 text = f"{run.node} received a lease and may continue to run {run.key}"
                 self.fail("I2b", entry.at_ms, f"{text}, which the region has abandoned")
 
@@ -89,6 +89,6 @@ class LeaseChecker(Checker):
 
     def _on_process(self, entry: ProcessEvent) -> None:
         late_ms = entry.until_ms - self._lease_end_ms.get(entry.region, 0)
-        if entry.kind in ("start", "end") and entry.until_ms and late_ms > 0:
+        if entry.kind in ("start", "end") and entry.is_move and entry.until_ms and late_ms > 0:
             text = f"{entry.task} may run on {entry.node} {late_ms} ms longer than the lease"
             self.fail("I2b", entry.at_ms, f"{text} of {entry.region}")

@@ -2,6 +2,7 @@
 
     federation regions=2 nodes=2       Start a cluster. Also: replicas, cpu, devices, seed.
                                        The regions are suzhou, hangzhou, berlin and oslo.
+                                       With pilots=1, the first node is pilot-suzhou-1.
     submit a mode=move move_after=8s   Submit a task. Also: duration, checkpoint, within, cpu,
                                        gang, devices, priority, attempts, deadline, exit, term.
     submit b native=suzhou             Submit a native task to a region.
@@ -107,13 +108,14 @@ class ScenarioRunner:
 
     def _do_federation(self, _: list[str], options: Options) -> None:
         nodes = int(options.get("nodes", "2"))
+        pilots = int(options.get("pilots", "0"))
         cpu, devices = int(options.get("cpu", "2000")), int(options.get("devices", "0"))
         regions = tuple(
             RegionPlan(
                 id=name,
                 jurisdiction=jurisdiction,
                 nodes=tuple(
-                    NodePlan(id=f"{name}-{i}", cpu=cpu, devices=devices)
+                    NodePlan(id=f"{'pilot-' * (i <= pilots)}{name}-{i}", cpu=cpu, devices=devices)
                     for i in range(1, nodes + 1)
                 ),
             )

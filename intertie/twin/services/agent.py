@@ -34,6 +34,7 @@ from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
 from intertie.model.agent_session import AgentHello, AgentRun, AgentWelcome, FromAgent, Heartbeat
+from intertie.model.pilots import PilotStatus, is_pilot
 from intertie.model.pool import NodeCapability
 from intertie.ports import Now
 from intertie.runtime.runtime import Core, LoadedRow
@@ -97,7 +98,9 @@ class AgentService:
         if self._stream is not None:
             self._stream.close(0)
         self.supervisor.connect()
-        node = NodeSettings(site=self.site, slots=SLOTS, margin=self._reserve)
+        node = NodeSettings(
+            site=self.site, slots=SLOTS, margin=self._reserve, is_pilot=is_pilot(self.host.name)
+        )
         return AgentCore(loaded, now, node=node)
 
     def on_start(self) -> None:
@@ -163,6 +166,7 @@ class AgentService:
             )
             + core.orphans.inventory,
             supervisor_incarnation=self.supervisor.incarnation,
+            pilot=PilotStatus() if is_pilot(self.host.name) else None,
         )
 
     def _reconnect_later(self) -> None:

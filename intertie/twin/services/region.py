@@ -433,7 +433,9 @@ class RegionService:
                 entry = BreakerEvent(self._recorder.now_ms, self.region, is_open=frozen)
                 self._recorder.add(entry)
             case RejectNode():
-                raise AssertionError("simulated nodes keep their machine and their journal")
+                assert not effect.run, "simulated nodes keep their machine and their journal"
+                if (session := self._nodes.get(effect.node)) is not None:
+                    session.stream.close(1)
             case _:
                 assert_never(effect)
 

@@ -151,7 +151,9 @@ class Supervisor:
             case StopProcess():
                 self._handle(Stop(read_stop(translate.stop_fields(request)), tag=0), request)
             case ExtendDeadline():
-                self._handle(Extend(request.deadline_ns, self._table.boot_id, None, tag=0))
+                names = (translate.run_name(*run) for run in request.runs or ())
+                runs = frozenset(names) or None
+                self._handle(Extend(request.deadline_ns, self._table.boot_id, runs, tag=0))
             case PurgeRun():
                 self._handle(Purge(_table_key(request.key, request.n), tag=0))
                 process = self.kernel.processes.get(request.key)

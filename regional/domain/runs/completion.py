@@ -182,6 +182,8 @@ class RunCompletion:
         """Retry after a node failure. A guest with no usable node returns to the federation."""
         if self.restore.is_held(run):
             return False  # Only the federation knows whether the run is still wanted.
+        if cause.outcome is Outcome.SUCCEEDED and run.resources.nodes == 1:
+            return False  # It finished before the stop command reached it.
         if run.stop is not None and (run.stop.requeue or not run.stop.allows_retry):
             return run.stop.requeue
         if failure is None or run.attempts.retries_left <= 0:

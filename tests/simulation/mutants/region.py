@@ -84,7 +84,7 @@ MUTANTS = (
         (
             Cut(
                 "regional.domain.nodes.monitor:NodeMonitor.tick",
-                "[run for run in self.pool.runs_on(node_id) if run.is_move]",
+                "[run for run in self.pool.runs_on(node_id) if run.has_lease]",
                 "self.pool.runs_on(node_id)",
             ),
         ),
@@ -120,7 +120,7 @@ MUTANTS = (
         (
             Cut(
                 "regional.domain.scheduler.backfill:_Pass._place",
-                "{*job.excluded, *closed}",
+                "self._reservations.excluded(job).union(closed)",
                 "{*closed}",
             ),
             Cut(
