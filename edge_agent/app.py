@@ -456,7 +456,7 @@ class Application:
             resend_ms=settings.resend_ms,
             is_pilot=self._is_pilot,
         )
-        return AgentCore(loaded, now, node=node)
+        return AgentCore(loaded, now, energy=self.monitor.energy_mj, node=node)
 
     def _release(self, effects: Sequence[ExternalEffect], _logged: Sequence[LogEntry]) -> None:
         assert self._dispatcher is not None, "not started"

@@ -202,7 +202,7 @@ class Application(BaseApplication):
         self._store = await asyncio.to_thread(open_store, config.store_url, shared=config.is_shared)
         keys = load_keys(config.keys, config.trust_domain, self._ids)
         auditing = Auditing(self._store, self._clock, lambda: range(SHARDS), config.audit)
-        self._prices = read_prices(config.prices_file, config.region_prices)
+        self._prices = read_prices(config.prices_file, config.region_prices, config.currency)
         declared = read_latencies(config.latencies_file)
         self._latencies = LatencyTracker(self._clock, declared, config.timing.rtt_max_age)
         prices = await register_prices(self._store, self._prices, keys.statements)
@@ -362,6 +362,10 @@ class Application(BaseApplication):
         add_enrollment(servers, commit_loop, tasks, tokens, enrollment, admit, self._latencies)
 
     def _access(self, keys: Keys) -> FederationAccess:
+        def prices() -> Prices:
+            assert self._commit_loop is not None, "not started"
+            return TaskReader(self._commit_loop, self._clock).core.router.prices
+
         enrollment = self.config.enrollment
         return FederationAccess(
             trust_domain=self.config.trust_domain,
@@ -369,7 +373,7 @@ class Application(BaseApplication):
             join_endpoints=enrollment.join_endpoints or (self.join_address,),
             grant_keys=(keys.statements.key.public.hex(),),
             witnesses=(keys.witness.key.vkey,),
-            price_version=lambda region: self._prices.of(region).version,
+            tariff=lambda region: prices().of(region) if region else prices().common,
         )
 
     def _record_of(self, region: str) -> RegionRecord | None:
@@ -513,7 +517,7 @@ class Application(BaseApplication):
         keys: Keys,
         mirror: Mirror,
         origins: LogDirectory,
-        prices: Mapping[str, SignedPrices],
+        prices: dict[str, SignedPrices],
         egress: Egress,
     ) -> ServiceDeps:
         relay, policies = Relay(self._sessions.send), self._policies
@@ -553,7 +557,6 @@ class Application(BaseApplication):
             billing=billing,
             spending=SpendingReader(commit_loop, tasks, billing, self._clock),
             prices=prices,
-            current_prices=self._prices,
             signer=keys.statements,
             grants=grants,
             archiver=Archiver(

@@ -369,8 +369,13 @@ class Config(ServiceSettings):
             "with a residency."
         ),
     )
+    currency: str = Field(
+        default="",
+        pattern="^([A-Z]{3})?$",
+        description="ISO 4217 code that all tariffs must use. Default: that of the first tariff.",
+    )
     prices_file: Path | None = Field(
-        default=None, description="Price list in JSON. Without one, usage is free."
+        default=None, description="The default tariff. Without one, usage is free."
     )
     region_prices: dict[str, Path] = Field(
         default={},

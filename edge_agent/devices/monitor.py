@@ -8,6 +8,7 @@ import sys
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from itertools import pairwise
 
 import msgspec
 
@@ -43,6 +44,7 @@ class DeviceMonitor:
         self._clock = clock
         self._simulation = simulation
         self._samples: dict[int, DeviceSample] = {}
+        self._power = defaultdict[int, deque[tuple[int, float]]](lambda: deque(maxlen=600))
         self._events: deque[DeviceEvent] = deque(maxlen=MAX_EVENTS)
         self._detectors: dict[int, ConditionDetector] = defaultdict(ConditionDetector)
         self._subscribers: list[Callable[[DeviceEvent], None]] = []
@@ -50,6 +52,17 @@ class DeviceMonitor:
     def samples(self) -> Mapping[int, DeviceSample]:
         """Return the latest sample of each device, by index. It is empty at first."""
         return self._samples
+
+    def energy_mj(self, devices: Sequence[int], start_ms: int, end_ms: int) -> int:
+        """Return the millijoules that devices used between two recent UTC times.
+
+        A power reading counts until the next one. Time without a reading counts as zero.
+        """
+        total = 0.0
+        for index in devices:
+            for (since_ms, watts), (until_ms, _) in pairwise([*self._power[index], (end_ms, 0.0)]):
+                total += watts * max(0, min(until_ms, end_ms) - max(since_ms, start_ms))
+        return round(total)
 
     def events(self, since_ms: int = 0) -> list[DeviceEvent]:
         """Return the recent events from a UTC time on, oldest first."""
@@ -110,6 +123,7 @@ class DeviceMonitor:
         if sample is None:
             sample = DeviceSample(uuid=device.uuid, conditions=(LOST,), error=LOST.message)
         sample = changed(sample, at_ms=self._clock.now().utc_ms)
+        self._power[device.index].append((sample.at_ms, sample.power_w or 0.0))
         previous = self._samples.get(device.index)
         known = {each.code: each for each in previous.conditions} if previous else {}
         conditions = tuple(
@@ -123,6 +137,7 @@ class DeviceMonitor:
 
     def _set_unreadable(self, device: Device, error: str) -> None:
         """Drop a device's readings. Its conditions stay, because nothing shows that they ended."""
+        self._power[device.index].append((self._clock.now().utc_ms, 0.0))
         previous = self._samples.get(device.index)
         self._samples[device.index] = DeviceSample(
             uuid=device.uuid,

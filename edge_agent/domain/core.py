@@ -41,6 +41,7 @@ from edge_agent.domain.run import NodeRun, after_boot
 from edge_agent.domain.slots import Slots
 from edge_agent.domain.state import RunStore, Step
 from edge_agent.domain.timers import TimerKind, TimerQueue
+from edge_agent.domain.usage import EnergyReader
 from intertie.model.agent_session import (
     AckRun,
     AckUsage,
@@ -84,7 +85,14 @@ class AgentCore:
     `RegionUp`.
     """
 
-    def __init__(self, loaded: Iterable[LoadedRow], now: Now, *, node: NodeSettings) -> None:
+    def __init__(
+        self,
+        loaded: Iterable[LoadedRow],
+        now: Now,
+        *,
+        node: NodeSettings,
+        energy: EnergyReader = lambda *_: 0,
+    ) -> None:
         step = self._step = Step(now)
         store = self.store = RunStore(step)
         timers = self._timers = TimerQueue()
@@ -92,7 +100,7 @@ class AgentCore:
         lease = self.lease = Lease(node.margin)
         outbox = self.outbox = Outbox(step, store.runs, resend_ms=node.resend_ms)
         checkpoints = self._checkpoints = CheckpointScheduler(step, store, outbox, timers)
-        lifecycle = self._lifecycle = RunLifecycle(step, store, outbox, checkpoints)
+        lifecycle = self._lifecycle = RunLifecycle(step, store, outbox, checkpoints, energy)
         orphans = self.orphans = OrphanRuns(step, slots, outbox)
         processes = self._processes = ProcessReconciler(
             step,

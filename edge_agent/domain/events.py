@@ -78,6 +78,8 @@ class ProcessEnd(Value, frozen=True, kw_only=True):
     message: str = ""
     cpu_ms: int = 0
     memory_peak: int = 0
+    disk_bytes: int = 0
+    egress_bytes: int = 0
     log_bytes: int = 0
     has_outputs: bool = False
     lost: bool = False
@@ -136,6 +138,8 @@ class UsageMeasured(Value, frozen=True, kw_only=True):
     at_ns: int
     cpu_ms: int
     memory_peak: int
+    disk_bytes: int = 0
+    egress_bytes: int = 0
 
 
 # --- events from file transfers -------------------------------------------------------------------

@@ -17,6 +17,7 @@ from edge_agent.domain.events import (
     RunKey,
     Stage,
     StopProcess,
+    UsageMeasured,
 )
 from edge_agent.domain.outbox import Outbox
 from edge_agent.domain.run import End, NodeRun, Phase, Stop, after_boot, transition
@@ -31,8 +32,14 @@ class RunLifecycle:
     """Applies phase transitions, and tracks which runs are being staged or collected."""
 
     def __init__(
-        self, step: Step, store: RunStore, outbox: Outbox, checkpoints: CheckpointScheduler
+        self,
+        step: Step,
+        store: RunStore,
+        outbox: Outbox,
+        checkpoints: CheckpointScheduler,
+        energy: usage.EnergyReader,
     ) -> None:
+        self._energy = energy
         self._step = step
         self._store = store
         self._outbox = outbox
@@ -89,11 +96,22 @@ class RunLifecycle:
         )
 
     def record_usage(
-        self, run: NodeRun, run_ms: int, cpu_ms: int, memory_peak: int, *, final: bool
+        self, run: NodeRun, run_ms: int, measured: UsageMeasured | ProcessEnd, *, final: bool
     ) -> NodeRun:
         """Store new usage samples (see `usage.cut`). The caller must store the returned run."""
-        updated, samples = usage.cut(run, run_ms, cpu_ms, memory_peak, final=final)
-        self._outbox.add_samples(samples)
+        updated, samples = usage.cut(
+            run, run_ms, measured.cpu_ms, measured.memory_peak, final=final
+        )
+        devices = self._store.commands[run.key].devices
+        counters = {"disk_bytes": measured.disk_bytes, "egress_total_bytes": measured.egress_bytes}
+        self._outbox.add_samples(
+            tuple(
+                changed(
+                    each, energy_mj=self._energy(devices, each.start_ms, each.end_ms), **counters
+                )
+                for each in samples
+            )
+        )
         return updated
 
     def end_unstarted(self, run: NodeRun, evidence: Mapping[str, str], message: str = "") -> None:
@@ -105,7 +123,7 @@ class RunLifecycle:
             self._staging.remove(run.key)
             self._step.emit(CancelStaging(run.key))
         run = transition(run, Phase.ENDED, started_ms=now_ms)
-        run = self.record_usage(run, run_ms=0, cpu_ms=0, memory_peak=0, final=True)
+        run = self.record_usage(run, 0, ProcessEnd(at_ns=0), final=True)
         end = End(at_ms=now_ms, run_ms=0, evidence=evidence, message=message)
         self.update(changed(run, end=end, started_ms=0))
 
@@ -122,8 +140,7 @@ class RunLifecycle:
             return
         assert run.end is None, f"{run.key} has already ended"
         run_ms = max(run.sampled_ms, run_ms)
-        cpu_ms = max(run.sampled_cpu_ms, process_end.cpu_ms)
-        run = self.record_usage(run, run_ms, cpu_ms, process_end.memory_peak, final=True)
+        run = self.record_usage(run, run_ms, process_end, final=True)
         assert run.sampled_ms == run_ms, f"{run.key}: sampled {run.sampled_ms} of {run_ms} ms"
         end = End(
             at_ms=run.started_ms + run_ms,

@@ -257,9 +257,7 @@ class ProcessReconciler:
         run = self._store.runs.get(event.key)
         if run is None or run.phase not in _STARTED:
             return
-        updated = self._lifecycle.record_usage(
-            run, run.ran_ms(event.at_ns), event.cpu_ms, event.memory_peak, final=False
-        )
+        updated = self._lifecycle.record_usage(run, run.ran_ms(event.at_ns), event, final=False)
         if updated is not run:
             self._lifecycle.update(updated)
         self._timers.add(usage.next_cut_ns(updated), TimerKind.SAMPLE, run.key)

@@ -4,11 +4,16 @@ The durations of a run's samples always add up to its run time, even after an ag
 of the wall clock or an outage of the region.
 """
 
+from collections.abc import Callable, Sequence
+
 from edge_agent.domain.run import NodeRun
 from intertie.metering.intervals import INTERVAL_MS, split_intervals, split_quantity
 from intertie.model.agent_session import UsageSample
 from intertie.ports import NS_PER_MS
 from intertie.values import changed
+
+EnergyReader = Callable[[Sequence[int], int, int], int]
+"""Returns the millijoules that devices, given by index, used between two UTC times."""
 
 
 def next_cut_ns(run: NodeRun) -> int:

@@ -109,6 +109,8 @@ def to_usage_measured(key: RunKey, body: Body) -> UsageMeasured:
         at_ns=body["boot_ns"],
         cpu_ms=(usage["cpu_ns"] or 0) // NS_PER_MS,
         memory_peak=usage["memory_peak_bytes"] or usage["memory_bytes"] or 0,
+        disk_bytes=usage.get("disk_bytes") or 0,
+        egress_bytes=usage.get("egress_bytes") or 0,
     )
 
 
@@ -123,6 +125,8 @@ def to_process_end(ended: Ended) -> ProcessEnd:
         message=failure.message if failure is not None else ended.reason,
         cpu_ms=(ended.cpu_ns or 0) // NS_PER_MS,
         memory_peak=ended.max_rss_bytes or 0,
+        disk_bytes=ended.disk_bytes or 0,
+        egress_bytes=ended.egress_bytes or 0,
         log_bytes=ended.stdout_bytes + ended.stderr_bytes,
         lost=ended.by == report.BY_LOST,
     )

@@ -44,6 +44,7 @@ class Usage(NamedTuple):
     pids: int | None = None
     disk_bytes: int | None = None
     oom_kills: int | None = None
+    egress_bytes: int | None = None
 
 
 class Ended(NamedTuple):
@@ -70,6 +71,8 @@ class Ended(NamedTuple):
     max_rss_bytes: int | None = None
     stdout_bytes: int = 0
     stderr_bytes: int = 0
+    disk_bytes: int | None = None
+    egress_bytes: int | None = None
 
     def to_body(self) -> Body:
         """Convert to JSON."""

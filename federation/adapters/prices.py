@@ -5,25 +5,35 @@ under its version when it is first used. A version is immutable: reusing it with
 an error. Without a price file, usage is free.
 """
 
-import json
 from collections.abc import Mapping
 from pathlib import Path
 
 from federation.adapters.mirror.rows import SHARD
+from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.routing.prices import NO_PRICES, Prices
+from federation.domain.tasks.price_changes import SIGNED_TARIFF
 from intertie.billing.prices import PAYLOAD_TYPE, PriceList, SignedPrices
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering import canonical
 from intertie.metering.dsse import StatementSigner, open_envelope
 from intertie.ports import Put, ShardCommit, Store
+from intertie.sdk.tariff_file import minor_digits_of, parse_tariff
 
 PRICES = "prices"
 DEFAULT_SETTING = "prices_file"
 
 
-def read_prices(file: Path | None, by_region: Mapping[str, Path]) -> Prices:
+def read_prices(file: Path | None, by_region: Mapping[str, Path], currency: str = "") -> Prices:
     """Read the configured lists. Raises CONFIG_INVALID naming the setting and the file."""
-    common = _read(DEFAULT_SETTING, file) if file is not None else NO_PRICES
+    free = (
+        PriceList(f"free-{currency}", currency, minor_digits_of(currency), {})
+        if currency
+        else NO_PRICES
+    )
+    common = _read(DEFAULT_SETTING, file) if file is not None else free
+    if currency not in ("", common.currency):
+        message = f"{DEFAULT_SETTING}: is in {common.currency}, but currency is {currency}."
+        raise error(Reason.CONFIG_INVALID, message, remedy=f"Give the prices in {currency}.")
     regional = {region: _read(_setting(region), path) for region, path in by_region.items()}
     for region, own in regional.items():
         if own.currency != common.currency:
@@ -41,26 +51,26 @@ def read_prices(file: Path | None, by_region: Mapping[str, Path]) -> Prices:
 
 async def register_prices(
     store: Store, current: Prices, signer: StatementSigner
-) -> Mapping[str, SignedPrices]:
+) -> dict[str, SignedPrices]:
     """Sign and store any new lists in `current`, and return all stored lists by version.
 
     Raises:
         IntertieError: CONFIG_INVALID if a version is already stored with different prices.
     """
     lists: dict[str, SignedPrices] = {}
-    async for row in store.scan(SHARD, PRICES):
-        payload = open_envelope(row.body, PAYLOAD_TYPE, [signer.key])
-        lists[row.key] = SignedPrices(PriceList.from_fields(canonical.parse(payload)), row.body)
+    for shard, kind in ((SHARD, PRICES), (GLOBAL_SHARD, SIGNED_TARIFF)):
+        async for row in store.scan(shard, kind):
+            payload = open_envelope(row.body, PAYLOAD_TYPE, [signer.key])
+            lists[row.key] = SignedPrices(PriceList.from_fields(canonical.parse(payload)), row.body)
     configured = [(DEFAULT_SETTING, current.common)]
     configured += [(_setting(region), own) for region, own in sorted(current.by_region.items())]
     puts: list[Put] = []
     for setting, prices in configured:
         stored = lists.get(prices.version)
         if stored is None:
-            envelope = signer.sign(PAYLOAD_TYPE, canonical.encode(prices.to_fields()))
-            lists[prices.version] = SignedPrices(prices, envelope)
-            puts.append(Put(PRICES, prices.version, envelope))
-        elif stored.prices != prices:
+            signed = lists[prices.version] = sign_prices(prices, signer)
+            puts.append(Put(PRICES, prices.version, signed.envelope))
+        elif not stored.prices.has_same_terms(prices):
             raise error(
                 Reason.CONFIG_INVALID,
                 f"{setting}: version {prices.version} is already stored with different prices.",
@@ -72,16 +82,21 @@ async def register_prices(
     return lists
 
 
+def sign_prices(prices: PriceList, signer: StatementSigner) -> SignedPrices:
+    """Sign the canonical form of a tariff."""
+    return SignedPrices(prices, signer.sign(PAYLOAD_TYPE, canonical.encode(prices.to_fields())))
+
+
 def _setting(region: str) -> str:
     return f"region_prices.{region}"
 
 
 def _read(setting: str, file: Path) -> PriceList:
     try:
-        return PriceList.from_fields(json.loads(file.read_text(encoding="utf-8")))
+        return parse_tariff(file.read_bytes(), str(file))
     except (OSError, ValueError, IntertieError) as exc:
         raise error(
             Reason.CONFIG_INVALID,
             f"{setting}: {file}: {exc}",
-            remedy="See the schema of price lists (intertie schema prices).",
+            remedy="Check the file with `intertie tariff validate`.",
         ) from None

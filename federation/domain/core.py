@@ -60,7 +60,7 @@ from federation.domain.tasks.explain import Explainer
 from federation.domain.tasks.fence import FenceCheck
 from federation.domain.tasks.funds import Funds, Hold
 from federation.domain.tasks.ledger import Ledger, Reservation, Spent
-from federation.domain.tasks.price_changes import AnnouncedPrices, PriceAnnouncer
+from federation.domain.tasks.price_changes import AnnouncedPrices, PublishedTariff, Tariffs
 from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.purge import purge_decisions, purge_tasks
 from federation.domain.tasks.queue import TaskQueue
@@ -332,7 +332,13 @@ class FederationCore:
             self._dependencies,
         )
         self._blob_owners = BlobOwners(effects, tasks, self.blob_usage, self.quotas)
-        self._price_announcer = PriceAnnouncer(effects, tasks, router.prices)
+        self._tariffs = Tariffs(
+            effects,
+            tasks,
+            router,
+            self.registry.records.__contains__,
+            self._enqueuer.review_off_peak,
+        )
 
     def _init_watches(self) -> None:
         """Subscribe the components to changes of tasks and regions. They run in this order."""
@@ -376,8 +382,8 @@ class FederationCore:
                     self.router.history.load(history)
                 case Reservation() | Spent() as entry:
                     self.ledger.load(entry)
-                case AnnouncedPrices() as announced:
-                    self._price_announcer.load(announced)
+                case AnnouncedPrices() | PublishedTariff() as tariff:
+                    self._tariffs.load(tariff)
                 case Project() as project:
                     self.projects.load(project)
                 case BillingAccount() | Spending() as account_row:
@@ -419,8 +425,8 @@ class FederationCore:
         if self.generations.read_only_reason:
             self.generations.handle_read_only(event)
             return effects
-        if self._price_announcer.is_pending:
-            self._price_announcer.announce()
+        if self._tariffs.is_pending:
+            self._tariffs.announce()
         self._dispatch(event)
         self._reconcile_pipelines()
         for task_id in self.ledger.take_woken():
@@ -493,6 +499,8 @@ class FederationCore:
                     self.generations.check_mark(event.mark, "etcd")
             case events.SetProject() | events.SetAccount() | events.UsageRated():
                 self._change_limits(event)
+            case events.PublishTariff():
+                self._tariffs.publish(event)
             case events.PlannedStop():
                 self._leases.extend_for_stop(event)
             case _:

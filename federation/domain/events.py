@@ -7,6 +7,7 @@ They come from clients, administrators, region sessions and background jobs. An 
 from collections.abc import Mapping
 
 from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
+from intertie.billing.prices import SignedPrices
 from intertie.model.account import AccountSettings, Package, Spending
 from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
 from intertie.model.project import ProjectSettings
@@ -327,6 +328,14 @@ class UsageRated(Value, frozen=True, kw_only=True):
     rated_ms: Mapping[str, int]
 
 
+class PublishTariff(Value, frozen=True, kw_only=True):
+    """Put a tariff in force for a region, or as the default if `region` is empty."""
+
+    correlation_id: int
+    region: str
+    signed: SignedPrices
+
+
 class PlannedStop(Value, frozen=True, kw_only=True):
     """The replica is about to stop. The reply is the number of leases that were extended."""
 
@@ -359,6 +368,7 @@ Event = (
     | PolicyChanged
     | EtcdObserved
     | PlannedStop
+    | PublishTariff
     | SetProject
     | SetAccount
     | UsageRated

@@ -12,7 +12,12 @@ from federation.domain.rows import LIVE, PROJECT, REGION, SERVICE, SPEC
 from federation.domain.tasks.accounts import ACCOUNT, SPENDING
 from federation.domain.tasks.funds import HOLD, Hold
 from federation.domain.tasks.ledger import RESERVATION, SPENT, Reservation, Spent
-from federation.domain.tasks.price_changes import ANNOUNCED, AnnouncedPrices
+from federation.domain.tasks.price_changes import (
+    ANNOUNCED,
+    PUBLISHED,
+    AnnouncedPrices,
+    PublishedTariff,
+)
 from federation.domain.tasks.quotas import STORED, StoredBytes
 from federation.server.task.reader import decode_spec, decode_task
 from intertie.model.account import BillingAccount, Spending
@@ -37,4 +42,5 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     RESERVATION: decoder(Reservation),
     SPENT: decoder(Spent),
     ANNOUNCED: decoder(AnnouncedPrices),
+    PUBLISHED: decoder(PublishedTariff),
 }

@@ -1,11 +1,10 @@
 """Create a replica's gRPC server and its services."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from federation.config import Config
-from federation.domain.routing.prices import Prices
 from federation.server.accounts import AccountServicer
 from federation.server.blob_access import BlobAccess
 from federation.server.debug import DebugServicer
@@ -107,8 +106,7 @@ class ServiceDeps:
     logs: MeteringLogs
     origins: LogDirectory
     billing: Billing
-    prices: Mapping[str, SignedPrices]
-    current_prices: Prices
+    prices: dict[str, SignedPrices]
     signer: StatementSigner
     grants: Grants
     archiver: Archiver
@@ -170,7 +168,9 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
 
 
 def _metering_servicer(deps: ServiceDeps) -> MeteringServicer:
-    prices = PriceLists(deps.prices, deps.current_prices)
+    prices = PriceLists(
+        deps.prices, lambda: deps.tasks.core.router.prices, deps.commit_loop, deps.signer
+    )
     return MeteringServicer(
         deps.logs,
         deps.origins,

@@ -1,12 +1,12 @@
 """Tariffs, also called price lists. Each grant selects the version to use (docs/tariffs.md).
 
 A tariff is signed as a DSSE payload in canonical JSON. The caller verifies the signature. Operators
-write tariffs in the format of `intertie.tariff_file`.
+write tariffs in the format of `intertie.sdk.tariff_file`.
 """
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from functools import cached_property
 from itertools import product
@@ -18,10 +18,11 @@ from intertie.billing.schedule import Schedule
 from intertie.capability.matching import model_matches
 from intertie.errors import IntertieError, invalid
 from intertie.metering.grant import DEFAULT_TERMS, Terms
-from intertie.model.meters import DEVICE_METER, EGRESS_METER, METERS
+from intertie.model.meters import DEVICE_METER, EGRESS_METER, METERS, STORAGE_METER
 from intertie.model.money import Money
+from intertie.model.pool import ResourceRequest
 from intertie.model.spec import Priority
-from intertie.values import Value
+from intertie.values import Value, changed
 
 TYPE = "intertie.prices/v1"
 PAYLOAD_TYPE = "application/vnd.intertie.prices+json"
@@ -90,7 +91,7 @@ class PriceList:
         reclaim_credit_percent: The part of the time lost to a reclaim that is refunded.
         hardware_credit_percent: The same for hardware failures.
         max_egress_gib_per_hour: The most egress that is billed per node and hour of a run.
-        grid_g_per_kwh: Grams of CO2e per kWh: unknown, one for all times, or one for each period.
+        grid_mg_per_kwh: Milligrams of CO2e per kWh: unknown, constant, or one for each period.
     """
 
     version: str
@@ -102,7 +103,7 @@ class PriceList:
     reclaim_credit_percent: int = 0
     hardware_credit_percent: int = 0
     max_egress_gib_per_hour: int = 0
-    grid_g_per_kwh: tuple[int, ...] = ()
+    grid_mg_per_kwh: tuple[int, ...] = ()
 
     def __post_init__(self) -> None:
         if _VERSION.fullmatch(self.version) is None:
@@ -119,9 +120,9 @@ class PriceList:
         for name in (*self.schedule.names, *self.models):
             if _NAME.fullmatch(name) is None:
                 raise invalid("name", f"{name[:80]!r}: use up to 64 letters, digits and ' ._-'")
-        factors = self.grid_g_per_kwh
-        if factors and not self._is_per_period(factors, 10_000):
-            raise invalid("grid_g_per_kwh", "expected 0 to 10000, once or for each period")
+        factors = self.grid_mg_per_kwh
+        if factors and not self._is_per_period(factors, 10**7):
+            raise invalid("grid_g_per_kwh", "expected 0 to 10000 g, once or for each period")
         for rule in self.all_rules:
             self._check_rule(rule)
         assert self._table is not None  # Building the table finds gaps and overlaps.
@@ -210,13 +211,21 @@ class PriceList:
         return total
 
     def grid_factor(self, period: int) -> int | None:
-        """Return the grams of CO2e per kWh in a period, if the tariff states them."""
-        return _at(self.grid_g_per_kwh, period) if self.grid_g_per_kwh else None
+        """Return the milligrams of CO2e per kWh in a period, if the tariff states them."""
+        return _at(self.grid_mg_per_kwh, period) if self.grid_mg_per_kwh else None
 
-    @property
-    def egress_bytes_per_second(self) -> int:
-        """The cap on the billed egress of one node, or 0 if egress has no price."""
-        return (self.max_egress_gib_per_hour << 30) // 3600 if EGRESS_METER in self.meters else 0
+    def caps(self, request: ResourceRequest) -> dict[str, int]:
+        """Return a grant's caps on storage and egress per second, if these meters have a price."""
+        per_node = {
+            STORAGE_METER: 1000 * -(-request.disk // (1 << 20)),
+            EGRESS_METER: (self.max_egress_gib_per_hour << 30) // 3600,
+        }
+        return {m: cap * request.nodes for m, cap in per_node.items() if cap and m in self.meters}
+
+    def has_same_terms(self, other: Self) -> bool:
+        """Compare tariffs, ignoring offsets: they can change with the time zone database."""
+        zone = {"changes_ms": self.schedule.changes_ms, "offsets": self.schedule.offsets}
+        return self == replace(other, schedule=changed(other.schedule, **zone))
 
     def to_fields(self) -> dict[str, Any]:
         """Return the tariff as an object for canonical encoding. Unused fields are left out."""
@@ -228,7 +237,7 @@ class PriceList:
                 for r in self.rules
             ],
             "schedule": msgspec.json.decode(msgspec.json.encode(self.schedule)),
-            "grid_g_per_kwh": list(self.grid_g_per_kwh),
+            "grid_mg_per_kwh": list(self.grid_mg_per_kwh),
         }
         return {
             "type": TYPE,
@@ -257,7 +266,7 @@ class PriceList:
                 rates,
                 tuple(Rule(row[0], tuple(map(int, row[4:])), *row[1:4]) for row in rows),
                 msgspec.convert(fields.get("schedule", {}), Schedule),
-                grid_g_per_kwh=msgspec.convert(fields.get("grid_g_per_kwh", ()), tuple[int, ...]),
+                grid_mg_per_kwh=msgspec.convert(fields.get("grid_mg_per_kwh", ()), tuple[int, ...]),
                 **{name: fields.get(name, 0) for name in _LIMITS},
             )
             if prices.to_fields() != dict(fields):
@@ -336,7 +345,7 @@ def prices_schema() -> dict[str, Any]:
                 "items": {"type": "string"},
             },
             "schedule": {"description": "The periods of the week.", "type": "object"},
-            "grid_g_per_kwh": {"type": "array", "items": whole},
+            "grid_mg_per_kwh": {"type": "array", "items": whole},
         },
         "required": list(properties),
     }

@@ -5,7 +5,8 @@ not depend on the time zone database of the machine that computes or verifies it
 """
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
 
 from intertie.errors import invalid
 from intertie.values import Value
@@ -59,6 +60,15 @@ class Schedule(Value, frozen=True, kw_only=True):
             period, until_ms = self._locate(start_ms)
             yield start_ms, min(until_ms, end_ms), period
             start_ms = until_ms
+
+    def durations(self, start_ms: int, end_ms: int) -> Mapping[int, int]:
+        """Return the milliseconds that [start_ms, end_ms) spends in each period."""
+        if len(self.names) == 1:
+            return {0: end_ms - start_ms}
+        found = Counter[int]()
+        for since_ms, until_ms, period in self.split(start_ms, end_ms):
+            found[period] += until_ms - since_ms
+        return found
 
     def _locate(self, utc_ms: int) -> tuple[int, int]:
         """Return the period at an instant, and the next time at which it can change."""

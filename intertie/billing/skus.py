@@ -77,7 +77,8 @@ def carbon_grams(record: Mapping[str, Any], prices: PriceList) -> Decimal | None
     factor = prices.grid_factor(prices.schedule.period_at(record["start_ms"]))
     if factor is None:
         return None
-    return rating.cost(rating.pricing_quantity(ENERGY_METER, record["quantity"]), Decimal(factor))
+    kwh = rating.pricing_quantity(ENERGY_METER, record["quantity"])
+    return rating.cost(kwh, Decimal(f"{factor}E-3"))
 
 
 def _sku(meter: str, device: str, period: int, grant: Grant, prices: PriceList) -> Sku:

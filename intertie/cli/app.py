@@ -68,6 +68,9 @@ COMMANDS: Mapping[str, Entry] = {
         "Pull metering logs and verify them offline.",
         _BILLING,
     ),
+    "tariff": Entry(
+        "intertie.cli.billing.tariff", "app", "Validate, publish and compare tariffs.", _BILLING
+    ),
     "bill": Entry(
         "intertie.cli.billing.bill", "app", "Show statements, invoices and prices.", _BILLING
     ),

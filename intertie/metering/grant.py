@@ -17,7 +17,7 @@ from intertie.errors import IntertieError, PeerError, Reason
 from intertie.metering import canonical
 from intertie.metering.dsse import StatementKey, StatementSigner, open_envelope
 from intertie.metering.log.merkle import inclusion_proofs, leaf_hash, verify_inclusion
-from intertie.model.meters import CU_METER, DEVICE_METER, METERS
+from intertie.model.meters import CU_METER, DEVICE_METER, METERS, TIME_METERS
 from intertie.model.pool import ResourceRequest
 from intertie.values import Value
 
@@ -128,6 +128,11 @@ class Grant:
     def compute_units(self) -> int:
         """The compute units that may be billed for each whole device."""
         return self.resources.get(CU_METER, 0) // (self.resources.get(DEVICE_METER) or 1)
+
+    @property
+    def caps(self) -> dict[str, int]:
+        """The caps of one rank on the meters that are measured, in base units per second."""
+        return {m: rate // self.nodes for m, rate in self.resources.items() if m not in TIME_METERS}
 
     @property
     def sha256(self) -> str:

@@ -89,8 +89,12 @@ def run_end(
     failure_class: FailureClass | None = None,
     checkpoint: str = "",
     evidence_sha256: str = "",
+    credit: Body | None = None,
 ) -> Body:
-    """Build the end record of a rank. `complete` means that all its usage was committed."""
+    """Build the end record of a rank. `complete` means that all its usage was committed.
+
+    `credit` has the optional fields `hardware_ms`, `lost_end_ms`, `model` and `share`.
+    """
     rid = run_rid(key.task, key.run, key.rank, "run_end")
     fields = {
         "outcome": outcome.value,
@@ -100,7 +104,7 @@ def run_end(
         "cause": cause,
         "complete": complete,
     }
-    extra = {
+    extra = (credit or {}) | {
         "failure_class": failure_class.value if failure_class else "",
         "checkpoint": checkpoint,
         "evidence_sha256": evidence_sha256,

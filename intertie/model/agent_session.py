@@ -110,7 +110,8 @@ class UsageSample(Value, frozen=True, kw_only=True):
     """Resource usage of a run in one interval, numbered from 1 without gaps per task and token.
 
     The interval is [start_ms, end_ms) in UTC, and `boot_ms` is its length measured with the boot
-    clock. `final` marks the last sample of the run.
+    clock. `final` marks the last sample of the run. `egress_total_bytes` counts from the start of
+    the process. `energy_mj` is for the whole devices, even if the run has a fraction of one.
     """
 
     task: str
@@ -122,6 +123,9 @@ class UsageSample(Value, frozen=True, kw_only=True):
     cpu_used_ms: int
     memory_peak: int
     final: bool = False
+    disk_bytes: int = 0
+    egress_total_bytes: int = 0
+    energy_mj: int = 0
 
 
 class CheckpointOffer(Value, frozen=True, kw_only=True):

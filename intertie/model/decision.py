@@ -26,7 +26,7 @@ class OfferPart(Value, frozen=True, kw_only=True):
     `expected_ms` is the expected time until the task succeeds, and `success` is the expected
     fraction of runs that succeed. `failure_probability` is the probability that all remaining
     attempts fail in this region. `cost_nanos` is the quote. `preempts` means that the region would
-    stop other runs for these units.
+    stop other runs for these units. `carbon_g_per_kw` is the grid factor times the run's hours.
     """
 
     region: str
@@ -41,6 +41,7 @@ class OfferPart(Value, frozen=True, kw_only=True):
     assigned_units: int = 0
     preempts: bool = False
     saturated: bool = False
+    carbon_g_per_kw: float | None = None
 
 
 class Decision(Value, frozen=True, kw_only=True):

@@ -52,6 +52,7 @@ class Objective(StrEnum):
     SUCCESS = "success"
     TIME = "time"
     COST = "cost"
+    CARBON = "carbon"
 
 
 class Isolation(StrEnum):

@@ -124,6 +124,7 @@ class WaitReason(StrEnum):
     STOPPING = "STOPPING"
     DEPENDENCY = "DEPENDENCY"
     ARRAY_LIMIT = "ARRAY_LIMIT"
+    OFF_PEAK = "OFF_PEAK"
 
 
 class OnDisconnect(StrEnum):

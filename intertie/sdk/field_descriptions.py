@@ -42,7 +42,10 @@ FIELDS: Mapping[str, str] = {
     ),
     "TaskSpec.residency": "Jurisdictions where the task and its data may be. Always enforced.",
     "TaskSpec.tolerance": "Interruptions and failures that the task tolerates.",
-    "TaskSpec.objective": "How to choose among the eligible regions.",
+    "TaskSpec.objective": (
+        "How to choose among the eligible regions. With `cost` or `carbon`, a task that has a "
+        "`tolerance.deadline` may wait for cheaper or greener hours."
+    ),
     "TaskSpec.budget": "Cost limits.",
     "TaskSpec.estimate": "Expected run time, if known.",
     "TaskSpec.priority": "Priority class. Tasks of a higher class preempt `opportunistic` ones.",

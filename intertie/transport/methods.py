@@ -148,6 +148,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _METERING + "MeteringService/PushEntries": _SCHEDULER,
     _METERING + "MeteringService/GetTrustFile": _LOG_READERS,
     _METERING + "MeteringService/GetGrants": _LOG_READERS,
+    _METERING + "MeteringService/PublishTariff": _ADMIN | _OPERATOR,
     _METERING + "MeteringService/GetPriceLists": _LOG_READERS,
     _METERING + "MeteringService/ClosePeriod": frozenset({Role.BILLING, Role.ADMIN}),
     _METERING + "MeteringService/PullInvoices": frozenset({Role.BILLING, Role.ADMIN, Role.PROJECT}),

@@ -56,6 +56,7 @@ class AssignmentVerifier:
             spec=spec,
             budget_ms=grant.budget_ms,
             compute_units=grant.compute_units,
+            caps=grant.caps,
             grant_sha256=sha256(assign.grant).hexdigest(),
             signed=_signed(assign),
         )

@@ -59,6 +59,7 @@ class Assigned(Value, frozen=True, kw_only=True):
     grant_sha256: str
     signed: SignedGrant | None = None
     compute_units: int = 0
+    caps: Mapping[str, int] = field(default_factory=dict)
 
 
 class AssignRefused(Value, frozen=True, kw_only=True):

@@ -37,6 +37,8 @@ def build_outcome(run: Run, final: FinalFacts, now: int) -> Ended:
         max_rss_bytes=_peak(usage.memory_peak_bytes, exit_.max_rss_bytes),
         stdout_bytes=final.stdout_bytes,
         stderr_bytes=final.stderr_bytes,
+        disk_bytes=usage.disk_bytes,
+        egress_bytes=usage.egress_bytes,
     )
 
 

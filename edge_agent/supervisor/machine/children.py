@@ -68,6 +68,13 @@ class RunProcess:
         self.streams: dict[int, LogWriter] = {}
         self.logs: tuple[LogWriter, ...] = ()
         self.meter: DiskMeter | None = None
+        self.egress_bytes: int | None = None
+
+    def read_egress(self) -> int | None:
+        """Return the bytes that the sandbox has sent, or None without a network of its own."""
+        if len(self.helpers) == 2:  # The counter disappears with either helper.
+            self.egress_bytes = procfs.sent_bytes(self.helpers[0], b"tap0") or self.egress_bytes
+        return self.egress_bytes
 
     @property
     def identity(self) -> RunIdentity:
@@ -297,7 +304,8 @@ class Children:
         if child_run is None:
             return Usage()
         usage = child_run.group.usage() if child_run.group else self._usage_by_proc(child_run)
-        return usage._replace(disk_bytes=child_run.meter.used_bytes if child_run.meter else None)
+        disk_bytes = child_run.meter.used_bytes if child_run.meter else None
+        return usage._replace(disk_bytes=disk_bytes, egress_bytes=child_run.read_egress())
 
     def pids(self, key: Key) -> list[int]:
         """Return the PIDs of a run's live processes."""
@@ -364,6 +372,7 @@ class Children:
     def sweep(self, key: Key) -> Swept:
         """Send SIGKILL once to all processes of a run, and count them."""
         child_run = self._runs[key]
+        child_run.read_egress()
         seen = set(child_run.group.kill()) if child_run.group else set()
         if child_run.group is None or members.has_orphans(self._identities()):
             procs = members.kill_members(child_run.identity, self._others(child_run))
@@ -383,6 +392,8 @@ class Children:
         for fd in list(child_run.streams):
             self._copy_output(child_run, fd, _DRAIN_READS)
         usage = child_run.group.usage() if child_run.group else Usage()
+        disk_bytes = child_run.meter.used_bytes if child_run.meter else None
+        usage = usage._replace(disk_bytes=disk_bytes, egress_bytes=child_run.egress_bytes)
         spec, limits = child_run.spec, child_run.spec.limits
         is_sandboxed = child_run.lifeline is not None
         if limits.disk_bytes and (is_sandboxed or limits.disk_bytes < (limits.memory_bytes or 0)):

@@ -170,3 +170,12 @@ def send_group(leader: int, number: int) -> None:
         os.killpg(leader, number)
     except (ProcessLookupError, PermissionError):
         return
+
+
+def sent_bytes(pid: int, interface: bytes) -> int | None:
+    """Return the bytes sent on an interface in a process's network namespace, if it has one."""
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/net/dev", "rb") as file:
+        for name, _, counters in (line.partition(b":") for line in file):
+            if name.strip() == interface:
+                return int(counters.split()[8])
+    return None

@@ -176,7 +176,8 @@ def _budget(s: FilterInput) -> tuple[str, str, bool]:
     need = "at most " + " and ".join(bounds)
     request = s.scheduling_class.requests[max(s.variant, 0)]
     run_ms = estimate_time(s.scheduling_class, s.region, s.node, s.facts).run_ms
-    price = quote(request, s.facts.prices.of(s.region), run_ms, s.member.classes)
+    prices = s.facts.prices.of(s.region)
+    price = quote(request, prices, run_ms, s.member.classes, s.scheduling_class.priority)
     if price.total is None or price.per_hour is None:
         return need, "no price list", False
     have = f"{price.total} in total, {price.per_hour} per hour"

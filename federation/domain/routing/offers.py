@@ -25,14 +25,15 @@ from federation.domain.routing.quote import quote
 from federation.domain.routing.ranking import MAX_QUEUE_WAIT_MS, drop_long_waits, rank
 from federation.domain.routing.router import RegionSample, Router
 from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.tasks.deadlines import remaining_ms
 from federation.domain.tasks.projects import Projects
-from federation.domain.tasks.queue import ClassQueue, OfferRound, TaskQueue
+from federation.domain.tasks.queue import ClassQueue, DelayedTask, OfferRound, TaskQueue
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.model.decision import Decision, OfferPart
 from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id
-from intertie.model.states import RegionState, WaitReason
+from intertie.model.states import RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.units import format_millis
 from intertie.ports import NS_PER_MS
@@ -95,6 +96,8 @@ class OfferRounds:
         for queue in self._queue.classes():
             if queue.round is not None and queue.round.until_ns <= now_ns:
                 self._on_timeout(queue, queue.round)
+            if queue.round is None and queue.due_ns <= now_ns:
+                self._wait_for_off_peak(queue)
             if queue.round is not None or not (queue.tasks or queue.movable):
                 continue
             if not self._queue.is_active(queue):
@@ -133,6 +136,19 @@ class OfferRounds:
             self._outstanding[region] -= 1
             if round_.is_complete:
                 self._close(queue, round_)
+
+    def _wait_for_off_peak(self, queue: ClassQueue) -> None:
+        """Delay the tasks that gain from a later start and can still meet their deadlines."""
+        scheduling_class, now = queue.scheduling_class, self._effects.now
+        starts = self._router.start_times(scheduling_class, now) if queue.tasks else None
+        if starts is None:
+            return
+        for task in [self._tasks.live[task_id] for task_id in queue.tasks]:
+            start = starts.best(remaining_ms(task, now.utc_ms))
+            if start is not None and task.state is TaskState.PENDING:
+                due_ns = now.boot_ns + (start.at_ms - now.utc_ms) * NS_PER_MS
+                delayed = DelayedTask(self._queue.pop(task.id), due_ns, starts.wait_for(start))
+                self._queue.add_delayed(task.id, delayed)
 
     def _update_order(self, queue: ClassQueue) -> None:
         first = self._tasks.live[next(iter(queue.tasks or queue.movable))]
@@ -233,6 +249,7 @@ class OfferRounds:
         for region in round_.regions:
             self._outstanding[region] -= 1
             assert self._outstanding[region] >= 0, "more offers than requests"
+        self._wait_for_off_peak(queue)  # Tasks may have arrived during the round.
         queue.blocked = None
         parts, moved = self._move_runs(queue, self._rank(queue, round_))
         assigned = self._assign_tasks(queue, round_, parts)
@@ -307,7 +324,8 @@ class OfferRounds:
             return True
         request = scheduling_class.requests[max(offer.variant, 0)]
         classes = self._fleet.members[region].classes
-        price = quote(request, self._router.prices.of(region), 0, classes).per_hour
+        prices = self._router.prices.of(region)
+        price = quote(request, prices, 0, classes, scheduling_class.priority).per_hour
         return price is not None and price.total_nanos <= scheduling_class.per_hour.total_nanos
 
     def _assign_tasks(

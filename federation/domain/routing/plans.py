@@ -12,6 +12,7 @@ from federation.domain.events import PlanTask
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.loss import risk_wait_ms
+from federation.domain.routing.off_peak import StartTimes, may_wait
 from federation.domain.routing.offers import clamp_offer
 from federation.domain.routing.ranking import rank
 from federation.domain.routing.remedies import NO_OFFER, remedy_for
@@ -142,12 +143,26 @@ class Planner:
 
     def _reply(self, pending: _PendingPlan) -> None:
         verdicts = tuple(_with_offer(pending, v) for v in pending.verdicts)
+        if plan := self._off_peak_plan(pending, verdicts):
+            self._effects.reply(pending.correlation_id, plan)
+            return
         chosen, remedy = self._choose(pending, verdicts), ""
         if not chosen:
             members = pending.what_if.members(self._fleet.members)
             remedy = remedy_for(pending.scheduling_class, verdicts, members, self._tasks.at_region)
         plan = Plan(verdicts=verdicts, chosen=chosen, remedy=remedy)
         self._effects.reply(pending.correlation_id, plan)
+
+    def _off_peak_plan(self, pending: _PendingPlan, verdicts: tuple[Verdict, ...]) -> Plan | None:
+        """Return the plan of a task that would wait for cheaper or greener hours."""
+        scheduling_class = pending.scheduling_class
+        if not may_wait(scheduling_class, facts := self._router.facts(self._effects.now)):
+            return None
+        members = pending.what_if.members(self._fleet.members)
+        feasible = (members[v.region] for v in verdicts if v.feasible)
+        starts = StartTimes(scheduling_class, feasible, facts)
+        start = starts.best(scheduling_class.deadline_ms)
+        return start and Plan(verdicts=verdicts, chosen=start.region, wait=starts.wait_for(start))
 
     def _choose(self, pending: _PendingPlan, verdicts: tuple[Verdict, ...]) -> str:
         """Return the region that an offer round would choose, or "" if none can start it now."""

@@ -5,23 +5,28 @@ A quote prices the requested resources for the expected run time. The bill uses 
 
 from collections.abc import Sequence
 
+from federation.domain.regions.fleet import Member
+from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.fitting import fits
+from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.billing.prices import PriceList
 from intertie.capability.devices import data_sheet
-from intertie.metering.grant import resources_of
-from intertie.model.meters import CU_METER
+from intertie.metering.grant import DEFAULT_TERMS, Terms, resources_of
+from intertie.model.meters import CU_METER, EGRESS_METER
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass, ResourceRequest
+from intertie.model.spec import Priority
 from intertie.values import Value
 
 HOUR_MS = 3_600_000
 
 
 class Quote(Value, frozen=True):
-    """The price per hour and in total. Both are None if the region has no prices."""
+    """The highest hourly price, the total, and the mean grid factor. Each is None if unknown."""
 
     per_hour: Money | None
     total: Money | None
+    grid_g_per_kwh: float | None = None
 
     @property
     def nanos(self) -> int:
@@ -38,20 +43,66 @@ def billed_units(request: ResourceRequest, prices: PriceList, classes: Sequence[
     They come from the federation's data sheets and never from a measurement. The region chooses the
     node, so the slowest model that fits the request counts. An unknown model has no units.
     """
-    if not request.devices or CU_METER not in prices.rates:
+    if not request.devices or CU_METER not in prices.meters:
         return 0
     sheets = (data_sheet(c.vendor, c.model) for c in classes if fits(request, c))
     return min((int(sheet.bf16) if sheet else 0 for sheet in sheets), default=0)
 
 
+def granted(
+    request: ResourceRequest, priority: Priority, prices: PriceList, classes: Sequence[NodeClass]
+) -> tuple[dict[str, int], Terms]:
+    """Return the resources and terms of a grant. It has storage and egress if they have a price."""
+    resources = resources_of(request, billed_units(request, prices, classes)) | prices.caps(request)
+    if not prices.rules:
+        return resources, DEFAULT_TERMS
+    models = {prices.model_of(c.model) for c in classes if request.devices and fits(request, c)}
+    return resources, Terms(tuple(sorted(models)) or ("",), priority.value, bool(request.sharing))
+
+
 def quote(
-    request: ResourceRequest, prices: PriceList, run_ms: float, classes: Sequence[NodeClass] = ()
+    request: ResourceRequest,
+    prices: PriceList,
+    run_ms: float,
+    classes: Sequence[NodeClass] = (),
+    priority: Priority = Priority.NORMAL,
+    start_ms: int | None = None,
 ) -> Quote:
-    """Return the price of reserving a resource request for `run_ms` on a region's `classes`."""
+    """Return the price of reserving a resource request for `run_ms` on a region's `classes`.
+
+    With the UTC time `start_ms`, the total follows the tariff's periods and leaves out egress,
+    which is not known in advance. Without it, the total is what a budget must reserve.
+    """
     assert run_ms >= 0, "the run time cannot be negative"
     assert request.nodes > 0, "a request needs at least one node"
-    if not prices.rates:
+    if not prices.meters and not prices.grid_mg_per_kwh:
         return NO_QUOTE
-    nanos = prices.hourly_nanos(resources_of(request, billed_units(request, prices, classes)))
-    total = nanos * int(run_ms) // HOUR_MS
-    return Quote(Money.of_nanos(prices.currency, nanos), Money.of_nanos(prices.currency, total))
+    resources, terms = granted(request, priority, prices, classes)
+    hourly = prices.hourly_nanos(resources, terms)
+    total, grid = hourly * int(run_ms), None
+    if start_ms is not None:
+        resources.pop(EGRESS_METER, None)
+        period_ms = prices.schedule.durations(start_ms, start_ms + max(1, int(run_ms))).items()
+        total = sum(prices.hourly_nanos(resources, terms, period) * ms for period, ms in period_ms)
+        if prices.grid_mg_per_kwh:
+            weighted = sum((prices.grid_factor(period) or 0) * ms for period, ms in period_ms)
+            grid = weighted / max(1, int(run_ms)) / 1000
+    currency = prices.currency
+    return Quote(Money.of_nanos(currency, hourly), Money.of_nanos(currency, total // HOUR_MS), grid)
+
+
+def quote_class(
+    scheduling_class: SchedulingClass,
+    variant: int,
+    member: Member,
+    facts: RoutingInputs,
+    run_ms: float,
+    start_ms: int = 0,
+) -> Quote:
+    """Return the expected price of a variant at a region, starting at `start_ms` or else now."""
+    request, prices = (
+        scheduling_class.requests[max(variant, 0)],
+        facts.prices.of(member.hello.region),
+    )
+    start_ms = start_ms or facts.now.utc_ms
+    return quote(request, prices, run_ms, member.classes, scheduling_class.priority, start_ms)

@@ -3,6 +3,7 @@
     success   E / S + penalties, then the quote     E: expected time; S: success rate
     time      E + penalties, then the quote
     cost      the quote, then E + penalties
+    carbon    the emissions for each kW (unknown last), then as for cost
 
 The penalties are for exceeding the budget, missing the deadline and losing the task. An offer has
 two parts that are ranked separately: units that start now, and units that would be queued. Scores
@@ -53,6 +54,9 @@ def sort_key(part: OfferPart, objective: Objective, work_ms: int) -> tuple[float
     score = score_ms(part, objective, work_ms)
     name = float(int.from_bytes(part.region.encode()[:6].ljust(6, b"\0")))
     ties = (float(part.wait_ms > 0), -float(part.units), name)
+    if objective is Objective.CARBON:
+        carbon = math.inf if part.carbon_g_per_kw is None else part.carbon_g_per_kw
+        return (carbon, float(part.cost_nanos), _step(score), *ties)
     if objective is Objective.COST:
         return (float(part.cost_nanos), _step(score), *ties)
     return (_step(score), float(part.cost_nanos), *ties)

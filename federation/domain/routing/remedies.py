@@ -154,7 +154,7 @@ def _budget_advice(check: Check, v: Verdict, scheduling_class: SchedulingClass) 
         applies = field == "per_hour" or scheduling_class.work.source == "estimate"
         if applies and limit is not None and limit.total_nanos < price.total_nanos:
             changes.append(f"Raise `budget.{field}` above {price}.")
-    return " ".join(changes)
+    return " ".join(changes) or f"Raise `budget`: at the highest price, it needs {check.have}."
 
 
 def _placement(scheduling_class: SchedulingClass, region: str) -> str:

@@ -20,8 +20,9 @@ from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.history import History, counts_against
 from federation.domain.routing.latency import UNMEASURED, Latencies
 from federation.domain.routing.loss import class_loss_probability, risk_wait_ms
+from federation.domain.routing.off_peak import NEAR_BEST, StartTimes, may_wait, possible_starts
 from federation.domain.routing.prices import Prices
-from federation.domain.routing.quote import Quote, quote
+from federation.domain.routing.quote import HOUR_MS, Quote, quote, quote_class
 from federation.domain.routing.rejections import Rejections
 from federation.domain.routing.scheduling_class import SchedulingClass, SchedulingClasses, work_name
 from federation.domain.routing.vectorized.candidates import Candidates, CandidateSet
@@ -43,8 +44,6 @@ from intertie.values import Value
 _MAX_EXPLAINED_REGIONS = 8
 MAX_STORED_CANDIDATES = 64
 """A decision stores up to this many candidates. With more, it stores only the sampled ones."""
-NEAR_CHEAPEST = 1.05
-"""Quotes up to this multiple of the lowest count as equally cheap."""
 
 
 class RegionSample(Value, frozen=True):
@@ -227,7 +226,8 @@ class Router:
 
     def has_preference(self, scheduling_class: SchedulingClass) -> bool:
         """Return whether a scheduling class tries some regions before the others."""
-        return bool(scheduling_class.prefer) or scheduling_class.objective is Objective.COST
+        is_by_tariff = scheduling_class.objective in (Objective.COST, Objective.CARBON)
+        return bool(scheduling_class.prefer) or is_by_tariff
 
     def _preferred(
         self, scheduling_class: SchedulingClass, rows: Sequence[int], now: Now
@@ -236,20 +236,23 @@ class Router:
         if scheduling_class.prefer:
             preferred_set = frozenset(scheduling_class.prefer)
             return [row for row in rows if regions[row] in preferred_set]
-        if scheduling_class.objective is not Objective.COST:
+        if not self.has_preference(scheduling_class):
             return []
-        facts = self.facts(now)
-        costs = {row: self._cost(scheduling_class, regions[row], facts) for row in rows}
-        cheapest = min(costs.values(), default=0)
-        return [row for row, cost in costs.items() if cost <= cheapest * NEAR_CHEAPEST]
+        facts, members = self.facts(now), self._fleet.members
+        scores = {
+            row: next(possible_starts(scheduling_class, members[regions[row]], facts)).score
+            for row in rows
+        }
+        best = min(scores.values(), default=0)
+        return [row for row, score in scores.items() if score <= best * NEAR_BEST]
 
-    def _cost(self, scheduling_class: SchedulingClass, region: str, facts: RoutingInputs) -> int:
-        classes = self._fleet.members[region].classes
-        variant, node = fitting.choose_variant(scheduling_class.requests, classes)
-        run_ms = estimate_time(scheduling_class, region, node, facts).run_ms
-        return quote(
-            scheduling_class.requests[max(variant, 0)], facts.prices.of(region), run_ms, classes
-        ).nanos
+    def start_times(self, scheduling_class: SchedulingClass, now: Now) -> StartTimes | None:
+        """Return the possible starts of a class, or None if it does not wait for better hours."""
+        if not may_wait(scheduling_class, facts := self.facts(now)):
+            return None
+        rows = self.candidate_set(scheduling_class, now).rows.tolist()
+        members = (self._fleet.members[self.regions[row]] for row in rows)
+        return StartTimes(scheduling_class, members, facts)
 
     def quote_at(
         self, scheduling_class: SchedulingClass, region: str, variant: int, now: Now
@@ -261,7 +264,8 @@ class Router:
             scheduling_class.requests[max(variant, 0)],
             self._fleet.members.get(region),
         )
-        return quote(request, facts.prices.of(region), run_ms, member.classes if member else ())
+        classes = member.classes if member else ()
+        return quote(request, facts.prices.of(region), run_ms, classes, scheduling_class.priority)
 
     def _stored_candidates(
         self, rows: Sequence[int], ends: Sequence[float], picked: Sequence[int]
@@ -310,9 +314,8 @@ class Router:
         )
         if fitting.misses_preference(scheduling_class.requests[variant], classes):
             estimate = without_preferred_topology(estimate)
-        price = quote(
-            scheduling_class.requests[variant], facts.prices.of(region), estimate.run_ms, classes
-        )
+        price = quote_class(scheduling_class, variant, member, facts, estimate.run_ms)
+        grid = price.grid_g_per_kwh
         over = _over_budget_nanos(scheduling_class, price.nanos)
         reliability = self.history.reliability(region, scheduling_class.kind, now.utc_ms)
         queued_ms = offer.expected_wait_ms or round(estimate.run_ms)
@@ -332,6 +335,7 @@ class Router:
                 over_budget_nanos=over,
                 preempts=wait_ms > 0 and offer.preempts > 0,
                 saturated=bool(offer.saturated),
+                carbon_g_per_kw=None if grid is None else grid * estimate.run_ms / HOUR_MS,
             )
             for units, wait_ms in parts
             if units > 0

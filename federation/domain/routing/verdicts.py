@@ -18,7 +18,7 @@ from federation.domain.routing.filters import FILTERS, FilterInput, reason_of
 from federation.domain.routing.latency import round_trip
 from federation.domain.routing.lending import lendable_units
 from federation.domain.routing.loss import class_loss_probability
-from federation.domain.routing.quote import quote
+from federation.domain.routing.quote import quote_class
 from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move
 from intertie.model.states import WaitReason
 from intertie.model.task import Verdict, Weight
@@ -38,7 +38,7 @@ def verdict(scheduling_class: SchedulingClass, member: Member, facts: RoutingInp
     if node is not None and fitting.misses_preference(scheduling_class.requests[variant], classes):
         estimate = without_preferred_topology(estimate)
     request = scheduling_class.requests[max(variant, 0)]
-    price = quote(request, facts.prices.of(subject.region), estimate.run_ms, classes)
+    price = quote_class(scheduling_class, variant, member, facts, estimate.run_ms)
     saturated = sum(c.saturated for c in classes if c.saturated and fitting.fits(request, c))
     rtt = None
     if scheduling_class.latency is not None:
@@ -55,6 +55,7 @@ def verdict(scheduling_class: SchedulingClass, member: Member, facts: RoutingInp
         assumed=(*estimate.assumed, *_assumptions(factors)),
         per_hour=price.per_hour,
         cost=price.total,
+        grid_g_per_kwh=price.grid_g_per_kwh,
         success_ms=round(estimate.total_ms(0.0)),
         saturated=fitting.format_count(saturated, "saturated node") if saturated else "",
     )

@@ -4,13 +4,15 @@ The ledger decides how much run time the grant covers.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 
 from federation.domain.effects import EffectBuffer, ReadGrant, SendAssignment
 from federation.domain.events import GrantRead
 from federation.domain.regions.fleet import Fleet
 from federation.domain.restore.generation import Generations
 from federation.domain.restore.region_resync import last_seen_run
-from federation.domain.routing.quote import billed_units
+from federation.domain.routing.prices import NO_PRICES
+from federation.domain.routing.quote import granted
 from federation.domain.routing.router import Router
 from federation.domain.rows import GRANT
 from federation.domain.tasks import lifecycle
@@ -22,8 +24,7 @@ from federation.domain.tasks.projects import Projects
 from federation.domain.tasks.queue import DelayedTask, TaskQueue
 from federation.domain.tasks.quotas import QuotaTracker
 from federation.domain.tasks.store import TaskStore
-from intertie.billing.prices import DEFAULT_TERMS
-from intertie.metering.grant import Grant, grant_sha256, parse_grant, resources_of
+from intertie.metering.grant import Grant, grant_sha256, parse_grant
 from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.names import shard_of_id
 from intertie.model.spec import TaskSpec
@@ -94,16 +95,17 @@ class Assigner:
             offer = changed(offer, variant=variant)
         prices = self._router.prices.of(region)
         request = resource_requests(spec)[max(offer.variant, 0)]
-        units = billed_units(request, prices, self._fleet.members[region].classes)
-        resources = resources_of(request, units)
-        hourly_nanos = prices.hourly_nanos(resources) if spec.budget is not None else 0
+        resources, terms = granted(
+            request, spec.priority, prices, self._fleet.members[region].classes
+        )
+        hourly_nanos = prices.hourly_nanos(resources, terms) if spec.budget is not None else 0
         if shortfall := self._ledger.shortfall(task, hourly_nanos, prices):
             self._wait_for_budget_or_fail(task, shortfall)
             return False
         if detail := self._quotas.device_shortfall(task.project, request):
             self._queue.block(task.id, WaitReason.QUOTA, detail)
             return False
-        hold = self._funds.new_hold(task.project, prices, resources, DEFAULT_TERMS, request.nodes)
+        hold = self._funds.new_hold(task.project, prices, resources, terms, request.nodes)
         if hold is not None and (detail := self._funds.shortfall(hold, min_funded_ms(task))):
             self._queue.block(task.id, WaitReason.BUDGET, detail)
             return False
@@ -111,7 +113,9 @@ class Assigner:
         generation = self._generations.current.number
         after = lifecycle.assign(task, region, jurisdiction, offer.variant, now.utc_ms, generation)
         budget_ms = self._ledger.first_grant_ms(task, hourly_nanos, prices, hold)
-        grant = self._new_grant(after, resources, budget_ms)
+        grant = replace(
+            self._new_grant(after, resources, budget_ms), terms=terms, nodes=request.nodes
+        )
         sha256, placements = grant.sha256, 1 + _local_retries(after)
         self._ledger.open(after, grant, sha256, hourly_nanos, now, placements=placements)
         if hold is not None:
@@ -168,7 +172,7 @@ class Assigner:
         spec, run, policy = spec_of(task), task.run, self._router.policy
         assert run is not None, "an assigned task has a run"
         # Cite the price list that the quote was based on.
-        regional = self._router.prices.by_region.get(run.region)
+        prices = self._router.prices.of(run.region)
         return Grant(
             task=task.id,
             epoch=str(run.token.epoch),
@@ -177,7 +181,7 @@ class Assigner:
             payer=self._projects.get(task.project).payer,
             spec_sha256=self._spec_digest(spec),
             resources=resources,
-            price_version=regional.version if regional is not None else self._default_price_version,
+            price_version=self._default_price_version if prices is NO_PRICES else prices.version,
             policy_sha256=policy.sha256 if policy.is_set else "",
             not_after_ms=run.assigned_ms + _ACCEPT_WITHIN_MS,
             assigned_ms=run.assigned_ms,

@@ -81,6 +81,11 @@ class Enqueuer:
         if task_id in self._queue:
             self._enqueue(self._tasks.live[task_id], self._queue.pop(task_id))
 
+    def review_off_peak(self, task: Task) -> None:
+        """Requeue a task that waits for cheaper or greener hours, because a tariff has changed."""
+        if self._queue.delay_reason(task.id) is WaitReason.OFF_PEAK:
+            self.requeue(task.id)
+
     def is_duplicate_due(self, task: Task) -> bool:
         """Return whether a task needs a second run, still has time, and is not queued yet."""
         return (

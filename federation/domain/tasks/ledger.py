@@ -13,6 +13,7 @@ from federation.domain.tasks.funds import Funds, Hold
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.timing import MAX_GRANT_MS
 from intertie.billing.prices import PriceList
+from intertie.billing.skus import max_hourly_nanos
 from intertie.metering.grant import Grant
 from intertie.metering.observation import Observation, timeout_limit_ms, with_tolerance
 from intertie.model.meters import HOUR_MS
@@ -295,7 +296,7 @@ class Ledger:
         if self.find(grant.region, grant.task, epoch) is not None:
             return
         granted_ms = max(0, now.utc_ms - grant.assigned_ms) + (grant.budget_ms or self._ahead_ms)
-        account, hourly_nanos = "", prices.hourly_nanos(grant.resources)
+        account, hourly_nanos = "", max_hourly_nanos(grant, prices)
         if task is not None and spec_of(task).budget is not None and hourly_nanos:
             account = _account_of(task)
             granted_ms = min(granted_ms, self._affordable_ms(task, hourly_nanos, prices))

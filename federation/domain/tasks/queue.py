@@ -230,6 +230,10 @@ class TaskQueue:
     def __contains__(self, task: object) -> bool:
         return task in self._class_of or task in self._delayed
 
+    def delay_reason(self, task: str) -> WaitReason | None:
+        """Return why a task is delayed, or None if it is not."""
+        return self._delayed[task].wait.reason if task in self._delayed else None
+
     def wait_of(self, task: str) -> Wait | None:
         """Return why a queued task waits, or None if there is no reason yet."""
         delayed = self._delayed.get(task)

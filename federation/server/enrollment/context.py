@@ -4,8 +4,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from federation.domain.regions.registry import RegionRecord
+from federation.domain.routing.prices import NO_PRICES
 from federation.server.enrollment.issuer import CertificateIssuer
 from intertie.api.federation.v1 import join_pb2 as pb
+from intertie.billing.prices import PriceList
 from intertie.enrollment.issuing import BaseEnrollment
 from intertie.errors import Reason, error
 from intertie.model.states import RegionState
@@ -15,7 +17,7 @@ from intertie.model.states import RegionState
 class FederationAccess:
     """The addresses and public keys that a new member needs.
 
-    `price_version` returns the version of a region's price list.
+    `tariff` returns the tariff of a region.
     """
 
     trust_domain: str
@@ -23,7 +25,7 @@ class FederationAccess:
     join_endpoints: Sequence[str]
     grant_keys: Sequence[str]
     witnesses: Sequence[str]
-    price_version: Callable[[str], str]
+    tariff: Callable[[str], PriceList]
 
     def to_pb(self, region: str = "") -> pb.FederationAccess:
         """Convert to a message for a region, or for a user if `region` is empty."""
@@ -32,7 +34,8 @@ class FederationAccess:
             endpoints=self.endpoints,
             grant_keys=self.grant_keys,
             witnesses=self.witnesses,
-            price_version=self.price_version(region) if region else "",
+            price_version=self.tariff(region).version if region else "",
+            currency=self.tariff(region).currency.replace(NO_PRICES.currency, ""),
         )
 
 

@@ -1,28 +1,67 @@
-"""Serve signed price lists, with the regions in which each applies."""
+"""Publish tariffs, and serve them with the regions in which each applies."""
 
-from collections import defaultdict
-from collections.abc import Mapping
+import asyncio
+from collections.abc import Callable
 
+from federation.adapters.prices import sign_prices
+from federation.domain.events import PublishTariff
 from federation.domain.routing.prices import Prices
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.billing.prices import SignedPrices
-from intertie.errors import Reason, error
+from intertie.errors import Reason, error, invalid
+from intertie.metering.dsse import StatementSigner
+from intertie.pki.identity import Identity
+from intertie.pki.spiffe import Role
+from intertie.runtime.commit_loop import CommitLoop
+from intertie.sdk.tariff_file import parse_tariff
 
 
 class PriceLists:
-    """Builds the response of GetPriceLists.
+    """Implements GetPriceLists and PublishTariff.
 
     Args:
-        all_versions: Every list that was ever used, by version.
-        current: The lists that apply now.
+        all_versions: Every tariff that was ever used, by version. Published ones are added.
+        current: Returns the tariffs that apply now.
+        commit_loop: Stores a tariff and puts it in force.
+        signer: Signs it.
     """
 
-    def __init__(self, all_versions: Mapping[str, SignedPrices], current: Prices) -> None:
+    def __init__(
+        self,
+        all_versions: dict[str, SignedPrices],
+        current: Callable[[], Prices],
+        commit_loop: CommitLoop,
+        signer: StatementSigner,
+    ) -> None:
         self.all_versions = all_versions
         self._current = current
-        self._regions: dict[str, list[str]] = defaultdict(list)
-        for region, own in sorted(current.by_region.items()):
-            self._regions[own.version].append(region)
+        self._commit_loop = commit_loop
+        self._signer = signer
+
+    async def publish(
+        self, request: pb.PublishTariffRequest, caller: Identity
+    ) -> pb.SignedPriceList:
+        """Sign a tariff and put it in force. Publishing the same tariff again is harmless.
+
+        Raises:
+            IntertieError: INVALID_FIELD for a bad tariff, a reused version or another currency;
+                NOT_FOUND for an unknown region; PERMISSION_DENIED for another operator's region.
+        """
+        region = request.region
+        if caller.role is Role.OPERATOR:
+            if region not in ("", caller.region):
+                raise error(Reason.PERMISSION_DENIED, f"{caller} may price only its own region.")
+            region = caller.region
+        prices = await asyncio.to_thread(parse_tariff, request.tariff, "tariff")
+        self._current().check_currency(prices)
+        # A grant can cite the version as soon as the commit succeeds, even if this call fails.
+        signed = self.all_versions.setdefault(prices.version, sign_prices(prices, self._signer))
+        if not signed.prices.has_same_terms(prices):
+            raise invalid("version", f"{prices.version} has other prices. Choose a new version")
+        await self._commit_loop.call(
+            lambda id_: PublishTariff(correlation_id=id_, region=region, signed=signed)
+        )
+        return self.to_pb(prices.version)[0]
 
     def to_pb(self, version: str) -> list[pb.SignedPriceList]:
         """Return one list or, if `version` is empty, all current lists with the default first.
@@ -36,13 +75,16 @@ class PriceLists:
                 f"There is no price list {version[:80]!r}.",
                 remedy="Omit the version to see the current lists.",
             )
-        common = self._current.common.version
-        versions = [version] if version else [common, *sorted(self._regions.keys() - {common})]
+        current, regions = self._current(), dict[str, list[str]]()
+        for region, own in sorted(current.by_region.items()):
+            regions.setdefault(own.version, []).append(region)
+        common = current.common.version
+        versions = [version] if version else [common, *sorted(regions.keys() - {common})]
         return [
             pb.SignedPriceList(
                 envelope=self.all_versions[each].envelope,
                 common=each == common,
-                regions=self._regions.get(each, ()),
+                regions=regions.get(each, ()),
             )
             for each in versions
         ]

@@ -126,6 +126,11 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
             ]
         )
 
+    async def PublishTariff(
+        self, request: pb.PublishTariffRequest, context: Context
+    ) -> pb.SignedPriceList:
+        return await self._prices.publish(request, caller())
+
     async def GetPriceLists(
         self, request: pb.GetPriceListsRequest, context: Context
     ) -> pb.GetPriceListsResponse:

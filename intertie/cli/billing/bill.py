@@ -7,9 +7,8 @@ from typing import Annotated, Any
 
 import typer
 
-from intertie.cli.billing import reports
+from intertie.cli.billing import reports, tariff
 from intertie.cli.billing.invoices import close, invoice, invoices, trace, verify
-from intertie.cli.billing.prices import prices
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output
@@ -25,7 +24,7 @@ from intertie.sdk.metering.client import SignedStatement
 app = typer.Typer(no_args_is_help=True, help="Show statements, invoices and prices.")
 
 
-app.command()(prices)
+app.command("prices")(tariff.show)
 for _command in (close, invoices, invoice, verify, trace):
     app.command()(_command)
 

@@ -96,7 +96,7 @@ def plan_table(plan: Plan) -> tuple[Sequence[str], list[Sequence[str]]]:
             else "cannot run",
             _start(verdict) if is_unassigned else "-",
             _done(verdict),
-            f"{verdict.cost}" if verdict.feasible and verdict.cost is not None else "-",
+            _quote(verdict),
             format_percent(weights[verdict.region] / total)
             if is_unassigned and weights[verdict.region]
             else "-",
@@ -108,6 +108,13 @@ def plan_table(plan: Plan) -> tuple[Sequence[str], list[Sequence[str]]]:
     ]
 
 
+def _quote(verdict: Verdict) -> str:
+    if not verdict.feasible or verdict.cost is None:
+        return "-"
+    grid = verdict.grid_g_per_kwh
+    return f"{verdict.cost}" if grid is None else f"{verdict.cost}, {grid:.0f} g CO2e/kWh"
+
+
 def _is_assigned(plan: Plan, verdict: Verdict) -> bool:
     """Return whether the task is already assigned to this region."""
     return plan.state is not None and verdict.region == plan.chosen
@@ -116,6 +123,8 @@ def _is_assigned(plan: Plan, verdict: Verdict) -> bool:
 def _headline(plan: Plan) -> str:
     feasible_count = sum(verdict.feasible for verdict in plan.verdicts)
     summary = f"{feasible_count} of {len(plan.verdicts)} regions can run it"
+    if plan.wait is not None:
+        return f"It {plan.wait.detail.replace('waits', 'would wait', 1)}. {summary}."
     if preempts := sum(v.preempts for v in plan.verdicts if v.region == plan.chosen):
         return f"It would run in {plan.chosen} after preempting {_runs(preempts)}. {summary}."
     if plan.chosen:
@@ -138,6 +147,9 @@ def _advantage(plan: Plan) -> str:
         advantages.append("no region is expected to finish sooner")
     if all(_costs_no_more(chosen, other) for other in feasible.values()):
         advantages.append("no region is cheaper")
+    others = [v.grid_g_per_kwh for v in feasible.values() if v.grid_g_per_kwh is not None]
+    if chosen.grid_g_per_kwh is not None and all(chosen.grid_g_per_kwh <= f for f in others):
+        advantages.append("no region has a greener grid")
     return f": {' and '.join(advantages)}" if advantages else ""
 
 

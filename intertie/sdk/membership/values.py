@@ -60,6 +60,7 @@ class FederationAccess(Value, frozen=True, kw_only=True):
     grant_keys: tuple[str, ...] = ()
     witnesses: tuple[str, ...] = ()
     price_version: str = ""
+    currency: str = ""
 
 
 class Join(Value, frozen=True, kw_only=True):

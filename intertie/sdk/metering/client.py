@@ -147,6 +147,18 @@ class MeteringClient:
             for each in response.lists
         ]
 
+    async def publish_tariff(self, tariff: bytes, region: str = "") -> PublishedPrices:
+        """Put the content of a tariff file in force for new runs.
+
+        Without `region`, an operator prices their own region and an administrator sets the default.
+
+        Raises:
+            IntertieError: INVALID_FIELD for a bad tariff, a reused version or another currency.
+        """
+        request = pb.PublishTariffRequest(tariff=tariff, region=region)
+        signed = await self._unary("PublishTariff", request)
+        return PublishedPrices(bytes(signed.envelope), signed.common, tuple(signed.regions))
+
     async def statement(
         self, payer: str = "", *, start_ms: int = 0, end_ms: int = 0, groups: Sequence[str] = ()
     ) -> SignedStatement:

@@ -186,6 +186,7 @@ class Assignments:
                 grant_sha256=event.grant_sha256,
                 budget_ms=event.budget_ms,
                 compute_units=event.compute_units,
+                caps=event.caps,
             ),
         )
 

@@ -124,6 +124,12 @@ class RunCompletion:
         if failure is not None:
             failure = self._with_context(observed, failure)
         retry = self._should_retry(observed, cause, failure)
+        # Only verified evidence blames the region, so a task cannot earn a credit with its logs.
+        if cause.cause == "region" and cause.outcome in (Outcome.FAILED, Outcome.LOST):
+            observed = observed.with_billing(
+                hardware_ms=observed.billing.hardware_ms + observed.placement.unsaved_ms,
+                lost_end_ms=observed.billing.metered_until_ms,
+            )
         if failure is not None:
             failures = (*observed.attempts.failures, changed(failure, is_retried=retry))
             observed = observed.with_attempts(failures=failures[-MAX_FAILURES:])

@@ -57,7 +57,9 @@ class RunProgress:
         sample = usage.clamp_sample(run, reported, now, self.timing, node.hello.capability)
         assert sample.boot_ms <= reported.boot_ms, "clamping never lengthens a sample"
         assert sample.start_ms >= run.billing.metered_until_ms, "overlap (docs/safety.md, I8)"
-        metered = usage.meter_sample(run, sample, self.region, now.utc_ms)
+        sent = max(0, sample.egress_total_bytes - placement.egress_bytes)
+        billing = changed(run.billing, egress_bytes=run.billing.egress_bytes + sent)
+        metered = usage.meter_sample(changed(run, billing=billing), sample, self.region, now.utc_ms)
         # A start that was reported late looks like staging, until a sample shows the run time.
         unmetered_ms = placement_age_ms(run, now) - placement.run_ms - sample.boot_ms
         after = run.revised(
@@ -66,9 +68,10 @@ class RunProgress:
                 intervals=sample.interval,
                 run_ms=placement.run_ms + sample.boot_ms,
                 usage_complete=sample.final,
+                egress_bytes=placement.egress_bytes + sent,
                 staging_ms=max(0, min(placement.staging_ms, unmetered_ms)),
             ),
-            billing=changed(run.billing, metered_until_ms=sample.end_ms, billed=metered.billed),
+            billing=changed(billing, metered_until_ms=sample.end_ms, billed=metered.billed),
         )
         if run.restore.may_skip_samples:
             after = after.with_restore(may_skip_samples=False)

@@ -86,6 +86,10 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     """The devices that had those indices at placement."""
     share: int = WHOLE
     """The thousandths of each device that the rank holds and is billed for."""
+    model: str = ""
+    """The model of its devices, which can select a price."""
+    egress_bytes: int = 0
+    """The node's latest count of what this placement has sent."""
     reason: str = ""
     """Why the scheduler chose the node and the devices."""
     backfill_for: tuple[str, ...] = ()
@@ -140,6 +144,10 @@ class RunBilling(Value, frozen=True, kw_only=True):
     """The run time that the task's budget has paid for, or 0 if it has no budget."""
     compute_units: int = 0
     """What the grant allows for each whole device."""
+    caps: Mapping[str, int] = field(default_factory=dict)
+    """The grant's caps on storage and egress, per second. Without a cap, they are not metered."""
+    egress_bytes: int = 0
+    """The measured egress. What exceeds the cap is billed when the cap has grown."""
     billed: Mapping[str, int] = field(default_factory=dict)
     """The total of each billable meter. It never exceeds `usage.billing_limits`."""
     first_started_ms: int = 0
@@ -147,6 +155,10 @@ class RunBilling(Value, frozen=True, kw_only=True):
     """The run time of earlier placements."""
     lost_ms: int = 0
     reclaimed_ms: int = 0
+    hardware_ms: int = 0
+    """The part of `lost_ms` that failed hardware or a lost node caused."""
+    lost_end_ms: int = 0
+    """When the last such time ended."""
     metered_until_ms: int = 0
     """The end of the last interval of this run or its node. The next one starts no earlier."""
     usage_lost: bool = False

@@ -5,7 +5,8 @@ informational. Intervals are numbered, so a repeated sample is metered only once
 quantities of a guest run are capped at what its grant allows.
 """
 
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 
 from intertie.metering import records
 from intertie.metering.grant import resources_of
@@ -13,9 +14,9 @@ from intertie.metering.intervals import INTERVAL_MS, RunTime
 from intertie.metering.observation import timeout_limit_ms, with_tolerance
 from intertie.metering.records import Body, RunKey, Span
 from intertie.model.agent_session import UsageSample
-from intertie.model.meters import HOUR_MS
+from intertie.model.meters import DEVICE_METER, EGRESS_METER, ENERGY_METER, HOUR_MS, STORAGE_METER
 from intertie.model.names import TaskName
-from intertie.model.pool import NodeCapability
+from intertie.model.pool import WHOLE, NodeCapability
 from intertie.ports import Now
 from intertie.residency import ResidencyDecision
 from intertie.values import Value, changed
@@ -31,6 +32,7 @@ MAX_SKEW_MS = 600_000
 """The tolerated error of a node's wall clock. Usage verifiers allow the same."""
 _USED_SLACK = 2
 """CPU time and run time have different resolutions, so the bound on CPU time is generous."""
+_MAX_DEVICE_W = 10_000
 NEVER_PLACED = "none"
 """The node name in the records of a run that ended in the queue."""
 
@@ -86,6 +88,7 @@ def clamp_sample(
         boot_ms=boot_ms,
         cpu_used_ms=min(reported.cpu_used_ms, _USED_SLACK * boot_ms * node.cpu // 1000),
         memory_peak=min(reported.memory_peak, node.memory),
+        energy_mj=min(reported.energy_mj, _MAX_DEVICE_W * boot_ms * len(run.placement.devices)),
     )
 
 
@@ -111,9 +114,18 @@ def meter_sample(run: RegionRun, sample: UsageSample, region: str, now_ms: int) 
     used = {
         "cpu.used_core_ms": sample.cpu_used_ms,
         "mem.used_mib_ms": sample.boot_ms * (sample.memory_peak // MIB),
+        ENERGY_METER: sample.energy_mj * run.placement.share // WHOLE,
     }
+    model = {DEVICE_METER: run.placement.model}
     bodies = [
-        records.usage(key, span, meter=meter, interval=sample.interval, quantity=quantity)
+        records.usage(
+            key,
+            span,
+            meter=meter,
+            interval=sample.interval,
+            quantity=quantity,
+            model=model.get(meter, ""),
+        )
         for meter, quantity in (allocated | used).items()
         if quantity
     ]
@@ -138,7 +150,9 @@ def billing_limits(run: RegionRun, now_ms: int) -> dict[str, int]:
             run.run_ms, with_tolerance((run.result.ended_ms or now_ms) - run.request.queued_ms)
         )
     timeout_ms = timeout_limit_ms(run.spec.run.timeout, run.attempts.count)
-    return _allocated_quantities(run, min(limit_ms, timeout_ms or limit_ms))
+    limit_ms = min(limit_ms, timeout_ms or limit_ms)
+    caps = {meter: rate * limit_ms // 1000 for meter, rate in run.billing.caps.items()}
+    return _allocated_quantities(run, limit_ms) | caps
 
 
 def _allocated_quantities(run: RegionRun, duration_ms: int) -> dict[str, int]:
@@ -159,6 +173,12 @@ def _within_limits(
         return allocated, run.billing.billed
     caps = billing_limits(run.with_placement(run_ms=run.placement.run_ms + sample.boot_ms), now_ms)
     billed, allowed = dict(run.billing.billed), dict[str, int]()
+    if STORAGE_METER in caps:
+        allocated[STORAGE_METER] = (
+            min(sample.disk_bytes, run.resources.disk) * sample.boot_ms // MIB
+        )
+    if EGRESS_METER in caps:
+        allocated[EGRESS_METER] = max(0, run.billing.egress_bytes - billed.get(EGRESS_METER, 0))
     for meter, quantity in allocated.items():
         before = billed.get(meter, 0)
         allowed[meter] = min(quantity, max(0, caps[meter] - before))
@@ -177,7 +197,15 @@ def sample_error(sample: UsageSample) -> str:
         return f"boot_ms: is not between 0 and {MAX_SAMPLE_MS}"
     if not 0 <= sample.cpu_used_ms <= MAX_SAMPLE_MS * 10_000 or sample.memory_peak < 0:
         return "cpu_used_ms, memory_peak: are out of range"
+    if min(sample.disk_bytes, sample.egress_total_bytes, sample.energy_mj) < 0:
+        return "disk_bytes, egress_total_bytes, energy_mj: must not be negative"
     return ""
+
+
+def device_model(node: NodeCapability, devices: Sequence[int]) -> str:
+    """Return the model of a placement's devices, with only characters that records allow."""
+    model = next((device.model for device in node.devices if device.index in devices), "")
+    return re.sub(r"[^ -~]", " ", model[:100])
 
 
 def placement_body(
@@ -216,4 +244,21 @@ def run_end_body(run: RegionRun, region: str) -> Body:
         and not run.billing.usage_lost,
         failure_class=run.result.failure_class,
         checkpoint=run.checkpoint.manifest if run.checkpoint else "",
+        credit=_credit_fields(run),
     )
+
+
+def _credit_fields(run: RegionRun) -> Body:
+    """Return what `intertie.billing.skus.credits_of` needs, if any time may be credited."""
+    billing, placement = run.billing, run.placement
+    if not billing.reclaimed_ms and not billing.hardware_ms:
+        return {}
+    end_ms = billing.metered_until_ms if billing.reclaimed_ms else billing.lost_end_ms
+    # The grant already has the fraction, unless the placement decided it.
+    share = 0 if run.resources.fraction else placement.share % WHOLE
+    return {
+        "hardware_ms": billing.hardware_ms,
+        "lost_end_ms": end_ms,
+        "model": placement.model,
+        "share": share,
+    }

@@ -74,6 +74,7 @@ class PlanApplier:
             after = after.with_placement(
                 device_uuids=tuple(uuids[index] for index in targets[i].devices),
                 share=targets[i].share,
+                model=usage.device_model(node.hello.capability, targets[i].devices),
                 reason=targets[i].reason,
                 backfill_for=placement.backfill_for,
             )

@@ -21,7 +21,8 @@ from edge_agent.staging.checkpoints import Restored
 from edge_agent.supervisor import report
 from edge_agent.supervisor.disk.journal import LOG_NAME, Journal
 from edge_agent.supervisor.domain.record import Run
-from intertie.billing.prices import PriceList
+from intertie.billing.prices import PriceList, Rule
+from intertie.billing.schedule import Schedule
 from intertie.devcluster.layout import FORMAT, Description, Layout
 from intertie.metering.log.merkle import CompactRange
 from intertie.model.money import Money
@@ -45,7 +46,16 @@ _FIXED_VALUES: dict[tuple[type, str], Json] = {
     (Money, "currency"): "EUR",
     (PriceList, "currency"): "EUR",
     (PriceList, "minor_digits"): 2,
-    (PriceList, "rates"): {"cpu.held_core_ms": {"currency": "EUR", "units": 7, "nanos": 7}},
+    (Rule, "meter"): "accelerator.held_device_ms",
+    (Rule, "priority"): "normal",
+    (Rule, "device"): "whole",
+    (Schedule, "names"): ["day", "night"],
+    (Schedule, "starts"): [0, 7],
+    (Schedule, "periods"): [0, 1],
+    (Schedule, "offsets"): [60, 120],
+    (PriceList, "rates"): {
+        "accelerator.held_device_ms": {"currency": "EUR", "units": 7, "nanos": 7}
+    },
 }
 """Values of the fields that reject a generated value."""
 
@@ -97,6 +107,8 @@ class _Sampler:
                 return 8 if default == 7 else 7
             case inspect.StrType():
                 return name
+            case inspect.DecimalType():
+                return "7.5"
             case inspect.BytesType():
                 return "Ynl0ZXM="
             case inspect.EnumType(cls=cls):

@@ -299,12 +299,13 @@ class _BudgetFilter:
         region = self._columns.regions[row]
         kind = int(self._columns.kind[row, slot]) if variant >= 0 else NO_KIND
         prices = self._facts.prices.of(region)
-        # The price of compute units depends on all classes of the region.
-        key = (prices.version, variant, row if CU_METER in prices.rates else kind)
+        # The price of compute units and of device models depends on all classes of the region.
+        key = (prices.version, variant, row if CU_METER in prices.meters or prices.models else kind)
         if key not in self._known:
             node = self._columns.kinds[kind] if kind != NO_KIND else None
             run_ms = estimate_time(self._scheduling_class, region, node, self._facts).run_ms
             request = self._scheduling_class.requests[max(variant, 0)]
-            result = quote(request, prices, run_ms, self._columns.classes[row])
+            classes, priority = self._columns.classes[row], self._scheduling_class.priority
+            result = quote(request, prices, run_ms, classes, priority)
             self._known[key] = within_budget(self._scheduling_class, result)
         return self._known[key]

@@ -83,18 +83,20 @@ class Credentials(_message.Message):
     def __init__(self, cert_pem: _Optional[bytes] = ..., chain_pem: _Optional[bytes] = ..., trust_pem: _Optional[bytes] = ..., serial: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., region_trust_pem: _Optional[bytes] = ...) -> None: ...
 
 class FederationAccess(_message.Message):
-    __slots__ = ("trust_domain", "endpoints", "grant_keys", "witnesses", "price_version")
+    __slots__ = ("trust_domain", "endpoints", "grant_keys", "witnesses", "price_version", "currency")
     TRUST_DOMAIN_FIELD_NUMBER: _ClassVar[int]
     ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
     GRANT_KEYS_FIELD_NUMBER: _ClassVar[int]
     WITNESSES_FIELD_NUMBER: _ClassVar[int]
     PRICE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    CURRENCY_FIELD_NUMBER: _ClassVar[int]
     trust_domain: str
     endpoints: _containers.RepeatedScalarFieldContainer[str]
     grant_keys: _containers.RepeatedScalarFieldContainer[str]
     witnesses: _containers.RepeatedScalarFieldContainer[str]
     price_version: str
-    def __init__(self, trust_domain: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., grant_keys: _Optional[_Iterable[str]] = ..., witnesses: _Optional[_Iterable[str]] = ..., price_version: _Optional[str] = ...) -> None: ...
+    currency: str
+    def __init__(self, trust_domain: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., grant_keys: _Optional[_Iterable[str]] = ..., witnesses: _Optional[_Iterable[str]] = ..., price_version: _Optional[str] = ..., currency: _Optional[str] = ...) -> None: ...
 
 class Join(_message.Message):
     __slots__ = ("name", "purpose", "state", "subject", "key_sha256", "jurisdiction", "hosts", "software", "address", "inviter", "create_time", "decide_time", "decider", "reason", "credentials", "federation")

@@ -93,6 +93,7 @@ class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     WAIT_REASON_STOPPING: _ClassVar[WaitReason]
     WAIT_REASON_DEPENDENCY: _ClassVar[WaitReason]
     WAIT_REASON_ARRAY_LIMIT: _ClassVar[WaitReason]
+    WAIT_REASON_OFF_PEAK: _ClassVar[WaitReason]
 
 class OnDisconnect(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -169,6 +170,7 @@ WAIT_REASON_STARTING: WaitReason
 WAIT_REASON_STOPPING: WaitReason
 WAIT_REASON_DEPENDENCY: WaitReason
 WAIT_REASON_ARRAY_LIMIT: WaitReason
+WAIT_REASON_OFF_PEAK: WaitReason
 ON_DISCONNECT_UNSPECIFIED: OnDisconnect
 ON_DISCONNECT_STAY: OnDisconnect
 ON_DISCONNECT_MOVE: OnDisconnect

@@ -34,6 +34,7 @@ class Objective(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     OBJECTIVE_SUCCESS: _ClassVar[Objective]
     OBJECTIVE_TIME: _ClassVar[Objective]
     OBJECTIVE_COST: _ClassVar[Objective]
+    OBJECTIVE_CARBON: _ClassVar[Objective]
 
 class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -61,6 +62,7 @@ OBJECTIVE_UNSPECIFIED: Objective
 OBJECTIVE_SUCCESS: Objective
 OBJECTIVE_TIME: Objective
 OBJECTIVE_COST: Objective
+OBJECTIVE_CARBON: Objective
 ISOLATION_UNSPECIFIED: Isolation
 ISOLATION_HW: Isolation
 ISOLATION_SOFT: Isolation

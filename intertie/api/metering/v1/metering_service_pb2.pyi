@@ -198,6 +198,14 @@ class PullInvoicesResponse(_message.Message):
     last: bool
     def __init__(self, data: _Optional[bytes] = ..., last: bool = ...) -> None: ...
 
+class PublishTariffRequest(_message.Message):
+    __slots__ = ("tariff", "region")
+    TARIFF_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    tariff: bytes
+    region: str
+    def __init__(self, tariff: _Optional[bytes] = ..., region: _Optional[str] = ...) -> None: ...
+
 class GetPriceListsRequest(_message.Message):
     __slots__ = ("version",)
     VERSION_FIELD_NUMBER: _ClassVar[int]

@@ -81,6 +81,11 @@ class MeteringServiceStub(object):
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetPriceListsRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetPriceListsResponse.FromString,
                 _registered_method=True)
+        self.PublishTariff = channel.unary_unary(
+                '/intertie.api.metering.v1.MeteringService/PublishTariff',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PublishTariffRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.SignedPriceList.FromString,
+                _registered_method=True)
         self.GetStatement = channel.unary_unary(
                 '/intertie.api.metering.v1.MeteringService/GetStatement',
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetStatementRequest.SerializeToString,
@@ -171,6 +176,13 @@ class MeteringServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PublishTariff(self, request, context):
+        """Signs a tariff and puts it in force for new runs. Idempotent. See docs/tariffs.md.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetStatement(self, request, context):
         """Returns a payer's statement, computed from cosigned records only.
         """
@@ -246,6 +258,11 @@ def add_MeteringServiceServicer_to_server(servicer, server):
                     servicer.GetPriceLists,
                     request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetPriceListsRequest.FromString,
                     response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetPriceListsResponse.SerializeToString,
+            ),
+            'PublishTariff': grpc.unary_unary_rpc_method_handler(
+                    servicer.PublishTariff,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PublishTariffRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.SignedPriceList.SerializeToString,
             ),
             'GetStatement': grpc.unary_unary_rpc_method_handler(
                     servicer.GetStatement,
@@ -513,6 +530,33 @@ class MeteringService(object):
             '/intertie.api.metering.v1.MeteringService/GetPriceLists',
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetPriceListsRequest.SerializeToString,
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetPriceListsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PublishTariff(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.metering.v1.MeteringService/PublishTariff',
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PublishTariffRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.SignedPriceList.FromString,
             options,
             channel_credentials,
             insecure,

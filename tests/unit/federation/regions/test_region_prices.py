@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -96,7 +97,7 @@ async def test_price_lists_are_listed_with_regions_and_by_version(
     common = write_price_list(tmp_path, "a", "p1")
     await register_prices(store, read_prices(write_price_list(tmp_path, "o", "p0"), {}), SIGNER)
     held = read_prices(common, {"eu": write_price_list(tmp_path, "b", "eu-1", 2), "de": common})
-    lists = PriceLists(await register_prices(store, held, SIGNER), held)
+    lists = PriceLists(await register_prices(store, held, SIGNER), lambda: held, Mock(), SIGNER)
 
     def opened(envelope: bytes) -> str:
         return PublishedPrices(envelope, common=False, regions=()).open([SIGNER.key]).version
