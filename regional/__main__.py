@@ -1,5 +1,6 @@
 """Run a regional scheduler: `python -m regional --config FILE [--check]`."""
 
+import asyncio
 from collections.abc import Sequence
 
 from intertie.runtime.process import command, serving
@@ -9,13 +10,17 @@ from intertie.runtime.process.exit import exit_process
 def main(arguments: Sequence[str] | None = None) -> int:
     """Serve until a signal arrives. Return an exit code from docs/errors.md."""
     # Import late: process setup must first block a library that these modules would load.
+    from regional.adapters.providers.runner import check_providers
     from regional.app import Application
     from regional.config import Config
 
     def serve(config: Config) -> int:
         return serving.run(Application(config), "regional", config.log_level)
 
-    return command.main("regional", Config, serve, arguments)
+    def check(config: Config) -> int:
+        return asyncio.run(check_providers(config))
+
+    return command.main("regional", Config, serve, arguments, check)
 
 
 if __name__ == "__main__":

@@ -55,6 +55,7 @@ from regional.adapters.federation_client import ClientDeps, FederationClient
 from regional.adapters.health import health_audit_entry, register_health_gauges
 from regional.adapters.hello import region_hello
 from regional.adapters.keys import Keys, load_keys
+from regional.adapters.providers.runner import ProviderRunner
 from regional.adapters.retention import make_sweepers, prune_log
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
 from regional.adapters.serving.gateway import ServiceGateway
@@ -72,6 +73,7 @@ from regional.domain.effects import (
     ToFederation,
     ToNode,
     UsagePending,
+    WakeProvider,
 )
 from regional.domain.rows import RUN, SHARD
 from regional.metering.publisher import Publisher
@@ -130,6 +132,7 @@ class Application(BaseApplication):
         self._sequencer: Sequencer | None = None
         self.publisher: Publisher | None = None
         self._clients: list[FederationClient] = []
+        self._providers: dict[str, ProviderRunner] = {}
         self.nodes = AgentSessions(
             self._clock,
             takeover_after_ms=TAKEOVER_HEARTBEATS * config.timing.heartbeat,
@@ -164,6 +167,7 @@ class Application(BaseApplication):
         for client in self._clients:
             await client.stop()
         for part in (
+            *self._providers.values(),
             self._services,
             self._gateway,
             self._access,
@@ -181,7 +185,7 @@ class Application(BaseApplication):
         for closing in (self._source, self._channels, self._store):
             if closing is not None:
                 await closing.close()
-        self._clients = []
+        self._clients, self._providers = [], {}
         self._server = self._commit_loop = self._store = self._channels = self._source = None
         self.publisher = self._sequencer = self._telemetry = None
         self._sweepers = ()
@@ -222,8 +226,19 @@ class Application(BaseApplication):
         self._access.add_to(self._server)
         data.add_inputs_to(self._server, self._access.ranks, access)
         self.port = self._server.listen(config.listen)
-        await self._add_enrollment(store, keys, identity)
+        enrollment = await self._add_enrollment(store, keys, identity)
         await self._server.start()
+        self._providers = {
+            name: ProviderRunner(
+                config,
+                name,
+                commit_loop,
+                self._ids,
+                enrollment.site.join_endpoints[0],
+                enrollment.issue_pilot_token,
+            )
+            for name in config.providers
+        }
         await self._start_gateway(identity, auditing.trail, data)
         self._services.start(commit_loop, identity)
         await self._network.start(lambda: self._clients)
@@ -392,7 +407,9 @@ class Application(BaseApplication):
         self._access.add_to(gateway.server)
         await gateway.start()
 
-    async def _add_enrollment(self, store: Store, keys: Keys, identity: IdentityDirectory) -> None:
+    async def _add_enrollment(
+        self, store: Store, keys: Keys, identity: IdentityDirectory
+    ) -> NodeEnrollment:
         """Add EnrollmentService and its listener, and start renewing the server's certificate."""
         config, settings = self.config, self.config.enrollment
         assert self._server is not None, "server is not created"
@@ -422,6 +439,7 @@ class Application(BaseApplication):
             ),
         )
         add_enrollment(self._server, enrollment, Tokens(keys.tokens))
+        return enrollment
 
     def _make_clients(
         self,
@@ -496,6 +514,9 @@ class Application(BaseApplication):
                 case UsagePending():
                     assert self._sequencer is not None, "sequencer is not created"
                     self._sequencer.wake()
+                case WakeProvider(name=name):
+                    if name in self._providers:
+                        self._providers[name].wake()
                 case CircuitBreakerChanged():
                     report_circuit_breaker(self.metrics, effect)
                 case HealthChanged():

@@ -578,6 +578,7 @@ class Config(ServiceSettings):
             queue=self.queue.as_policy(),
             health=self.health.as_policy(),
             declared=self.declared_tags,
+            providers=tuple(section.as_policy(name) for name, section in self.providers.items()),
             placement=PlacementPolicy(**self.placement.model_dump()),
         )
 
@@ -625,6 +626,8 @@ class Config(ServiceSettings):
                 "`move` run has no time to run"
             )
             raise ValueError(message)
+        if self.providers and not self.enrollment.listen:
+            raise ValueError("providers: pilots must be able to join; set enrollment.listen")
         if self.federation.endpoints and not self.federation.grant_keys:
             raise ValueError("federation.grant_keys: is empty, so no assignment can be verified")
         if self.federation.endpoints and not self.federation.witnesses:

@@ -7,7 +7,9 @@ from pydantic import AfterValidator, Field, model_validator
 
 from intertie.capability.simulated import nominal_devices
 from intertie.config import Bytes, Millis, Section, millis
+from intertie.model.pool import NodeCapability
 from intertie.model.requires import requirement_error
+from regional.domain.settings import ProviderPolicy
 
 
 def _accelerators(text: str) -> str:
@@ -85,6 +87,28 @@ class ProviderSection(Section):
         """The number of accelerators of one pilot."""
         return len(nominal_devices(self.accelerators))
 
+    def as_policy(self, name: str) -> ProviderPolicy:
+        """Convert to the domain's settings."""
+        capability = NodeCapability(
+            cpu=self.cpu * 1000,
+            memory=self.memory,
+            disk=self.disk,
+            architecture=self.architecture,
+            devices=nominal_devices(self.accelerators),
+            software=self.software,
+        )
+        return ProviderPolicy(
+            name=name,
+            capability=capability,
+            tags={"images": "false", **self.tags},
+            max_pilots=self.max_pilots,
+            wall_time_ms=self.wall_time,
+            grace_ms=self.grace,
+            idle_timeout_ms=self.idle_timeout,
+            pending_timeout_ms=self.pending_timeout,
+            start_timeout_ms=self.start_timeout,
+        )
+
     @model_validator(mode="after")
     def _check_grace(self) -> Self:
         if 2 * self.grace > self.wall_time:
@@ -104,6 +128,9 @@ class SlurmSection(ProviderSection):
     )
     sbatch_options: tuple[str, ...] = Field(
         default=(), description="More options for sbatch, such as `--constraint=ib`."
+    )
+    wrapper: tuple[str, ...] = Field(
+        default=(), description='Precedes each Slurm command, such as ["sudo", "-u", "pilots"].'
     )
     setup: str = Field(
         default="", description="Shell commands that run before the agent, such as `module load`."

@@ -53,6 +53,13 @@ TEST_PROGRAMS = {
     "umoci": ("umoci",),
     "postgres": ("postgresql",),
 }
+SLURM_PROGRAMS = {
+    "munged": ("munge",),
+    "sbatch": ("slurm-client",),
+    "slurmctld": ("slurmctld",),
+    "slurmd": ("slurmd",),
+}
+"""Only `make test-all` and the benchmarks need these."""
 DEBIAN_POSTGRES = Path("/usr/lib/postgresql")
 """Debian installs PostgreSQL's server programs here, outside PATH."""
 
@@ -71,6 +78,7 @@ for package in "$@"; do
     [ -d /run/systemd/system ] || continue
     case "$package" in
         etcd-server) systemctl disable --quiet --now etcd || true ;;
+        munge | slurmctld | slurmd) systemctl disable --quiet --now "$package" || true ;;
         postgresql) systemctl disable --quiet --now postgresql || true ;;
     esac
 done
@@ -134,6 +142,8 @@ def missing_packages(purpose: str) -> list[str]:
     programs = dict(DEMO_PROGRAMS if purpose == "demo" else TEST_PROGRAMS)
     if purpose == "test" and not buf_program().exists():
         programs |= {"node": ("nodejs",), "npm": ("npm",)}
+    if purpose == "heavy":
+        programs |= SLURM_PROGRAMS
     missing = [
         package
         for program, packages in programs.items()

@@ -176,6 +176,8 @@ class NodeClass(Value, frozen=True, kw_only=True):
     is_secondary: bool = False
     saturated: int = 0
     """The number of saturated nodes. What is free on them is not counted."""
+    startable: int = 0
+    """How many of `nodes` are pilots that the region would start on demand."""
 
 
 class LendingTerms(Value, frozen=True, kw_only=True):

@@ -13,6 +13,7 @@ from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.condition import ServiceStatus
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.names import full_name
+from intertie.model.providers import ProviderStatus
 from intertie.model.queueing import QueueStatus
 from intertie.model.spec import TaskSpec
 from intertie.sdk.calls.client import ServiceClient
@@ -23,7 +24,7 @@ from intertie.sdk.connection import Endpoint
 from intertie.sdk.contexts import Context
 from intertie.sdk.resources import LENDING, NODE, POOL_RUN, QUANTITY, RECLAIM, Node, PoolRun
 from intertie.wire.failures import circuit_breaker_from_pb
-from intertie.wire.pool import QUEUE_STATUS
+from intertie.wire.pool import PROVIDER_STATUS, QUEUE_STATUS
 from intertie.wire.tasks import spec_to_pb
 
 PAGE = 200
@@ -185,6 +186,11 @@ class PoolClient(ServiceClient):
     async def get_queue(self) -> QueueStatus:
         """Return the head of the queue, the reservations and the shares of the projects."""
         return QUEUE_STATUS.from_pb(await self._unary("GetQueue", pb.GetQueueRequest()))
+
+    async def list_providers(self) -> list[ProviderStatus]:
+        """Return the region's providers and their pilots."""
+        response = await self._unary("ListProviders", pb.ListProvidersRequest())
+        return [PROVIDER_STATUS.from_pb(provider) for provider in response.providers]
 
     async def get_lending_policy(self) -> Lending:
         """Return the region's lending policy."""

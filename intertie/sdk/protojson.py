@@ -15,6 +15,7 @@ from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.lending import Lending, Reclaim
 from intertie.model.project import Project
+from intertie.model.providers import PilotInfo
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
 from intertie.model.secrets import Secret
 from intertie.model.services import Service, ServiceKey
@@ -49,7 +50,7 @@ from intertie.sdk.resources import (
 )
 from intertie.wire.audit import ENTRY
 from intertie.wire.mapping import Mapper
-from intertie.wire.pool import PROJECT_SHARE, QUEUE_STATUS, QUEUED_RUN, RESERVED_NODES
+from intertie.wire.pool import PILOT_INFO, PROJECT_SHARE, QUEUE_STATUS, QUEUED_RUN, RESERVED_NODES
 from intertie.wire.projects import ACCOUNT_STATUS, PROJECT
 from intertie.wire.secrets import RANK_STATS, SECRET_INFO
 from intertie.wire.status import STATUS
@@ -75,6 +76,7 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     QueuedRun: QUEUED_RUN,
     ReservedNodes: RESERVED_NODES,
     ProjectShare: PROJECT_SHARE,
+    PilotInfo: PILOT_INFO,
     Lending: LENDING,
     Reclaim: RECLAIM,
     TaskOutput: TASK_OUTPUT,

@@ -122,6 +122,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _REGIONAL + "PoolService/CreateAdjustment": _OPERATOR,
     _REGIONAL + "PoolService/RotateLogKey": _OPERATOR,
     _REGIONAL + "PoolService/GetQueue": _OPERATOR,
+    _REGIONAL + "PoolService/ListProviders": _OPERATOR,
     _REGIONAL + "PoolService/GetLendingPolicy": _OPERATOR,
     _REGIONAL + "PoolService/SetLendingPolicy": _OPERATOR,
     _REGIONAL + "PoolService/CreateReclaim": _OPERATOR,

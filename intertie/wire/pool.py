@@ -1,8 +1,9 @@
 """Converters for node capabilities, region summaries and fencing tokens (federation.v1)."""
 
 from intertie.api.federation.v1 import files_pb2, pool_pb2, token_pb2
-from intertie.api.regional.v1 import queue_pb2
+from intertie.api.regional.v1 import providers_pb2, queue_pb2
 from intertie.model.pool import NodeCapability, ResourceRequest, Summary
+from intertie.model.providers import PilotInfo, ProviderStatus
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
@@ -15,6 +16,8 @@ QUEUE_STATUS = mapper(QueueStatus, queue_pb2.QueueStatus)
 QUEUED_RUN = mapper(QueuedRun, queue_pb2.QueuedRun)
 RESERVED_NODES = mapper(ReservedNodes, queue_pb2.ReservedNodes)
 PROJECT_SHARE = mapper(ProjectShare, queue_pb2.ProjectShare)
+PROVIDER_STATUS = mapper(ProviderStatus, providers_pb2.ProviderStatus)
+PILOT_INFO = mapper(PilotInfo, providers_pb2.PilotInfo)
 TOKEN = mapper(Token, token_pb2.Token)
 EPOCH = mapper(Epoch, token_pb2.Epoch)
 CHECKPOINT = mapper(CheckpointRef, files_pb2.CheckpointRef)

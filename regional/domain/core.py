@@ -70,6 +70,7 @@ from regional.domain.events import (
     NoFederation,
     OperatorRequest,
     PolicyReceived,
+    ProviderObserved,
     PurgeRuns,
     QuarantineNode,
     RegionEvent,
@@ -94,6 +95,7 @@ from regional.domain.nodes.pool import NodePool, NodeRecord
 from regional.domain.nodes.reconciler import RunReconciler
 from regional.domain.nodes.removal import NodeRemoval, Removed
 from regional.domain.operator import RunRequests
+from regional.domain.provisioning.controller import PilotController
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.restore.status import AwaitedNode, RestoreMarker, RestoreStatus
@@ -255,11 +257,15 @@ class RegionCore:
             apply=PlanApplier(site, effects, runs, pool, residency, controller, lender).apply,
         )
         self._tracker = JobTracker(effects, runs, queue, running, pool.mix, loop, timing.notice_ms)
-        self._offers = Offers(site, effects, pool, loop, forecast, lender, residency)
+        self.pilot_controller = PilotController(site, effects, pool, loop)
+        outlook = self.pilot_controller.startable.outlook
+        self._offers = Offers(site, effects, pool, loop, forecast, lender, residency, outlook)
         self.queue_reporter = QueueReporter(
-            site.region, effects, runs, restore, controller, loop, forecast
+            site.region, effects, runs, restore, controller, loop, forecast, outlook
         )
-        self._unschedulable = UnschedulableRuns(timing, effects, runs, pool, queue, controller.stop)
+        self._unschedulable = UnschedulableRuns(
+            timing, effects, runs, pool, queue, controller.stop, outlook
+        )
 
     @property
     def now(self) -> Now:
@@ -280,6 +286,7 @@ class RegionCore:
             self._unschedulable.deadline,
             self._scheduling.deadline,
             self.queue_reporter.deadline,
+            self.pilot_controller.deadline,
         )
 
     def handle(self, event: RegionEvent, now: Now) -> Sequence[RegionEffect]:
@@ -329,6 +336,8 @@ class RegionCore:
                 self._restorer.on_log_replayed(event)
             case NoFederation():
                 self._restorer.on_no_federation()
+            case ProviderObserved():
+                self.pilot_controller.reconcile(event)
             case PurgeRuns():
                 self.runs.purge(event)
             case _:
@@ -426,6 +435,7 @@ class RegionCore:
             return
         node = self._node_controller.on_connect(event)
         if node is not None:
+            self.pilot_controller.on_node_connect(node)
             self.lender.on_node_connect()
             self._restorer.on_node_connect(node)
             self._reconciler.reconcile(node)
@@ -451,6 +461,7 @@ class RegionCore:
             is_restoring=self.restore.in_progress, min_generation=self.session.min_generation
         )
         self._scheduling.tick()
+        self.pilot_controller.tick()
         self.queue_reporter.tick()
 
     def _load(self, row: LoadedRow) -> None:
@@ -489,6 +500,7 @@ class RegionCore:
         self._budgets.watch(run, self._effects.now)
         if run.state is RunState.QUEUED:
             self._deadlines.watch(run)
+            self.pilot_controller.on_demand_change()
 
     def _on_run_release(self) -> None:
         self.lender.update_reclaims()
@@ -496,6 +508,7 @@ class RegionCore:
 
     def _on_capacity_change(self) -> None:
         self._scheduling.request_pass()
+        self.pilot_controller.on_demand_change()
         self.session.send_summary_soon()
 
     def _on_lease_change(self) -> None:
@@ -513,12 +526,13 @@ class RegionCore:
         self._on_node_removed(node_id)
 
     def _build_summary(self, revision: int) -> Summary:
+        declared, startable = self.site.declared, self.pilot_controller.startable
         return Summary(
             region=self.site.region,
             incarnation=self.site.incarnation,
             revision=revision,
             jurisdiction=self.site.jurisdiction,
-            classes=self.pool.classes(self.site.declared),
+            classes=(*self.pool.classes(declared), *startable.classes(declared)),
             queued=len(self.queue),
             running=self.pool.placed_runs,
             health=self.health.store.region_score(),

@@ -65,6 +65,12 @@ class UsagePending(Value, frozen=True, kw_only=True):
     count: int
 
 
+class WakeProvider(Value, frozen=True):
+    """Query a provider now, because the queue needs more of its pilots."""
+
+    name: str
+
+
 class Alarm(Value, frozen=True, kw_only=True):
     """Report a problem that needs an operator. `kind` is the metric label."""
 
@@ -91,6 +97,7 @@ ExternalEffect = (
     | RejectNode
     | ReconnectNodes
     | UsagePending
+    | WakeProvider
     | Alarm
     | HealthChanged
     | CircuitBreakerChanged

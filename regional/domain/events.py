@@ -14,6 +14,7 @@ from intertie.model.spec import TaskSpec
 from intertie.residency import Policy
 from intertie.runtime.effects import Tick
 from intertie.values import Value, field
+from regional.domain.provisioning.observation import Observation
 from regional.domain.restore.replay import LoggedRun
 from regional.domain.runs.run import RegionRun
 
@@ -124,6 +125,14 @@ class NodeMessage(Value, frozen=True, kw_only=True):
     session_id: int
     node: str
     message: FromAgent
+
+
+class ProviderObserved(Value, frozen=True):
+    """A provider was queried. The reply is its `Actions`."""
+
+    correlation_id: int
+    provider: str
+    observation: Observation
 
 
 class PurgeRuns(Value, frozen=True, kw_only=True):
@@ -265,6 +274,7 @@ RegionEvent = (
     | NodeConnected
     | NodeDisconnected
     | NodeMessage
+    | ProviderObserved
     | PurgeRuns
     | OperatorRequest
     | Tick

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from enum import StrEnum
 
+from intertie.model.pool import NodeCapability
 from intertie.scheduling.order import DEFAULT_ORDER, OrderPolicy
 from intertie.values import Value, field
 
@@ -50,6 +51,25 @@ class HealthPolicy(Value, frozen=True, kw_only=True):
     max_quarantined: float = 0.5
 
 
+class ProviderPolicy(Value, frozen=True, kw_only=True):
+    """The size and the limits of one provider's pilots. `tags` override the derived ones."""
+
+    name: str
+    capability: NodeCapability
+    tags: Mapping[str, str]
+    max_pilots: int
+    wall_time_ms: int
+    grace_ms: int
+    idle_timeout_ms: int
+    pending_timeout_ms: int
+    start_timeout_ms: int
+
+    @property
+    def usable_ms(self) -> int:
+        """The time that a new pilot is sure to have for runs, allowing for a slow start."""
+        return (self.wall_time_ms - self.grace_ms) * 9 // 10
+
+
 class Site(Value, frozen=True, kw_only=True):
     """The identity and limits of a region.
 
@@ -68,6 +88,7 @@ class Site(Value, frozen=True, kw_only=True):
     placement: PlacementPolicy = PlacementPolicy()
     queue: QueuePolicy = QueuePolicy()
     health: HealthPolicy = HealthPolicy()
+    providers: tuple[ProviderPolicy, ...] = ()
 
 
 class Timing(Value, frozen=True, kw_only=True):

@@ -5,6 +5,7 @@ from typing import NamedTuple, Protocol
 
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
 from intertie.model.condition import Condition
+from intertie.model.providers import ProviderStatus
 from intertie.model.states import Reachability
 from intertie.ports import NS_PER_MS, Clock, Now
 from intertie.runtime.commit_loop import CommitLoop
@@ -92,6 +93,9 @@ def add_status(
             *map(_missing, core().pool.missing_nodes()),
         ]
 
+    async def providers(_: Now) -> Iterable[Condition]:
+        return map(_provider, core().pilot_controller.status())
+
     all_sources: Sequence[Callable[[Now], Awaitable[Iterable[Condition]]]] = (
         sources.store(id_, commit_loop),
         sources.certificate(id_, server.identity),
@@ -101,6 +105,7 @@ def add_status(
         sources.alarms(id_, metrics),
         restored,
         federation,
+        providers,
         nodes,
     )
     servicer = StatusServicer("regional", id_, clock, all_sources)
@@ -118,6 +123,18 @@ def _restored(id_: str, copy: RestoreMarker | None, nodes: Sequence[str]) -> Con
         have=f"restored from a backup; guests wait for {awaited}" if awaited else "known",
         passed=not awaited,
         runbook="A restored region",
+    )
+
+
+def _provider(provider: ProviderStatus) -> Condition:
+    pilots = sum(pilot.state != "ended" for pilot in provider.pilots)
+    return Condition(
+        subject=f"providers/{provider.name}",
+        name="provider",
+        need="pilots can start",
+        have=provider.problem or f"{pilots} of {provider.limit} pilots",
+        passed=not provider.problem,
+        runbook="Pilots do not start",
     )
 
 

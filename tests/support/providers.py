@@ -3,9 +3,12 @@
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
 
 from regional.adapters.providers.base import PilotRequest, Provider
 
+EXAMPLE = Path(__file__).parents[2] / "examples" / "providers" / "local.sh"
 TOKEN = "intertie1.not-a-real-token"  # noqa: S105 - it admits nothing
 
 
@@ -22,6 +25,13 @@ class Backend:
     open: Callable[[str], Provider]
     open_misconfigured: Callable[[str], Provider]
     open_unreachable: Callable[[str], Provider]
+
+
+def command_provider(directory: Path, **changes: Any) -> dict[str, Any]:
+    """Return a `[providers.NAME]` table for the example that starts local processes."""
+    command = [str(EXAMPLE), str(directory), "4"]
+    size = {"cpu": 2, "memory": "2GiB", "disk": "2GiB"}
+    return {"kind": "command", "command": command, "scratch": str(directory), **size, **changes}
 
 
 def new_scope() -> str:

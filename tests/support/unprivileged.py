@@ -19,7 +19,8 @@ CHECKOUT = Path(__file__).parents[2]
 COMMAND = (sys.executable, "-P", __file__)
 
 
-def _expose(paths: list[Path]) -> None:
+def expose(paths: list[Path]) -> None:
+    """Make paths reachable for all users. Call this only in a private mount namespace."""
     opened = {path: os.open(path, os.O_PATH) for path in paths}
     closed = {up for path in paths for up in path.parents if not up.stat().st_mode & stat.S_IXOTH}
     for directory in sorted(closed, reverse=True):
@@ -38,7 +39,7 @@ if __name__ == "__main__":
     linux.mount("tmpfs", "/dev/net", "mode=755")
     os.mknod("/dev/net/tun", stat.S_IFCHR | 0o666, tun)
     os.umask(0o022)
-    _expose([Path(sys.base_prefix), CHECKOUT])
+    expose([Path(sys.base_prefix), CHECKOUT])
     os.setgroups([])
     os.setgid(NOBODY)
     os.setuid(NOBODY)

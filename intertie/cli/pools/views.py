@@ -41,7 +41,9 @@ def _hosts(region: Region) -> list[NodeClass]:
 def _nodes(region: Region) -> str:
     nodes = sum(node_class.nodes for node_class in _hosts(region))
     saturated = sum(node_class.saturated for node_class in _hosts(region))
-    return f"{nodes} ({saturated} saturated)" if saturated else str(nodes)
+    startable = sum(node_class.startable for node_class in _hosts(region))
+    text = f"{nodes - startable} ({saturated} saturated)" if saturated else str(nodes - startable)
+    return f"{text} (+{startable} on demand)" if startable else text
 
 
 def _free_cpu(region: Region) -> str:

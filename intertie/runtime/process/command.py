@@ -17,6 +17,7 @@ def main(
     config: type[C],
     serve: Callable[[C], int],
     arguments: Sequence[str] | None = None,
+    check: Callable[[C], int] = lambda _: 0,
 ) -> int:
     """Parse the command line, load the configuration and run the service.
 
@@ -25,6 +26,7 @@ def main(
         config: The configuration class.
         serve: Runs the service with the loaded configuration and returns the exit code.
         arguments: Command-line arguments. Defaults to `sys.argv`.
+        check: Further checks for `--check`. It prints its errors and returns the exit code.
 
     Returns:
         The process exit code (see `intertie.errors.Exit`).
@@ -36,6 +38,8 @@ def main(
         sys.stderr.write(f"{exc}\n")
         return exc.entry.exit
     if options.check:
+        if code := check(loaded):
+            return code
         sys.stdout.write("The configuration is valid.\n")
         return 0
     return serve(loaded)

@@ -46,6 +46,7 @@ from regional.domain.effects import (
     ToFederation,
     ToNode,
     UsagePending,
+    WakeProvider,
 )
 from regional.domain.events import (
     Assigned,
@@ -427,7 +428,7 @@ class RegionService:
                     self._stream.close(0)
             case ReconnectNodes():
                 self._close_nodes()
-            case UsagePending() | Alarm() | HealthChanged():
+            case UsagePending() | Alarm() | HealthChanged() | WakeProvider():
                 pass
             case CircuitBreakerChanged(is_open=frozen):
                 entry = BreakerEvent(self._recorder.now_ms, self.region, is_open=frozen)

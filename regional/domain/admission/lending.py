@@ -117,7 +117,7 @@ class Lender:
         After a restart, the stored size applies until all nodes have had time to connect. Otherwise
         the pool would look too small, and guests would be stopped.
         """
-        size = self.pool.size
+        size = self.pool.size.plus(self.pool.startable)
         return size.max_with(self._stored_pool_size) if self._is_warming_up else size
 
     @property

@@ -197,6 +197,8 @@ class NodePool:
         self.placed_runs = 0
         self.size = Quantity()
         """The summed capacity of all nodes in the pool, whether free or allocated."""
+        self.startable = Quantity()
+        """The summed capacity of the pilots that the region's providers could add."""
         self.guest_usage: dict[str, Quantity] = {}
         """The resources of placed guest runs by project. Devices are in thousandths."""
         self.rendezvous = Counter[str]()

@@ -38,3 +38,28 @@ class Capacity(Value, frozen=True, kw_only=True):
 
     total: int
     free: int
+
+
+class Observation(Value, frozen=True, kw_only=True):
+    """The result of one query of a provider.
+
+    Attributes:
+        jobs: None if they could not be listed.
+        error: Why the cluster is unreachable or failed the check, or empty.
+        submitted: The pilots that were submitted since the last observation with `jobs`.
+        submit_error: Why a submission has failed since then, or empty.
+    """
+
+    jobs: tuple[PilotJob, ...] | None = None
+    capacity: Capacity | None = None
+    error: str = ""
+    submitted: tuple[str, ...] = ()
+    submit_error: str = ""
+
+
+class Actions(Value, frozen=True, kw_only=True):
+    """How many pilots a provider must submit, and which it must cancel. `problem` is logged."""
+
+    submit: int = 0
+    cancel: tuple[str, ...] = ()
+    problem: str = ""

@@ -82,6 +82,20 @@ class Plan(Value, frozen=True, kw_only=True):
     bypassed: Mapping[str, int] = field(default_factory=dict)
 
 
+class Outlook(Value, frozen=True, kw_only=True):
+    """What the region's providers can do for one request.
+
+    Attributes:
+        slots: How many such runs fit on the pilots that exist or may be submitted now.
+        wait_ms: The expected wait for the next pilot, or 0 if none can come.
+        detail: What the region's providers that fit are waiting for, or why they fail.
+    """
+
+    slots: int = 0
+    wait_ms: int = 0
+    detail: str = ""
+
+
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ClusterState:
     """The input of one scheduling pass.

@@ -4,6 +4,7 @@ An offer can hold resources for a few seconds. Holds are not stored, because the
 again after a restart.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
 
@@ -19,7 +20,7 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import OWNER_USE, NodePool
 from regional.domain.runs.commands import grace_ms
 from regional.domain.scheduler.forecast import Forecast
-from regional.domain.scheduler.interface import PlaceRun, PreemptRun
+from regional.domain.scheduler.interface import Outlook, PlaceRun, PreemptRun
 from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.scheduler.placement import describe_saturation
@@ -64,6 +65,7 @@ class Offers:
     forecast: Forecast
     lender: Lender
     residency: ResidencyPolicy
+    outlook: Callable[[ResourceRequest], Outlook]
 
     def __post_init__(self) -> None:
         self._holds: dict[str, _Hold] = {}
@@ -81,7 +83,9 @@ class Offers:
         offers: dict[ResourceRequest, Offer] = {}
         for variant, requested in enumerate(request.resource_requests):
             resources = restrict_to_lent_models(self.lender.policy, requested)
-            if resources is not None and resources not in offers and capacity.fits(resources):
+            if resources is None or resources in offers:
+                continue
+            if capacity.fits(resources) or self.outlook(resources).slots:
                 offers[resources] = changed(
                     self._offer_variant(request, resources), variant=variant
                 )
@@ -94,6 +98,8 @@ class Offers:
         for variant, requested in enumerate(request.resource_requests):
             if self.pool.is_blocked_by_owner(requested):
                 return self._answer(request, variant, refusal=OWNER_USE)
+            if problem := self.outlook(requested).detail:
+                return self._answer(request, variant, refusal=problem)
         return self._answer(request, -1, refusal="no node could ever run it")
 
     def consume(self, offer_id: str) -> None:
@@ -122,14 +128,23 @@ class Offers:
         if quota is not None:
             lent = quota.units(request.queue.project, resources, request.count)
         # A short queue keeps the nodes busy between two routing rounds of the federation.
-        slots = self.pool.capacity().count(resources, _MAX_COUNTED_UNITS)
-        queue_target = min(2 * slots, self.site.max_queue)
+        slots, pilots = (
+            self.pool.capacity().count(resources, _MAX_COUNTED_UNITS),
+            self.outlook(resources),
+        )
+        queue_target = min(2 * max(slots, pilots.slots), self.site.max_queue)
         with available.what_if():
             for hold in self._holds.values():
                 available.count(hold.request, hold.units, allocate=True)
             units_now = available.count(resources, lent) if lent and not self.loop.queue else 0
             trial = _Trial(units_now) if units_now else self._try(request, resources, queue_target)
             limit, saturated = self._avoid_saturation(resources, lent)
+        if not slots:  # The forecast leaves out the runs that fit no connected node.
+            classes = self.loop.queue.classes.items()
+            trial.ahead = sum(len(jobs) for group, jobs in classes if group.resources == resources)
+            trial.wait_ms = pilots.wait_ms
+        elif pilots.wait_ms:
+            trial.wait_ms = min(trial.wait_ms, pilots.wait_ms)
         held = 0 if trial.started else sum(hold.units for hold in self._holds.values())
         queued = max(0, queue_target - trial.ahead - held)
         units, refusal = min(limit, trial.started + queued), "its queue is full"

@@ -1,9 +1,11 @@
 """Report the queue: each run's position and start estimate, and the operator's overview."""
 
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 
 from intertie.model.days import day_of
+from intertie.model.pool import ResourceRequest
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
@@ -15,7 +17,8 @@ from regional.domain.runs.controller import RunController
 from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.forecast import Forecast, StartEstimate
-from regional.domain.scheduler.interface import ClusterState
+from regional.domain.scheduler.interface import ClusterState, Outlook
+from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.loop import SchedulingLoop
 
 MAX_REPORTED = 1_000
@@ -37,6 +40,7 @@ class QueueReporter:
     controller: RunController
     loop: SchedulingLoop
     forecast: Forecast
+    outlook: Callable[[ResourceRequest, Job], Outlook]
 
     def __post_init__(self) -> None:
         self.deadline: int | None = None
@@ -89,7 +93,17 @@ class QueueReporter:
         )
 
     def _estimates(self, state: ClusterState) -> list[StartEstimate]:
-        return list(islice(self.forecast.estimates(state, state.previous), MAX_REPORTED))
+        found = chain(self.forecast.estimates(state, state.previous), self._awaiting_pilots(state))
+        return list(islice(found, MAX_REPORTED))
+
+    def _awaiting_pilots(self, state: ClusterState) -> Iterator[StartEstimate]:
+        """Yield the jobs that fit only on pilots that have not joined, numbered by class."""
+        for group, entries in state.queue.classes.items():
+            outlook = self.outlook(group.resources, state.queue.jobs[entries[0][1]])
+            if (outlook.slots or outlook.detail) and not state.capacity.fits(group.resources):
+                for position, (_, key) in enumerate(entries, 1):
+                    start_ms = state.now_ms + outlook.wait_ms
+                    yield StartEstimate(state.queue.jobs[key], position, start_ms, None)
 
     def _queued_run(self, estimate: StartEstimate) -> QueuedRun:
         job = estimate.job
@@ -119,6 +133,8 @@ class QueueReporter:
                 parts.append(f"the runs before it end by {_format_utc(reservation.start_by_ms)}")
             else:
                 parts.append("a run that must end first has no timeout")
+        if pilots := self.outlook(job.resources, job).detail:
+            parts.append(pilots)
         return Wait(
             reason=WaitReason.GANG_WAIT if job.resources.nodes > 1 else WaitReason.QUEUED_IN_REGION,
             detail="; ".join(parts),

@@ -8,17 +8,23 @@ After a run was accepted, its nodes may disconnect, be quarantined, or be exclud
   and the federation routes it again. The same applies to a run that a restored federation does not
   allow to start (ADR 10).
 
+A run for which a provider can start pilots keeps waiting.
+
 A queued run has no processes, so no proof of death is needed. Native runs always keep waiting.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
+from intertie.model.pool import ResourceRequest
 from intertie.model.states import Outcome
 from intertie.ports import NS_PER_MS
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.run import RunStopper, StopRequest
 from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.interface import Outlook
+from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.queue import RunQueue, SchedulingClass
 from regional.domain.settings import Timing
 
@@ -36,6 +42,7 @@ class UnschedulableRuns:
     pool: NodePool
     queue: RunQueue
     stop_run: RunStopper
+    outlook: Callable[[ResourceRequest, Job], Outlook]
 
     def __post_init__(self) -> None:
         self._timeout_ns = self.timing.agent_lease_over_ms * NS_PER_MS
@@ -62,12 +69,13 @@ class UnschedulableRuns:
 
     def _evaluate(self, group: SchedulingClass, *, is_old: bool) -> StopRequest | None:
         now_ns, capacity = self.effects.now.boot_ns, self.pool.capacity()
-        if not is_old and capacity.fits(group.resources, excluded=group.excluded):
+        pilots = self.outlook(group.resources, self.queue.jobs[self.queue.classes[group][0][1]])
+        if not is_old and (pilots.slots or capacity.fits(group.resources, excluded=group.excluded)):
             self._since_ns.pop(group, None)
             return None
         timed_out = now_ns - self._since_ns.setdefault(group, now_ns) >= self._timeout_ns
         if is_old or not capacity.fits(group.resources):
-            reason = _OLD_GENERATION if is_old else _NO_NODE
+            reason = _OLD_GENERATION if is_old else pilots.detail or _NO_NODE
             request = StopRequest(outcome=Outcome.EVICTED, reason=reason, cause="region")
             return request if timed_out else None
         if not timed_out and now_ns - self.pool.started_ns < self._timeout_ns:

@@ -32,7 +32,7 @@ from intertie.store.codec import decoder
 from intertie.transport.call import Context, caller
 from intertie.transport.outbox import take_batch
 from intertie.wire.canonical import check_request_id, check_size, encode_spec
-from intertie.wire.pool import QUEUE_STATUS
+from intertie.wire.pool import PROVIDER_STATUS, QUEUE_STATUS
 from intertie.wire.tasks import spec_from_pb
 from intertie.wire.tokens import Tokens
 from regional.domain.core import RegionCore
@@ -179,6 +179,13 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
     ) -> queue_pb2.QueueStatus:
         """Return the queue, the reservations and the shares."""
         return QUEUE_STATUS.to_pb(self._core().queue_reporter.status())
+
+    async def ListProviders(
+        self, request: pb.ListProvidersRequest, context: Context
+    ) -> pb.ListProvidersResponse:
+        """Return the providers and their pilots."""
+        providers = self._core().pilot_controller.status()
+        return pb.ListProvidersResponse(providers=map(PROVIDER_STATUS.to_pb, providers))
 
     async def CreateNativeTask(
         self, request: pb.CreateNativeTaskRequest, context: Context

@@ -1,13 +1,19 @@
 """Runs the provider tests on each kind of cluster. Fixture `KIND_backend` gives the `Backend`."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from functools import partial
+from pathlib import Path
 
 import pytest
 
 from regional.adapters.providers.base import Provider
-from tests.support.providers import Backend, new_scope
+from regional.adapters.providers.command import CommandProvider
+from regional.adapters.providers.slurm import SlurmProvider
+from regional.provider_config import CommandSection, SlurmSection
+from tests.support.providers import Backend, command_provider, new_scope
+from tests.support.slurm import Slurm, running_slurm
 
-KINDS: list[object] = []
+KINDS = ["command", pytest.param("slurm", marks=pytest.mark.heavy)]
 
 
 @pytest.fixture(params=KINDS)
@@ -28,3 +34,35 @@ async def provider(backend: Backend, scope: str) -> AsyncIterator[Provider]:
     for job in await opened.list():
         await opened.cancel(job.name)
     await opened.close()
+
+
+@pytest.fixture
+def command_backend(tmp_path: Path) -> Backend:
+    def opener(directory: Path, **changes: object) -> partial[Provider]:
+        return partial(CommandProvider, CommandSection(**command_provider(directory, **changes)))
+
+    return Backend(
+        open=opener(tmp_path),
+        open_misconfigured=opener(tmp_path / "missing"),
+        open_unreachable=opener(tmp_path, command=["sh", "-c", "echo no answer >&2; exit 1"]),
+    )
+
+
+@pytest.fixture(scope="session")
+def slurm() -> Iterator[Slurm]:
+    with running_slurm() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def slurm_backend(slurm: Slurm) -> Backend:
+    def opener(**changes: object) -> partial[Provider]:
+        return partial(SlurmProvider, SlurmSection(**slurm.provider(**changes)))
+
+    closed_port = slurm.root / "unreachable.conf"
+    closed_port.write_text(f"Include {slurm.root}/slurm.conf\nSlurmctldPort=1\nMessageTimeout=1\n")
+    return Backend(
+        open=opener(),
+        open_misconfigured=opener(partition="missing"),
+        open_unreachable=opener(wrapper=["env", f"SLURM_CONF={closed_port}"]),
+    )

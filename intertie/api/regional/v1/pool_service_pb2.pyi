@@ -11,6 +11,7 @@ from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from intertie.api.federation.v1 import telemetry_pb2 as _telemetry_pb2
 from intertie.api.federation.v1 import token_pb2 as _token_pb2
 from intertie.api.regional.v1 import lending_pb2 as _lending_pb2
+from intertie.api.regional.v1 import providers_pb2 as _providers_pb2
 from intertie.api.regional.v1 import queue_pb2 as _queue_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
@@ -259,6 +260,16 @@ class RotateLogKeyResponse(_message.Message):
 class GetQueueRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class ListProvidersRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListProvidersResponse(_message.Message):
+    __slots__ = ("providers",)
+    PROVIDERS_FIELD_NUMBER: _ClassVar[int]
+    providers: _containers.RepeatedCompositeFieldContainer[_providers_pb2.ProviderStatus]
+    def __init__(self, providers: _Optional[_Iterable[_Union[_providers_pb2.ProviderStatus, _Mapping]]] = ...) -> None: ...
 
 class GetLendingPolicyRequest(_message.Message):
     __slots__ = ()

@@ -78,6 +78,11 @@ class PoolServiceStub(object):
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetQueueRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2.QueueStatus.FromString,
                 _registered_method=True)
+        self.ListProviders = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/ListProviders',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListProvidersRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListProvidersResponse.FromString,
+                _registered_method=True)
         self.CreateNativeTask = channel.unary_unary(
                 '/intertie.api.regional.v1.PoolService/CreateNativeTask',
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateNativeTaskRequest.SerializeToString,
@@ -196,6 +201,13 @@ class PoolServiceServicer(object):
 
     def GetQueue(self, request, context):
         """Returns the queue, the reservations and the shares of the projects.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListProviders(self, request, context):
+        """Lists the providers and their pilots.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -327,6 +339,11 @@ def add_PoolServiceServicer_to_server(servicer, server):
                     servicer.GetQueue,
                     request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetQueueRequest.FromString,
                     response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2.QueueStatus.SerializeToString,
+            ),
+            'ListProviders': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProviders,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListProvidersRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListProvidersResponse.SerializeToString,
             ),
             'CreateNativeTask': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateNativeTask,
@@ -606,6 +623,33 @@ class PoolService(object):
             '/intertie.api.regional.v1.PoolService/GetQueue',
             intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetQueueRequest.SerializeToString,
             intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2.QueueStatus.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListProviders(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/ListProviders',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListProvidersRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListProvidersResponse.FromString,
             options,
             channel_credentials,
             insecure,

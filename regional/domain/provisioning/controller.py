@@ -1,0 +1,148 @@
+"""The pilot controller: reconcile the pilots that the queue needs with those that exist.
+
+An adapter queries each provider periodically and sends `ProviderObserved`. The reply says what to
+submit and what to cancel. The state of a job never ends a run: only the node's report or its lease
+does (docs/safety.md).
+"""
+
+from dataclasses import dataclass
+
+from intertie.model.pilots import PilotRecord
+from intertie.model.providers import PilotInfo, ProviderStatus
+from intertie.ports import NS_PER_MS
+from intertie.runtime.effects import Reply
+from intertie.values import changed
+from regional.domain.effects import EffectBuffer, WakeProvider
+from regional.domain.events import ProviderObserved
+from regional.domain.nodes.pool import Node, NodeAllocation, NodePool
+from regional.domain.provisioning.demand import Demand, DemandPlanner
+from regional.domain.provisioning.observation import Actions, JobState
+from regional.domain.provisioning.provider import Pilot, ProviderState
+from regional.domain.provisioning.startable import StartableCapacity
+from regional.domain.scheduler.loop import SchedulingLoop
+from regional.domain.settings import Site
+
+MAX_SUBMITTED = 16
+"""Per round. A broken provider then fails before all of its pilots have been submitted."""
+_CHECK_DELAY_NS = 20 * NS_PER_MS
+_CHECK_INTERVAL_NS = 1_000 * NS_PER_MS
+
+
+@dataclass(eq=False)
+class PilotController:
+    """Scales the pilots of all providers."""
+
+    site: Site
+    effects: EffectBuffer
+    pool: NodePool
+    loop: SchedulingLoop
+
+    def __post_init__(self) -> None:
+        self._providers = {
+            policy.name: ProviderState(policy, self.site.declared) for policy in self.site.providers
+        }
+        self.startable = StartableCapacity(self.effects, self.pool, [*self._providers.values()])
+        self.deadline: int | None = None
+        """When the demand is next checked (boot_ns)."""
+        self._next_check_ns = 0
+        self.startable.update_pool_size()
+
+    def on_demand_change(self) -> None:
+        """Check soon whether the queue needs pilots, so that it need not wait for the next poll."""
+        if self._providers and self.loop.queue and self.deadline is None:
+            self.deadline = max(self.effects.now.boot_ns + _CHECK_DELAY_NS, self._next_check_ns)
+
+    def on_node_connect(self, node: Node) -> None:
+        """Tell a pilot's provider that it has joined."""
+        for provider in self._providers.values():
+            if provider.owns(node.id):
+                provider.on_join(node.hardware)
+                self.startable.update_pool_size()
+
+    def tick(self) -> None:
+        """Wake the providers from which the queue needs more pilots."""
+        now = self.effects.now
+        if self.deadline is None or now.boot_ns < self.deadline:
+            return
+        self.deadline = None
+        if self.loop.queue and any(each.available(now) for each in self._providers.values()):
+            self._next_check_ns = now.boot_ns + _CHECK_INTERVAL_NS
+            for name in self._demand().new:
+                self.effects.emit(WakeProvider(name))
+
+    def reconcile(self, event: ProviderObserved) -> None:
+        """Apply an observation, and reply with the provider's `Actions`."""
+        provider, now = self._providers[event.provider], self.effects.now
+        before = provider.problem(), provider.limit
+        provider.observe(event.observation, self.pool.pilots, now)
+        self.startable.update_pool_size()
+        actions = Actions(problem=provider.problem())
+        if (actions.problem, provider.limit) != before:
+            self.pool.on_capacity_change()
+        if event.observation.jobs is not None:
+            demand = self._demand()
+            for pilot in provider.pilots.values():
+                pilot.released = pilot.released or self._release_reason(provider, pilot, demand)
+            submit = min(demand.new[event.provider], MAX_SUBMITTED)
+            actions = changed(actions, submit=submit, cancel=provider.cancellations(now))
+        self.effects.emit(Reply(event.correlation_id, actions))
+
+    def _demand(self) -> Demand:
+        state, providers = self.loop.cluster_state(), self.startable.providers
+        return DemandPlanner(state, providers, self.effects.now).plan()
+
+    def _release_reason(self, provider: ProviderState, pilot: Pilot, demand: Demand) -> str:
+        """Update when a pilot was last needed, and return why it must go, if it must."""
+        name, now_ns = pilot.job.name, self.effects.now.boot_ns
+        if pilot.has_joined and name not in self.pool.pilots:
+            return "it has left the pool"
+        allocation = self.pool.allocations.get(name) or NodeAllocation()
+        if allocation.metered_until_ms != pilot.metered_until_ms:
+            pilot.needed_ns, pilot.metered_until_ms = now_ns, allocation.metered_until_ms
+        if allocation.runs or name in demand.needed:
+            pilot.needed_ns = now_ns
+            return ""
+        if name in demand.in_the_way:
+            return "a waiting run needs a new pilot"
+        is_idle = now_ns - pilot.needed_ns >= provider.policy.idle_timeout_ms * NS_PER_MS
+        return "it is idle" if is_idle else ""
+
+    def status(self) -> list[ProviderStatus]:
+        """Return the providers and their pilots."""
+        now, found = self.effects.now, []
+        for name, provider in self._providers.items():
+            backoff_ms = (provider.retry_ns - now.boot_ns) // NS_PER_MS
+            status = ProviderStatus(
+                name=name,
+                limit=provider.limit,
+                pilots=tuple(self._info(name, pilot) for pilot in provider.pilots.values()),
+                problem=provider.problem(),
+                next_ms=now.utc_ms + backoff_ms if backoff_ms > 0 else 0,
+            )
+            found.append(status)
+        return found
+
+    def _info(self, provider: str, pilot: Pilot) -> PilotInfo:
+        job = pilot.job
+        record = self.pool.pilots.get(job.name) or PilotRecord(node=job.name, incarnation="")
+        runs = len((self.pool.allocations.get(job.name) or NodeAllocation()).runs)
+        leaving = pilot.released or record.leaving
+        if job.state is JobState.ENDED or leaving:
+            state = "ended" if job.state is JobState.ENDED else "leaving"
+        elif self.pool.connected(job.name):
+            state = "busy" if runs else "idle"
+        elif pilot.has_joined:
+            state = "unreachable"
+        else:
+            state = "pending" if job.state is JobState.PENDING else "starting"
+        return PilotInfo(
+            name=job.name,
+            provider=provider,
+            state=state,
+            job_id=job.job_id,
+            runs=runs,
+            created_ms=pilot.created_ms,
+            until_ms=record.end_ms,
+            project=record.project,
+            detail=leaving or job.detail,
+        )

@@ -1,0 +1,98 @@
+"""The capacity that a region could start, for its summary, its offers and its explanations."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from intertie.model.lending import Quantity
+from intertie.model.pool import NodeClass, ResourceRequest
+from intertie.model.units import format_millis
+from intertie.values import changed
+from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.classes import NodeClasses
+from regional.domain.nodes.pool import NodePool
+from regional.domain.provisioning.demand import lasts_for
+from regional.domain.provisioning.observation import JobState, PilotJob
+from regional.domain.provisioning.provider import ProviderState
+from regional.domain.scheduler.interface import Outlook
+from regional.domain.scheduler.jobs import Job
+
+START_MS = 5_000
+"""The assumed wait for a pilot if the cluster has free resources."""
+QUEUED_START_MS = 600_000
+"""The assumed wait if it has none."""
+
+
+@dataclass(eq=False)
+class StartableCapacity:
+    """A read-only view of the pilots that have not joined, and of those that could be submitted."""
+
+    effects: EffectBuffer
+    pool: NodePool
+    providers: Sequence[ProviderState]
+
+    def outlook(self, request: ResourceRequest, job: Job | None = None) -> Outlook:
+        """Evaluate the providers for a request. With its `job`, also check their wall time."""
+        now, slots, waits, details = self.effects.now, 0, [], []
+        for provider in self.providers:
+            policy, detail = provider.policy, provider.problem()
+            if not provider.slots(request, policy.max_pilots):
+                continue
+            if job is not None and not lasts_for(provider, job):
+                lasts = format_millis(policy.usable_ms)
+                detail = f"a run gets only {lasts}; lower run.timeout, or write checkpoints"
+            else:
+                starting = provider.starting()
+                kept = sum(not pilot.released for pilot in provider.pilots.values())
+                slots += provider.slots(
+                    request, provider.limit if provider.is_usable(now) else kept
+                )
+                if starting or provider.available(now):
+                    is_running = any(each.job.state is JobState.RUNNING for each in starting)
+                    is_soon = is_running or provider.capacity.free
+                    waits.append(START_MS if is_soon else QUEUED_START_MS)
+                if starting and not detail:
+                    detail = _describe(starting[0].job)
+            if detail:
+                details.append(f"provider {policy.name}: {detail}")
+        return Outlook(slots=slots, wait_ms=min(waits, default=0), detail="; ".join(details))
+
+    def classes(self, declared: Iterable[str]) -> Iterator[NodeClass]:
+        """Yield the node classes of the pilots that could still join.
+
+        A failing provider stays in the summary with nothing free. The federation then asks for an
+        offer, and shows the reason of the refusal to the task's owner.
+        """
+        for provider in self.providers:
+            if not (count := self._missing(provider)):
+                continue
+            free = min(count, provider.capacity.free) * provider.is_usable(self.effects.now)
+            classes = NodeClasses()
+            classes.count(provider.template, count)
+            for each in classes.summary(declared):
+                yield changed(
+                    each,
+                    startable=count,
+                    free_cpu=each.max_cpu * free,
+                    free_memory=each.max_memory * free,
+                    free_blocks=dict.fromkeys(each.free_blocks if free else (), free),
+                )
+
+    def update_pool_size(self) -> None:
+        """Count the pilots that could still join in the size to which the lending share applies."""
+        total = Quantity()
+        for provider in self.providers:
+            count, node = self._missing(provider), provider.template.hardware.capability
+            size = Quantity(
+                cpu=node.cpu * count, memory=node.memory * count, devices=len(node.devices) * count
+            )
+            total = total.plus(size)
+        self.pool.startable = total
+
+    def _missing(self, provider: ProviderState) -> int:
+        nodes = map(self.pool.nodes.get, provider.pilots)
+        return max(0, provider.limit - sum(n is not None and n.is_schedulable for n in nodes))
+
+
+def _describe(job: PilotJob) -> str:
+    text = "a pilot is pending" if job.state is JobState.PENDING else "a pilot is starting"
+    return f"{text} ({job.detail})" if job.detail else text

@@ -1,0 +1,101 @@
+"""A region without nodes starts pilots through the example command provider."""
+
+import asyncio
+import contextlib
+import json
+import os
+import shutil
+import signal
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from intertie.model.spec import Accelerators, Gang
+from intertie.model.states import TaskState
+from intertie.values import changed
+from tests.support.cluster import SMALL, RealCluster, connect, last_run
+from tests.support.pilot_cluster import list_pilots, pilot_cluster
+from tests.support.providers import command_provider
+from tests.support.waiting import eventually
+
+
+@pytest.fixture(scope="module")
+def machines() -> Iterator[Path]:
+    """Return the provider's state directory, on a short path that the users of tasks can enter."""
+    directory = Path(tempfile.mkdtemp(prefix="it-"))
+    directory.chmod(0o711)
+    yield directory
+    for pid_file in directory.glob("*/*.pid"):
+        with contextlib.suppress(ProcessLookupError, FileNotFoundError):
+            os.kill(int(pid_file.read_text()), signal.SIGKILL)
+    shutil.rmtree(directory, ignore_errors=True)
+
+
+@pytest.fixture(scope="module")
+def cluster(machines: Path) -> Iterator[RealCluster]:
+    crash = ["sh", "-c", "echo the driver is missing >&2; exit 1"]
+    with pilot_cluster(
+        local=command_provider(machines, idle_timeout="1s"),
+        broken=command_provider(machines, accelerators="H100:8", agent=crash, cpu=1, max_pilots=1),
+    ) as running:
+        yield running
+
+
+async def test_a_gang_starts_two_pilots_which_are_released_when_idle(
+    cluster: RealCluster, machines: Path
+) -> None:
+    async with connect(cluster) as user:
+        assert await list_pilots(cluster) == []
+        task = await user.wait(await user.submit("echo $INTERTIE_NODES", gang=Gang(nodes=2)))
+        assert task.state is TaskState.SUCCEEDED, task
+        assert await user.logs(task) == b"2\n"
+        assert last_run(task).node.startswith("pilot-local-")
+    await eventually(lambda: not list(machines.glob("*/pilot-local-*")), what="released pilots")
+    assert not list(machines.glob("intertie-pilot-*")), "a pilot left its scratch directory"
+
+
+async def test_the_task_and_the_operator_learn_why_pilots_crash(cluster: RealCluster) -> None:
+    async with connect(cluster) as user:
+        gpu = changed(SMALL, accelerators=Accelerators(count=1, model=("H100",)))
+        task = await user.create(changed(user.spec("true"), resources=gpu))
+
+        async def is_explained() -> bool:
+            found = await user.client.get_task(str(task.name))
+            return found.wait is not None and "the driver is missing" in found.wait.detail
+
+        await eventually(is_explained, every_s=0.2)
+        explained, listed = await asyncio.gather(
+            asyncio.to_thread(cluster.cli, "task", "explain", task.id),
+            asyncio.to_thread(cluster.cli, "pool", "pilots", "-o", "json"),
+        )
+    assert "the driver is missing" in explained.stdout
+    assert "provider broken: a pilot ended before it joined: the driver" in listed.stderr
+    assert "pilots" in json.loads(listed.stdout)
+
+
+@pytest.mark.heavy
+async def test_a_region_that_dies_while_it_submits_adopts_the_pilot(machines: Path) -> None:
+    table = command_provider(machines, idle_timeout="1s")
+    marker = machines / "killed"
+    script = f'"$@" || exit; [ "$4" != submit -o -e {marker} ] || {{ >{marker}; kill -9 $PPID; }}'
+    table["command"] = ["sh", "-c", script, "sh", *table["command"]]
+    with pilot_cluster(once=table) as cluster:
+        async with connect(cluster) as user:
+            task = await user.submit("true")
+            await eventually(lambda: marker.exists() and "region" not in cluster.processes.alive())
+            (submitted,) = machines.glob("*/pilot-once-*.lock")
+            await asyncio.to_thread(cluster.heal)
+            task = await user.wait(task)
+        assert (task.state, last_run(task).node) == (TaskState.SUCCEEDED, submitted.stem)
+        await eventually(lambda: not list(machines.glob("*/pilot-once-*")), what="no pilot")
+
+
+@pytest.mark.heavy
+def test_check_reports_each_provider(cluster: RealCluster) -> None:
+    arguments = ("regional", "serve", "--config", cluster.layout.config("region"), "--check")
+    assert "providers.local: ok, the cluster can hold 4 pilots" in cluster.cli(*arguments).stdout
+    failed = cluster.cli(*arguments, "--set", 'providers.local.command=["/missing"]')
+    assert failed.returncode == 2
+    assert "providers.local: cannot run /missing" in failed.stderr
