@@ -78,6 +78,7 @@ from intertie.telemetry.logs import logger
 from intertie.telemetry.metrics import AGENT_ATTACHED, AGENT_RUNS, AGENT_SUPERVISOR_STARTS, BUILD
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channels import Channels
+from intertie.transport.refresh import renew_or_refresh
 from intertie.transport.tunnels import DialBacks
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 
@@ -319,7 +320,8 @@ class Application:
             trust_domain=settings.trust_domain,
         )
         if settings.renew:
-            self._renewal = self.renewal_type(identity, connection.renew, self._clock, self._rng)
+            request = partial(renew_or_refresh, identity, self._clock, connection.renew)
+            self._renewal = self.renewal_type(identity, request, self._clock, self._rng)
             self._renewal.start()
         self.session = self._make_session(connection, commit_loop.post)
         blobs = connection.blobs(self._rng)

@@ -59,6 +59,7 @@ from federation.server.task.event_feed import EventFeed
 from federation.server.task.lists import decode_event
 from federation.server.task.payloads import rank_regions
 from federation.server.task.reader import TaskReader
+from intertie.audit.trail import AuditTrail
 from intertie.audit.wiring import Auditing
 from intertie.billing.prices import PriceList, SignedPrices
 from intertie.blobs.archive import Archive
@@ -66,6 +67,7 @@ from intertie.blobs.store import BlobStore
 from intertie.charges.closing import Issuer
 from intertie.charges.rater import Rater
 from intertie.charges.store import ChargeStore
+from intertie.enrollment.ca_directory import CaDirectory
 from intertie.enrollment.listener import JoinListener
 from intertie.enrollment.registry import Registry
 from intertie.enrollment.renewal import Renewal, self_renewal
@@ -254,7 +256,7 @@ class Application(BaseApplication):
         self._add_status(self._server, deps, join_listener)
         auditing.add_to(self._server, Tokens(keys.tokens), "federation", config.trust_domain)
         self.port = self._server.listen(config.listen)
-        await self._add_enrollment(commit_loop, keys, join_listener)
+        await self._add_enrollment(commit_loop, keys, join_listener, auditing.trail)
         await self._server.start()
         await join_listener.start()
         self._telemetry = TelemetryServer(self.metrics.registry, lambda: commit_loop.is_loaded)
@@ -319,17 +321,18 @@ class Application(BaseApplication):
         regions.set_function(lambda: len(self._sessions))
 
     async def _add_enrollment(
-        self, commit_loop: CommitLoop, keys: Keys, join_listener: JoinListener
+        self, commit_loop: CommitLoop, keys: Keys, join_listener: JoinListener, trail: AuditTrail
     ) -> None:
         """Add EnrollmentService and RegionService, and start certificate renewal."""
         backend = self._enrollment_backend
         assert backend is not None, "enrollment backend is not open"
-        signer = None
-        if backend.authority is not None:
-            signer = CertificateIssuer(backend.authority, self._clock)
+        signer, settings = None, self.config.enrollment
+        if backend.authority is not None and settings.ca_dir is not None:
+            ca = CaDirectory(settings.ca_dir, backend.authority, self._clock, trail.append_later)
+            signer = CertificateIssuer(ca.current, self._clock)
             self._renewal = self_renewal(
                 IdentityDirectory(self.config.identity_path, self.config.trust_domain),
-                backend.authority,
+                ca.current,
                 self._clock,
                 random.Random(self._ids.token_hex(16)),
                 self._is_clock_trusted,
@@ -342,6 +345,8 @@ class Application(BaseApplication):
             clock=self._clock,
             ids=self._ids,
             record_of=self._record_of,
+            max_offline_ms=settings.max_offline,
+            audit=trail.append_later,
             ca=signer,
         )
 
@@ -359,7 +364,16 @@ class Application(BaseApplication):
         assert self._server is not None, "server is not created"
         tasks, tokens = TaskReader(commit_loop, self._clock), Tokens(keys.tokens)
         servers = (self._server, join_listener.server)
-        add_enrollment(servers, commit_loop, tasks, tokens, enrollment, admit, self._latencies)
+        add_enrollment(
+            servers,
+            commit_loop,
+            tasks,
+            tokens,
+            enrollment,
+            admit,
+            self._latencies,
+            self.config.oidc,
+        )
 
     def _access(self, keys: Keys) -> FederationAccess:
         def prices() -> Prices:

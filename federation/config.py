@@ -7,6 +7,7 @@ Flags override `INTERTIE_FEDERATION_*` environment variables, which override the
 import re
 from decimal import Decimal
 from pathlib import Path
+from typing import Annotated
 
 from pydantic import Field, model_validator
 from pydantic_settings import SettingsConfigDict
@@ -31,6 +32,7 @@ from intertie.store.request_ids import KEEP_MS
 
 _MIN_BLOB_RETENTION_MS = 600_000
 _ANY_HOST = ("0.0.0.0:", "[::]:")
+ROLE_PATTERN = r"^(admin|billing|project/[a-z0-9]([a-z0-9-]*[a-z0-9])?)$"
 MAX_PUSH = 10_000
 """Maximum number of log entries in one push. The mirror must be able to accept a full push."""
 RENEWALS = 6
@@ -327,6 +329,34 @@ class ReplicasSection(Section):
     )
 
 
+class OidcSection(Section):
+    """The OpenID Connect provider for `intertie login` (docs/login.md)."""
+
+    issuer: str = Field(
+        default="",
+        pattern=r"^(https://\S+|http://(localhost|127\.0\.0\.1)(:\d+)?(/\S*)?)?$",
+        description="Issuer URL, with https. Empty disables login.",
+    )
+    client_id: str = Field(default="intertie", description="Client ID: the audience of ID tokens.")
+    client_secret: str = Field(
+        default="",
+        description="Only if the provider requires one from native applications. It is public.",
+    )
+    scopes: tuple[str, ...] = Field(
+        default=("openid", "email", "profile"),
+        description="Scopes to request. Some providers need `groups` too.",
+    )
+    groups_claim: str = Field(default="groups", description="Claim that lists the user's groups.")
+    groups: dict[str, tuple[Annotated[str, Field(pattern=ROLE_PATTERN)], ...]] = Field(
+        default={}, description="Roles that each group grants: `project/ID`, `billing` or `admin`."
+    )
+    session_ttl: Millis = Field(
+        default=millis("7d"),
+        ge=60_000,
+        description="Time after which a user must log in again, which checks their groups again.",
+    )
+
+
 class Config(ServiceSettings):
     """Top-level settings of a federation replica."""
 
@@ -399,6 +429,7 @@ class Config(ServiceSettings):
     archive: ArchiveSection = ArchiveSection()
     settlement: SettlementSection = SettlementSection()
     etcd: EtcdSection = EtcdSection()
+    oidc: OidcSection = OidcSection()
     replicas: ReplicasSection = ReplicasSection()
 
     @model_validator(mode="after")

@@ -39,6 +39,7 @@ from federation.server.standby.replicas import replica_conditions, session_body
 from intertie.audit.log import AuditLog
 from intertie.audit.trail import AuditTrail
 from intertie.clock import SystemClock, SystemIds
+from intertie.enrollment.ca_directory import CaDirectory
 from intertie.enrollment.renewal import Renewal, self_renewal
 from intertie.enrollment.session import ReplicaSession, remember_incarnation
 from intertie.errors import InfrastructureError, Reason
@@ -280,10 +281,11 @@ class _Standby:
         self._forwarding.add_to(self._server)
         self._telemetry = TelemetryServer(self.metrics.registry, lambda: True)
         self._renewal: Renewal | None = None
-        if authority is not None:
+        if authority is not None and (path := config.enrollment.ca_dir) is not None:
+            ca = CaDirectory(path, authority, clock, self._trail.append_later)
             rng = random.Random(ids.token_hex(16))
             self._renewal = self_renewal(
-                identity, authority, clock, rng, self._server.is_clock_trusted
+                identity, ca.current, clock, rng, self._server.is_clock_trusted
             )
 
     async def start(self) -> dict[str, object]:

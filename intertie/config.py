@@ -149,6 +149,12 @@ class EnrollmentSection(Section):
         default=(),
         description="Addresses that members use after joining. Default: the top-level `listen`.",
     )
+    max_offline: Millis = Field(
+        default=millis("90d"),
+        gt=0,
+        description="How long a node, an operator or a user who joined with a token can be "
+        "offline and still get a new certificate with its own key.",
+    )
 
     @model_validator(mode="after")
     def _check_ca(self) -> Self:

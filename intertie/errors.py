@@ -41,6 +41,7 @@ class Reason(StrEnum):
     CLOCK_SKEW = "CLOCK_SKEW"
     JOIN_TOKEN_INVALID = "JOIN_TOKEN_INVALID"  # noqa: S105 - the name of a reason, not a secret
     JOIN_REJECTED = "JOIN_REJECTED"
+    CREDENTIAL_INVALID = "CREDENTIAL_INVALID"
     BANNED = "BANNED"
     PERMISSION_DENIED = "PERMISSION_DENIED"
     SESSION_TAKEN = "SESSION_TAKEN"
@@ -152,6 +153,9 @@ CATALOGUE: Mapping[Reason, Entry] = {
         Exit.DENIED,
         _C,
         "The join token is unknown, used or expired.",
+    ),
+    Reason.CREDENTIAL_INVALID: Entry(
+        "UNAUTHENTICATED", Exit.DENIED, _C, "The credential or ID token is not accepted."
     ),
     Reason.JOIN_REJECTED: Entry(
         "FAILED_PRECONDITION", Exit.REFUSED, _C, "An administrator rejected the join request."

@@ -15,6 +15,7 @@ from intertie.audit.wiring import Auditing
 from intertie.blobs.service import BlobServicer, SharedBlobs
 from intertie.blobs.store import BlobStore
 from intertie.enrollment.bans import BanList
+from intertie.enrollment.ca_directory import CaDirectory
 from intertie.enrollment.ledger import StoreLedger
 from intertie.enrollment.registry import Registry
 from intertie.enrollment.renewal import Renewal, self_renewal
@@ -226,7 +227,7 @@ class Application(BaseApplication):
         self._access.add_to(self._server)
         data.add_inputs_to(self._server, self._access.ranks, access)
         self.port = self._server.listen(config.listen)
-        enrollment = await self._add_enrollment(store, keys, identity)
+        enrollment = await self._add_enrollment(store, keys, identity, auditing.trail)
         await self._server.start()
         self._providers = {
             name: ProviderRunner(
@@ -408,16 +409,15 @@ class Application(BaseApplication):
         await gateway.start()
 
     async def _add_enrollment(
-        self, store: Store, keys: Keys, identity: IdentityDirectory
+        self, store: Store, keys: Keys, identity: IdentityDirectory, trail: AuditTrail
     ) -> NodeEnrollment:
         """Add EnrollmentService and its listener, and start renewing the server's certificate."""
         config, settings = self.config, self.config.enrollment
         assert self._server is not None, "server is not created"
         authority = None
         if settings.ca_dir is not None:
-            authority = await asyncio.to_thread(
-                open_authority, settings.ca_dir, identity, config.region
-            )
+            ca = await asyncio.to_thread(open_authority, settings.ca_dir, identity, config.region)
+            authority = CaDirectory(settings.ca_dir, ca, self._clock, trail.append_later).current
             self._renewal = self_renewal(
                 identity, authority, self._clock, self._rng, self._server.is_clock_trusted
             )
@@ -433,6 +433,7 @@ class Application(BaseApplication):
             site=Site.of(config, self.address, self.join_address),
             clock=self._clock,
             ids=self._ids,
+            max_offline_ms=settings.max_offline,
             ca=authority,
             is_live_pilot=lambda node: bool(
                 self._commit_loop and live_pilot(self._commit_loop, node)

@@ -4,6 +4,8 @@ Without root, tasks have the agent's user, so no file could hide a key from them
 the agent's memory, because it is not dumpable (prctl(2), ptrace(2)).
 """
 
+from pathlib import Path
+
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from intertie.enrollment.renewal import Renewal
@@ -20,6 +22,7 @@ class MemoryIdentity(IdentityDirectory):
     """An identity without files. `next_key` is the key of its next certificate."""
 
     def __init__(self, federation: str, key: ec.EllipticCurvePrivateKey) -> None:
+        self.path = Path("/dev/null")  # contains no files
         self.federation = federation
         self.next_key = key
 

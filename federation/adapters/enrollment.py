@@ -55,7 +55,9 @@ def read_authority(config: Config) -> Authority | None:
         return None
     authority = load_authority(directory, config.trust_domain)
     own = load(config.identity_path, config.trust_domain)
-    if authority.root not in x509.load_pem_x509_certificates(own.trust_pem):
+    if {authority.root, *authority.old_roots}.isdisjoint(
+        x509.load_pem_x509_certificates(own.trust_pem)
+    ):
         raise error(
             Reason.CONFIG_INVALID,
             (

@@ -4,12 +4,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from federation.config import Config
+from federation.config import Config, OidcSection
 from federation.server.accounts import AccountServicer
 from federation.server.blob_access import BlobAccess
 from federation.server.debug import DebugServicer
 from federation.server.enrollment.approvals import Admit, Approvals
 from federation.server.enrollment.context import EnrollmentContext
+from federation.server.enrollment.credential_service import CredentialServicer
 from federation.server.enrollment.join import JoinHandler
 from federation.server.enrollment.service import EnrollmentServicer
 from federation.server.metering.archiver import Archiver
@@ -46,6 +47,9 @@ from federation.server.task.submit import Submissions
 from federation.server.task.watch import TaskWatcher
 from intertie.api.federation.v1.account_service_pb2_grpc import add_AccountServiceServicer_to_server
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
+from intertie.api.federation.v1.credential_service_pb2_grpc import (
+    add_CredentialServiceServicer_to_server,
+)
 from intertie.api.federation.v1.debug_service_pb2_grpc import add_DebugServiceServicer_to_server
 from intertie.api.federation.v1.enrollment_service_pb2_grpc import (
     add_EnrollmentServiceServicer_to_server,
@@ -243,8 +247,10 @@ def add_enrollment(
     context: EnrollmentContext,
     admit: Admit,
     latencies: LatencyTracker,
+    oidc: OidcSection,
 ) -> None:
-    """Add EnrollmentService and RegionService to servers that have not started yet."""
+    """Add the services for enrollment, credentials and regions to servers before they start."""
+    credentials = CredentialServicer(context, oidc, tokens)
     approvals = Approvals(context, admit)
     regions = RegionAdminServicer(
         commit_loop, tasks, tokens, context.clock, latencies, context, approvals
@@ -252,4 +258,5 @@ def add_enrollment(
     enrollment = EnrollmentServicer(context, JoinHandler(context, approvals), tokens)
     for server in servers:
         add_RegionServiceServicer_to_server(regions, server)
+        add_CredentialServiceServicer_to_server(credentials, server)
         add_EnrollmentServiceServicer_to_server(enrollment, server)

@@ -26,6 +26,7 @@ class AuditRule:
         details: Additional request fields.
         exempt_role: Calls with this role are not audited.
         on_success_only: Record only successful calls. Used where anyone could flood the log.
+        results: With `on_success_only`, response fields to record instead of `details`.
     """
 
     subject: str = "name"
@@ -33,9 +34,11 @@ class AuditRule:
     details: tuple[str, ...] = ()
     exempt_role: Role | None = None
     on_success_only: bool = False
+    results: tuple[str, ...] = ()
 
 
 _DEFAULT = AuditRule()
+_ISSUED = AuditRule("subject", on_success_only=True, results=("credential", "user", "roles"))
 
 AUDIT_RULES: Mapping[str, AuditRule] = {
     _FEDERATION + "TaskService/CancelTask": AuditRule(exempt_role=Role.PROJECT),
@@ -63,6 +66,12 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
         details=("jurisdiction", "hosts"), on_success_only=True
     ),
     _FEDERATION + "EnrollmentService/RenewCertificate": AuditRule("serial", on_success_only=True),
+    _FEDERATION + "CredentialService/Login": _ISSUED,
+    _FEDERATION + "CredentialService/Refresh": _ISSUED,
+    _FEDERATION + "CredentialService/CreateServiceAccount": AuditRule(
+        details=("member", "role", "ttl")
+    ),
+    _FEDERATION + "CredentialService/RevokeCredential": _DEFAULT,
     _FEDERATION + "EnrollmentService/RevokeIdentity": AuditRule("subject", details=("serial",)),
     _FEDERATION + "ProjectService/CreateProject": AuditRule(details=("settings",)),
     _FEDERATION + "ProjectService/UpdateProject": AuditRule(details=("settings",)),
@@ -95,6 +104,7 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _REGIONAL + "EnrollmentService/RevokeNodeToken": _DEFAULT,
     _REGIONAL + "EnrollmentService/RevokeIdentity": AuditRule("subject", details=("serial",)),
     _REGIONAL + "EnrollmentService/Enroll": AuditRule("node", on_success_only=True),
+    _REGIONAL + "EnrollmentService/Refresh": _ISSUED,
     _REGIONAL + "EnrollmentService/Renew": AuditRule(
         "serial", exempt_role=Role.NODE, on_success_only=True
     ),

@@ -86,9 +86,11 @@ class AuditTrail:
         if rule.on_success_only:
             response = await handler()
             created = "" if entry.subject else _text(response, rule.subject)
-            if not created or self._last_results.get((entry.actor, entry.action)) != created:
+            is_replay = created and self._last_results.get((entry.actor, entry.action)) == created
+            if rule.results or not is_replay:
                 subject = entry.subject or created
-                await self._log.append(changed(entry, subject=subject, outcome=OK))
+                details = entry.details or _details(response, rule.results)
+                await self._log.append(changed(entry, subject=subject, details=details, outcome=OK))
                 self._remember(entry, created)
             return response
         number = await self._log.append(entry)

@@ -92,6 +92,14 @@ COMMANDS: Mapping[str, Entry] = {
         "Replace a region's lost or expired certificates.",
         _SETUP,
     ),
+    "login": Entry("intertie.cli.joining.login", "login", "Log in with OpenID Connect.", _SETUP),
+    "logout": Entry("intertie.cli.joining.login", "logout", "Revoke your login.", _SETUP),
+    "credential": Entry(
+        "intertie.cli.joining.credential",
+        "app",
+        "Create service accounts; list and revoke logins.",
+        _SETUP,
+    ),
     "token": Entry("intertie.cli.joining.token", "app", "Create and manage join tokens.", _SETUP),
     "identity": Entry(
         "intertie.cli.joining.identity", "app", "List and revoke identities.", _SETUP
@@ -158,8 +166,11 @@ def _context_in_use(ctx: Any) -> str:  # noqa: ANN401 - as in typer
     selected = ctx.obj.context if isinstance(ctx.obj, GlobalOptions) else ""
     if selected:
         return str(selected)
+    from intertie.pki.load import CREDENTIAL_VARIABLE
     from intertie.sdk.contexts import load_contexts
 
+    if os.environ.get(CREDENTIAL_VARIABLE):
+        return CREDENTIAL_VARIABLE
     try:
         return load_contexts().get("").name
     except IntertieError:

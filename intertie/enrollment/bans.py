@@ -11,6 +11,7 @@ from intertie.enrollment.ledger import Ledger
 from intertie.errors import IntertieError
 from intertie.etcd.port import Write
 from intertie.pki.bans import Bans
+from intertie.pki.serials import is_banned
 from intertie.store.codec import decoder, encode
 
 PREFIX = "bans/"
@@ -64,9 +65,14 @@ class BanList:
         bans = [_decode_or(entry.value, _ban_from_key(entry.key)) for entry in listing.entries]
         return sorted(bans, key=lambda ban: ban.at_ms, reverse=True)
 
+    @property
+    def ids(self) -> frozenset[str]:
+        """The banned SPIFFE IDs."""
+        return self._bans.ids
+
     def covers(self, subject: str, serial: str) -> bool:
         """Return whether the ID or the serial is in the in-memory ban list."""
-        return subject in self._bans.ids or serial in self._bans.serials
+        return subject in self._bans.ids or is_banned(serial, self._bans.serials)
 
 
 def _ban_from_key(key: str) -> Ban:

@@ -11,7 +11,7 @@ from cryptography import x509
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.authority import utc
 from intertie.pki.identity import Identity
-from intertie.pki.load import IdentityDirectory
+from intertie.pki.load import IdentityDirectory, read_join_endpoints
 from intertie.pki.spiffe import SERVING_ROLES, Role
 from intertie.ports import Now
 
@@ -36,7 +36,10 @@ def expiry_error(directory: IdentityDirectory, now: Now) -> IntertieError | None
         )
     if expired_at := _earliest_expiry([leaf], now):
         description = f"The certificate of {own.identity} in {directory.path}"
-        return _error(description, expired_at, _remedy(own.identity, str(directory.path)))
+        remedy = _remedy(own.identity, str(directory.path))
+        if endpoints := ", ".join(read_join_endpoints(directory.path)):
+            remedy = f"It is renewed automatically at {endpoints}. If that is refused: {remedy}"
+        return _error(description, expired_at, remedy)
     return None
 
 

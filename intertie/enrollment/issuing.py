@@ -9,13 +9,15 @@ from google.protobuf.duration_pb2 import Duration
 
 from intertie.enrollment.bans import Ban, BanList
 from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.key_proof import KeyProof, credential_error
 from intertie.enrollment.public_keys import key_digest
 from intertie.enrollment.registry import Registry
 from intertie.enrollment.throttle import JoinThrottle
-from intertie.errors import IntertieError, Reason, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.pki.authority import Authority
 from intertie.pki.identity import Identity
 from intertie.pki.issue import issue, public_key_of_csr
+from intertie.pki.serials import credential_of
 from intertie.pki.spiffe import parse
 from intertie.ports import Clock, IdSource, Now
 from intertie.telemetry.logs import logger
@@ -29,10 +31,19 @@ LeafIssuer = Callable[[str, ec.EllipticCurvePublicKey], Issuance]
 
 
 def issue_leaf(
-    authority: Authority, subject: str, key: ec.EllipticCurvePublicKey, now: Now, token_id: str
+    authority: Authority,
+    subject: str,
+    key: ec.EllipticCurvePublicKey,
+    now: Now,
+    token_id: str,
+    *,
+    serial: str = "",
+    ttl_ms: int | None = None,
 ) -> Issuance:
     """Issue a leaf certificate to a SPIFFE ID. `token_id` is empty for a renewal."""
-    issued = issue(authority, parse(subject, authority.federation), key, now)
+    issued = issue(
+        authority, parse(subject, authority.federation), key, now, serial=serial, ttl_ms=ttl_ms
+    )
     return Issuance(
         subject=subject,
         key_sha256=key_digest(key),
@@ -61,6 +72,7 @@ class BaseEnrollment:
     bans: BanList
     clock: Clock
     ids: IdSource
+    max_offline_ms: int
     throttle: JoinThrottle = field(default_factory=JoinThrottle)
 
     @contextmanager
@@ -75,6 +87,19 @@ class BaseEnrollment:
                     self.throttle.record_failure(address, self.clock.now())
             raise
 
+    @contextmanager
+    def counting_bad_credentials(self, address: str) -> Iterator[None]:
+        """Limit how often an address can present credentials that were never valid."""
+        self.throttle.check(address, self.clock.now())
+        try:
+            yield
+        except IntertieError as exc:
+            if exc.reason is Reason.CREDENTIAL_INVALID:
+                _log.warning("credential refused", address=address, error=str(exc))
+                if "credential" not in exc.metadata:
+                    self.throttle.record_failure(address, self.clock.now())
+            raise
+
     async def renew(self, caller: Identity, csr_pem: bytes, issuer: LeafIssuer) -> Issuance:
         """Issue a new certificate for the caller's identity and the key in the CSR."""
         key = public_key_of_csr(csr_pem)
@@ -83,6 +108,28 @@ class BaseEnrollment:
         )
         _log.info("certificate renewed", subject=str(caller), serial=issuance.serial)
         return issuance
+
+    async def refresh(self, proof: KeyProof, issuer: LeafIssuer) -> Issuance:
+        """Issue a certificate to the holder of an identity's newest key, even if it has expired.
+
+        Raises:
+            IntertieError: CREDENTIAL_INVALID or BANNED.
+        """
+        subject = str(proof.identity)
+
+        def reissue(before: Issuance | None) -> Issuance:
+            # An identity that was issued manually has no record until it first renews.
+            found = proof.continues(before or Issuance(subject=subject, key_sha256=""))
+            if found is None or credential_of(found[0]):
+                raise credential_error(f"This is not the newest key of {subject}.")
+            serial, expired_ms = found
+            if self.bans.covers(subject, serial):
+                raise error(Reason.BANNED, f"{subject} is banned.", remedy="Ask who banned it.")
+            if self.clock.now().utc_ms > expired_ms + self.max_offline_ms:
+                raise credential_error(f"{subject} was offline for over enrollment.max_offline.")
+            return issuer(subject, proof.new_key)
+
+        return await self.registry.reissue(subject, reissue)
 
     async def ban(self, caller: Identity, subject: str, serial: str, reason: str) -> Ban:
         """Ban an identity or one certificate. Exactly one of `subject` and `serial` is set."""

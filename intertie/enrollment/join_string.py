@@ -34,6 +34,8 @@ class Purpose(StrEnum):
     CLIENT = "client"
     ADMIN = "admin"
     BILLING = "billing"
+    SERVICE = "service"
+    """The secret of a service account, which is not a join token but has the same form."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,11 @@ class JoinString:
     region: str
     pin: str
     secret: bytes = field(repr=False)
+
+    @property
+    def credential_id(self) -> str:
+        """The ID of the credential that this string creates or belongs to."""
+        return self.token_id.rpartition("-")[2]
 
     def reveal(self) -> str:
         """Return the full string, including the secret. Never log it."""

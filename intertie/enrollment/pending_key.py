@@ -12,9 +12,6 @@ from intertie.pki.authority import new_key
 from intertie.pki.files import make_private_directory, read_private, write_private
 from intertie.pki.load import key_to_pem, load_tls_key
 
-PENDING_KEY = "next-key.pem"
-"""File in an identity directory that holds the key of an unfinished renewal."""
-
 
 def load_or_create_key(path: Path) -> tuple[ec.EllipticCurvePrivateKey, bool]:
     """Load the key at `path`, or create it. Also return whether it already existed."""

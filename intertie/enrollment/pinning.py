@@ -8,21 +8,25 @@ that.
 import asyncio
 import socket
 import ssl
+import time
 from base64 import b64encode
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 from urllib.parse import unquote_to_bytes
 
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
+from intertie.clock import SystemClock
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.pki.authority import is_issued_by, root_pin, trust_domain_of
 from intertie.transport.proxy import Proxy, proxy_for
 
-TIMEOUT_S = 10.0
+TIMEOUT_S, RETRY_S = 10.0, 2.0
+T = TypeVar("T")
 _DER = 2
 """`_ssl.ENCODING_DER`."""
 
@@ -41,9 +45,34 @@ async def fetch_pinned(target: str, pin: str) -> PinnedRoot:
     Raises:
         IntertieError: UNREACHABLE, or IDENTITY_INVALID if the server has a different root.
     """
-    host, port = split_target(target)
-    chain = await asyncio.to_thread(_chain, host, port, TIMEOUT_S)
-    return find_pinned_root(chain, pin, target)
+    return (await asyncio.to_thread(fetch_pinned_from, [target], pin))[1]
+
+
+def fetch_pinned_from(targets: Sequence[str], pin: str) -> tuple[str, PinnedRoot]:
+    """Like `fetch_pinned`, but block, and also return the target that answered."""
+
+    def fetch(target: str) -> tuple[str, PinnedRoot]:
+        return target, find_pinned_root(_chain(*split_target(target), TIMEOUT_S), pin, target)
+
+    return try_endpoints(targets, fetch)
+
+
+def try_endpoints(endpoints: Sequence[str], call: Callable[[str], T]) -> T:
+    """Call the endpoints in turn until one is reachable, repeating that for `RETRY_S`.
+
+    Only the leader serves the join port, and a load balancer may pick a standby.
+    """
+    clock = SystemClock()
+    until_ns = clock.now().boot_ns + RETRY_S * 1e9
+    while True:
+        for endpoint in endpoints:
+            try:
+                return call(endpoint)
+            except IntertieError as exc:
+                is_last = endpoint == endpoints[-1] and clock.now().boot_ns >= until_ns
+                if is_last or exc.reason is not Reason.UNREACHABLE:
+                    raise
+        time.sleep(RETRY_S / 20)
 
 
 def find_pinned_root(chain: list[x509.Certificate], pin: str, target: str) -> PinnedRoot:

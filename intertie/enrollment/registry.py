@@ -21,6 +21,7 @@ from intertie.etcd.errors import OutcomeUnknownError
 from intertie.etcd.port import Absent, Entry, Precondition, Remove, Unchanged, Write
 from intertie.pki.bans import Bans
 from intertie.pki.identity import Identity
+from intertie.pki.serials import is_banned
 from intertie.ports import Clock
 from intertie.store.codec import decoder, encode
 
@@ -94,14 +95,35 @@ class Registry:
 
     async def change_token(self, id_: str, change: Callable[[Token], Token]) -> Token:
         """Update a token with `change` and return the result. Raises NOT_FOUND."""
-        for _ in range(MAX_ATTEMPTS):
-            entry = await self._ledger.get(TOKENS + id_)
-            if entry is None:
+
+        def update(value: bytes | None) -> bytes:
+            if value is None:
                 raise _not_found(f"joinTokens/{id_}")
-            after = change(_token(entry.value))
-            if await self._try_write((_unchanged(entry),), (Write(entry.key, encode(after)),)):
+            return encode(change(_token(value)))
+
+        return _token(await self.update(TOKENS + id_, update))
+
+    async def update(self, key: str, change: Callable[[bytes | None], bytes]) -> bytes:
+        """Replace the value of a key, which may be absent, with `change(value)`, and return it."""
+        for _ in range(MAX_ATTEMPTS):
+            entry = await self._ledger.get(key)
+            after = change(entry.value if entry is not None else None)
+            if await self._try_write((_as_seen(key, entry),), (Write(key, after),)):
                 return after
-        raise _contention_error(id_)
+        raise _contention_error(key)
+
+    async def remove(self, key: str) -> None:
+        """Remove a key."""
+        await self._try_write((), (Remove(key),))
+
+    async def values(self, prefix: str) -> Sequence[bytes]:
+        """Return the values of all keys under a prefix."""
+        return [entry.value for entry in (await self._ledger.list(prefix)).entries]
+
+    async def value(self, key: str) -> bytes | None:
+        """Return the value of a key, or None."""
+        entry = await self._ledger.get(key)
+        return entry.value if entry is not None else None
 
     async def check(self, presented: JoinString, bearer: Bearer) -> Token:
         """Raise the error that `redeem` would raise, without changing anything."""
@@ -160,7 +182,7 @@ class Registry:
                 f"{bearer.subject} is permanently banned.",
                 remedy="Choose another name.",
             )
-        banned = existing is not None and existing.serial in self._bans.serials
+        banned = existing is not None and is_banned(existing.serial, self._bans.serials)
         check_free(existing, bearer.subject, bearer.key_sha256, self._now_ms, is_banned=banned)
 
     async def purge_expired(self, prefix: str) -> None:
@@ -258,14 +280,16 @@ class Registry:
         Raises:
             IntertieError: STORE_UNAVAILABLE if concurrent changes prevent the write.
         """
-        name = _identity_key(issuance.subject)
-        for _ in range(MAX_ATTEMPTS):
-            entry = await self._ledger.get(name)
-            before = _issuance(entry.value) if entry is not None else None
-            after = next_issuance(before, issuance)
-            if await self._try_write((_as_seen(name, entry),), (Write(name, encode(after)),)):
-                return after
-        raise _contention_error(issuance.subject)
+        return await self.reissue(issuance.subject, lambda _: issuance)
+
+    async def reissue(self, subject: str, issue: Callable[[Issuance | None], Issuance]) -> Issuance:
+        """Record the certificate that `issue` returns for the current record of a SPIFFE ID."""
+
+        def update(value: bytes | None) -> bytes:
+            before = _issuance(value) if value is not None else None
+            return encode(next_issuance(before, issue(before)))
+
+        return _issuance(await self.update(_identity_key(subject), update))
 
     async def _issuance(self, subject: str) -> Issuance | None:
         entry = await self._ledger.get(_identity_key(subject))

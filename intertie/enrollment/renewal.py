@@ -9,23 +9,25 @@ start time, so peers accept it even if the clock is ahead. Normal renewal resume
 """
 
 import asyncio
+import fcntl
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 from cryptography import x509
 
-from intertie.enrollment.pending_key import PENDING_KEY, load_or_create_key
+from intertie.enrollment.pending_key import load_or_create_key
 from intertie.errors import IntertieError
-from intertie.pki.authority import Authority
+from intertie.pki.authority import Authority, region_trust_pem, root_pin
 from intertie.pki.issue import Issued, create_csr, issue, public_key_of_csr
-from intertie.pki.load import IdentityDirectory, write_identity
+from intertie.pki.load import PENDING_KEY, IdentityDirectory, load, write_identity
 from intertie.pki.profile import renew_at_ms
+from intertie.pki.spiffe import Role
 from intertie.ports import Clock
 from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
 
-POLL_S = 5.0
+POLL_S, LOCK_POLL_S = 5.0, 0.05
 MIN_BACKOFF_S, MAX_BACKOFF_S = 1.0, 60.0
 
 RequestCertificate = Callable[[bytes], Awaitable[Issued]]
@@ -44,6 +46,7 @@ class Renewal:
         rng: Randomizes the renewal time and the retry delay.
         poll_s: Seconds between checks whether renewal is due.
         is_clock_trusted: Returns whether the wall clock has been confirmed.
+        is_outdated: Returns whether to renew early, because the CA has changed.
     """
 
     def __init__(
@@ -55,6 +58,7 @@ class Renewal:
         *,
         poll_s: float = POLL_S,
         is_clock_trusted: Callable[[], bool] = lambda: True,
+        is_outdated: Callable[[], bool] = lambda: False,
     ) -> None:
         self._identity = identity
         self._request_certificate = request_certificate
@@ -62,6 +66,7 @@ class Renewal:
         self._rng = rng
         self._poll_s = poll_s
         self._is_clock_trusted = is_clock_trusted
+        self._is_outdated = is_outdated
         self._due: tuple[str, int] = ("", 0)
         self._task: asyncio.Task[None] | None = None
 
@@ -87,18 +92,32 @@ class Renewal:
     def is_due(self) -> bool:
         """Whether the current certificate should be renewed now."""
         end_ms = self._identity.current.identity.not_after_ms
-        return self._now_ms >= (self.due_ms if self._is_clock_trusted() else end_ms)
+        due_ms = self.due_ms if self._is_clock_trusted() else end_ms
+        return self._is_outdated() or self._now_ms >= due_ms
 
     async def renew(self) -> None:
-        """Renew now. On an error, the current certificate stays in use."""
-        path = self._identity.path
+        """Renew now, unless another process does. On an error, the certificate stays in use."""
+        identity, serial = self._identity, self._identity.current.identity.serial
+        with (identity.path / ".lock").open("a") as lock:
+            while True:
+                try:
+                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                except BlockingIOError:
+                    await asyncio.sleep(LOCK_POLL_S)
+            # Open the files: on NFS, the times that `refresh` compares may be cached.
+            if load(identity.path, identity.federation).identity.serial == serial:
+                await self._replace_certificate()
+        identity.refresh()
+
+    async def _replace_certificate(self) -> None:
+        path, own = self._identity.path, self._identity.current
         key, _ = await asyncio.to_thread(load_or_create_key, path / PENDING_KEY)
         issued = await self._request_certificate(create_csr(key))
-        # A region renews its operators, and must not be able to replace their federation root.
-        issued = replace(issued, trust_pem=self._identity.current.trust_pem)
+        if own.identity.role in (Role.NODE, Role.OPERATOR):
+            # A region must not be able to replace the federation root of its members.
+            issued = replace(issued, trust_pem=own.trust_pem)
         await asyncio.to_thread(write_identity, path, key, issued)
-        await asyncio.to_thread((path / PENDING_KEY).unlink, missing_ok=True)
-        self._identity.refresh()
 
     async def _run(self) -> None:
         pause_s = MIN_BACKOFF_S
@@ -124,12 +143,17 @@ class Renewal:
 
 def self_renewal(
     identity: IdentityDirectory,
-    authority: Authority,
+    authority: Callable[[], Authority],
     clock: Clock,
     rng: random.Random,
     is_clock_trusted: Callable[[], bool],
 ) -> Renewal:
     """Return a `Renewal` for a process that holds its own CA. Host names are preserved."""
+
+    def is_outdated() -> bool:
+        own, ca = identity.current, authority()
+        anchors = ca.trust_pem + region_trust_pem(ca)
+        return _pins(own.trust_pem + own.region_trust_pem) != _pins(anchors)
 
     async def request_certificate(csr_pem: bytes) -> Issued:
         own = identity.current
@@ -139,10 +163,21 @@ def self_renewal(
         since_ms = None if is_clock_trusted() else own.identity.not_before_ms
         id_, now = own.identity.spiffe_id, clock.now()
         return await asyncio.to_thread(
-            issue, authority, id_, key, now, hosts=hosts, since_ms=since_ms
+            issue, authority(), id_, key, now, hosts=hosts, since_ms=since_ms
         )
 
-    return Renewal(identity, request_certificate, clock, rng, is_clock_trusted=is_clock_trusted)
+    return Renewal(
+        identity,
+        request_certificate,
+        clock,
+        rng,
+        is_clock_trusted=is_clock_trusted,
+        is_outdated=is_outdated,
+    )
+
+
+def _pins(pem: bytes) -> set[str]:
+    return {root_pin(cert) for cert in x509.load_pem_x509_certificates(pem)}
 
 
 def hosts_of(cert_pem: bytes) -> tuple[str, ...]:

@@ -40,6 +40,8 @@ class Authority:
         federation: The federation's trust domain.
         region: The region ID, or None for the federation's CAs.
         region_issuer: For the federation's CAs, the counterpart under the regions root.
+        old_roots: Predecessors of `root` that are still trusted (`rotation`).
+        old_anchors: For a region's CA, its own predecessors that are still trusted.
     """
 
     key: ec.EllipticCurvePrivateKey
@@ -49,6 +51,13 @@ class Authority:
     federation: str
     region: str | None
     region_issuer: "Authority | None" = None
+    old_roots: tuple[x509.Certificate, ...] = ()
+    old_anchors: tuple[x509.Certificate, ...] = ()
+
+    @property
+    def trust_pem(self) -> bytes:
+        """The root and its predecessors that are still trusted, as PEM."""
+        return to_pem(self.root, *self.old_roots)
 
     @property
     def trust_domain(self) -> str:
@@ -61,6 +70,11 @@ class Authority:
 def new_key() -> ec.EllipticCurvePrivateKey:
     """Generate a P-256 key."""
     return ec.generate_private_key(ec.SECP256R1())
+
+
+def to_pem(*certificates: x509.Certificate) -> bytes:
+    """Encode certificates as PEM."""
+    return b"".join(cert.public_bytes(serialization.Encoding.PEM) for cert in certificates)
 
 
 def utc(ms: int) -> datetime:
@@ -92,7 +106,7 @@ def create_intermediate(root: Authority, now: Now) -> Authority:
     Replicas that enroll regions and users hold it. It can be replaced without changing the root.
     """
     assert root.region is None, "only the federation root can create intermediates"
-    assert not root.chain, "an intermediate cannot create intermediates"
+    assert root.cert == root.root, "an intermediate cannot create intermediates"
     issuer = _intermediate("regions signer", region_issuer(root), now)
     return replace(_intermediate("signer", root, now), region_issuer=issuer)
 
@@ -116,7 +130,7 @@ def _intermediate(title: str, root: Authority, now: Now) -> Authority:
         x509.AuthorityKeyIdentifier.from_issuer_public_key(root.key.public_key()), critical=False
     )
     cert = builder.sign(root.key, hashes.SHA256())
-    return Authority(key, cert, (cert,), root.root, root.federation, None)
+    return replace(root, key=key, cert=cert, chain=(cert, *root.chain))
 
 
 def create_regional(
@@ -140,7 +154,7 @@ def create_regional(
     key = key or new_key()
     cert = sign_regional(root, region, key.public_key(), now, hosts=hosts)
     chain = (cert, *region_issuer(root).chain)
-    return Authority(key, cert, chain, root.root, root.federation, region)
+    return Authority(key, cert, chain, root.root, root.federation, region, old_roots=root.old_roots)
 
 
 def sign_regional(
@@ -186,7 +200,7 @@ def region_trust_pem(authority: Authority) -> bytes:
     its own certificate, because not every TLS library accepts an intermediate as an anchor.
     """
     if authority.region is None:
-        return region_issuer(authority).root.public_bytes(serialization.Encoding.PEM)
+        return region_issuer(authority).trust_pem
     cert = authority.cert
     # Like the federation root, it gives a joining node the federation's trust domain.
     uri = x509.UniformResourceIdentifier(f"spiffe://{authority.federation}")
@@ -203,7 +217,7 @@ def region_trust_pem(authority: Authority) -> bytes:
     for extension in cert.extensions:
         if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
             builder = builder.add_extension(extension.value, extension.critical)
-    return builder.sign(authority.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    return to_pem(builder.sign(authority.key, hashes.SHA256()), *authority.old_anchors)
 
 
 def is_issued_by(cert: x509.Certificate, issuer: x509.Certificate) -> bool:

@@ -8,6 +8,7 @@ every change, so that open streams can be closed immediately.
 from collections.abc import Callable, Iterable
 
 from intertie.pki.identity import Identity
+from intertie.pki.serials import is_banned
 
 Listener = Callable[[], None]
 OWN, ETCD, SESSION = "own", "etcd", "link"
@@ -41,7 +42,7 @@ class Bans:
         """Return whether the identity's serial or SPIFFE ID is banned."""
         if not self._serials and not self._ids:
             return False
-        return identity.serial in self._serials or str(identity) in self._ids
+        return is_banned(identity.serial, self._serials) or str(identity) in self._ids
 
     def ban(self, *, serials: Iterable[str] = (), ids: Iterable[str] = ()) -> None:
         """Add bans to this service's own list."""

@@ -7,9 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
 
-from intertie.pki.authority import Authority
+from intertie.pki.authority import Authority, to_pem
 from intertie.pki.files import (
     file_error,
     make_private_directory,
@@ -21,7 +20,7 @@ from intertie.pki.load import key_to_pem, load_tls_key
 from intertie.pki.spiffe import check_trust_domain, region_trust_domain
 
 CA_KEY, CA_CERT, CHAIN, ROOT_CERT = "ca-key.pem", "ca.pem", "chain.pem", "root.pem"
-REGION_ISSUER = "regions"
+REGION_ISSUER, OLD_ANCHORS = "regions", "old-anchors.pem"
 _RESTORE = "Restore the CA directory, or create a new one with intertie ca init."
 
 
@@ -38,11 +37,22 @@ def write_authority(path: Path, authority: Authority) -> None:
         write_authority(path / REGION_ISSUER, authority.region_issuer)
 
 
+def replace_authority(path: Path, authority: Authority, suffix: str) -> Path:
+    """Replace a CA directory as a whole. Return the backup, whose name ends in `suffix`."""
+    path = path.resolve()
+    staged, backup = (path.with_name(f"{path.name}.{age}-{suffix}") for age in ("new", "old"))
+    write_authority(staged, authority)
+    path.rename(backup)
+    staged.rename(path)
+    return backup
+
+
 def write_certificates(path: Path, authority: Authority) -> None:
     """Write a CA's certificates, replacing existing ones."""
-    write_private(path / ROOT_CERT, _pem(authority.root))
-    write_private(path / CHAIN, b"".join(_pem(cert) for cert in authority.chain))
-    write_private(path / CA_CERT, _pem(authority.cert))
+    write_private(path / ROOT_CERT, authority.trust_pem)
+    write_private(path / OLD_ANCHORS, to_pem(*authority.old_anchors))
+    write_private(path / CHAIN, to_pem(*authority.chain))
+    write_private(path / CA_CERT, to_pem(authority.cert))
 
 
 def load_authority(path: Path, federation: str, region: str | None = None) -> Authority:
@@ -72,7 +82,8 @@ def _load(path: Path, federation: str, region: str | None) -> Authority:
     root = _certificate(path / ROOT_CERT)
     if key.public_key() != cert.public_key():
         raise file_error(path / CA_KEY, f"is not the key of {path / CA_CERT}", _RESTORE)
-    return Authority(key, cert, chain, root, federation, region)
+    old_roots, old_anchors = _chain(path / ROOT_CERT)[1:], _chain(path / OLD_ANCHORS)
+    return Authority(key, cert, chain, root, federation, region, None, old_roots, old_anchors)
 
 
 def _certificate(path: Path) -> x509.Certificate:
@@ -92,7 +103,3 @@ def _chain(path: Path) -> tuple[x509.Certificate, ...]:
         return tuple(x509.load_pem_x509_certificates(pem))
     except ValueError as exc:
         raise file_error(path, "contains no PEM certificates", _RESTORE) from exc
-
-
-def _pem(cert: x509.Certificate) -> bytes:
-    return cert.public_bytes(serialization.Encoding.PEM)

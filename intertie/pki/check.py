@@ -66,7 +66,8 @@ class PeerCheck:
             raise error(
                 Reason.BANNED,
                 f"{identity} (serial {identity.serial}) is banned.",
-                remedy="Ask an administrator of the federation.",
+                remedy="If your credential was revoked, log in again. Otherwise ask an "
+                "administrator of the federation.",
             )
 
     def check_stream(self, identity: Identity, now: Now) -> None:

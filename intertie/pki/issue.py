@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from intertie.errors import Reason, error, invalid
-from intertie.pki.authority import Authority, is_address, region_trust_pem, utc
+from intertie.pki.authority import Authority, is_address, region_trust_pem, to_pem, utc
 from intertie.pki.profile import BACKDATE_MS, HOUR_MS, LEAF_TTL_MS
 from intertie.pki.spiffe import SERVING_ROLES, Role, SpiffeId
 from intertie.ports import Now
@@ -32,6 +32,7 @@ class Issued:
     serial: str
     not_after_ms: int
     region_trust_pem: bytes = b""
+    join_endpoints: tuple[str, ...] = ()
 
 
 def public_key_of_csr(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
@@ -70,6 +71,7 @@ def issue(
     hosts: Sequence[str] = (),
     ttl_ms: int | None = None,
     since_ms: int | None = None,
+    serial: str = "",
 ) -> Issued:
     """Issue a leaf certificate. The caller must already have authorized the request.
 
@@ -81,6 +83,7 @@ def issue(
         hosts: Host names and IP addresses, for server roles.
         ttl_ms: The lifetime. Defaults to the role's maximum.
         since_ms: An earlier UTC start of validity, for an issuer whose clock may be ahead.
+        serial: The serial number in hex. Random by default.
 
     Raises:
         IntertieError: INVALID_FIELD, or IDENTITY_INVALID if the CA is for another trust domain.
@@ -101,12 +104,13 @@ def issue(
     start_ms = now.utc_ms - BACKDATE_MS
     if since_ms is not None:
         start_ms = min(start_ms, since_ms)
-    cert = build_leaf(authority, spiffe_id, public_key, (start_ms, now.utc_ms + ttl_ms), hosts)
+    valid_ms = (start_ms, now.utc_ms + ttl_ms)
+    cert = build_leaf(authority, spiffe_id, public_key, valid_ms, hosts, serial)
     has_regional_peers = spiffe_id.region is not None or spiffe_id.role is Role.FEDERATION
     return Issued(
-        cert_pem=_pem(cert),
-        chain_pem=b"".join(_pem(above) for above in authority.chain),
-        trust_pem=_pem(authority.root),
+        cert_pem=to_pem(cert),
+        chain_pem=to_pem(*authority.chain),
+        trust_pem=authority.trust_pem,
         serial=f"{cert.serial_number:x}",
         not_after_ms=(now.utc_ms + ttl_ms) // 1000 * 1000,
         region_trust_pem=region_trust_pem(authority) if has_regional_peers else b"",
@@ -119,6 +123,7 @@ def build_leaf(
     public_key: ec.EllipticCurvePublicKey,
     valid_ms: tuple[int, int],
     hosts: Sequence[str],
+    serial: str = "",
 ) -> x509.Certificate:
     """Build and sign the certificate. `valid_ms` is its (start, end) in UTC."""
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(str(spiffe_id))]
@@ -129,7 +134,7 @@ def build_leaf(
         .subject_name(x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "Intertie")]))
         .issuer_name(authority.cert.subject)
         .public_key(public_key)
-        .serial_number(x509.random_serial_number())
+        .serial_number(int(serial, 16) if serial else x509.random_serial_number())
         .not_valid_before(utc(valid_ms[0]))
         .not_valid_after(utc(valid_ms[1]))
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
@@ -173,7 +178,3 @@ def _host(host: str) -> x509.GeneralName:
     if is_address(host):
         return x509.IPAddress(ip_address(host))
     return x509.DNSName(host)
-
-
-def _pem(cert: x509.Certificate) -> bytes:
-    return cert.public_bytes(serialization.Encoding.PEM)

@@ -5,9 +5,10 @@
     trust.pem         the federation root
     region-trust.pem  for a member of a region, the CA of that region;
                       for a replica, the root CA that signs the CAs of all regions
+    join-endpoints    where to get a new certificate after this one has expired, one per line
 
-Rotation replaces the files one by one, the certificate last. A reader that sees a mismatched key
-and certificate keeps its current credentials. Expiry and bans are checked in `check`.
+A renewal writes the new key as `next-key.pem`, then the certificate, and then renames the key. The
+certificate's key is therefore on disk at every moment. Expiry and bans are checked in `check`.
 """
 
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from intertie.errors import IntertieError
 from intertie.pki.check import read_leaf
 from intertie.pki.files import (
     file_error,
@@ -30,6 +32,9 @@ from intertie.pki.issue import Issued
 from intertie.pki.spiffe import Role
 
 KEY, CERT, TRUST, REGION_TRUST = "key.pem", "cert.pem", "trust.pem", "region-trust.pem"
+PENDING_KEY, JOIN_ENDPOINTS = "next-key.pem", "join-endpoints"
+CREDENTIAL_VARIABLE = "INTERTIE_CREDENTIAL"
+"""Holds the secret of a service account: a join string, `@`, and the join endpoints."""
 _ISSUE = "Issue the identity again (intertie ca issue)."
 
 
@@ -94,19 +99,37 @@ def load(path: Path, federation: str) -> Credentials:
     Raises:
         IntertieError: CONFIG_INVALID, or IDENTITY_INVALID if the certificate is not a valid SVID.
     """
-    key_pem = read_private(path / KEY)
-    cert_pem = read_public(path / CERT)
+    key_pem, cert_pem = _read_pair(path)
     trust_pem = read_public(path / TRUST)
-    leaf = _certificates(path / CERT, cert_pem)[0]
     _certificates(path / TRUST, trust_pem)
-    if load_tls_key(path / KEY, key_pem).public_key() != leaf.public_key():
-        raise file_error(path / KEY, f"is not the key of {path / CERT}", _ISSUE)
     identity = read_leaf(cert_pem, federation)
     region_trust_pem = b""
     if identity.region is not None or identity.role is Role.FEDERATION:
         region_trust_pem = read_public(path / REGION_TRUST)
         _certificates(path / REGION_TRUST, region_trust_pem)
     return Credentials(key_pem, cert_pem, trust_pem, region_trust_pem, identity)
+
+
+def _read_pair(path: Path) -> tuple[bytes, bytes]:
+    """Read the certificate and its key, while another process may be renewing them."""
+    for name in (KEY, PENDING_KEY, KEY):
+        try:
+            key_pem = read_private(path / name)
+        except IntertieError:
+            if name == KEY:
+                raise
+            continue
+        cert_pem = read_public(path / CERT)
+        leaf = _certificates(path / CERT, cert_pem)[0]
+        if load_tls_key(path / name, key_pem).public_key() == leaf.public_key():
+            return key_pem, cert_pem
+    raise file_error(path / KEY, f"is not the key of {path / CERT}", _ISSUE)
+
+
+def read_join_endpoints(path: Path) -> list[str]:
+    """Return the join ports at which an identity can be refreshed; none if it cannot be."""
+    file = path / JOIN_ENDPOINTS
+    return read_public(file).decode().split() if file.exists() else []
 
 
 def load_tls_key(path: Path, pem: bytes) -> ec.EllipticCurvePrivateKey:
@@ -125,13 +148,16 @@ def load_tls_key(path: Path, pem: bytes) -> ec.EllipticCurvePrivateKey:
 
 
 def write_identity(path: Path, key: ec.EllipticCurvePrivateKey, issued: Issued) -> None:
-    """Write or rotate the files. The certificate is last, because readers watch it for changes."""
+    """Write or replace the files. Readers notice when the certificate changes."""
     make_private_directory(path)
     write_private(path / TRUST, issued.trust_pem)
     if issued.region_trust_pem:
         write_private(path / REGION_TRUST, issued.region_trust_pem)
-    write_private(path / KEY, key_to_pem(key))
+    if issued.join_endpoints:
+        write_private(path / JOIN_ENDPOINTS, "\n".join(issued.join_endpoints).encode())
+    write_private(path / PENDING_KEY, key_to_pem(key))
     write_private(path / CERT, issued.cert_pem + issued.chain_pem)
+    (path / PENDING_KEY).replace(path / KEY)
 
 
 def key_to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:

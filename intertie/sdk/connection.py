@@ -28,7 +28,7 @@ from intertie.clock import SystemClock
 from intertie.enrollment.expiry import expiry_error
 from intertie.errors import IntertieError, Reason
 from intertie.model.gateway import Scope
-from intertie.pki.load import IdentityDirectory
+from intertie.pki.load import IdentityDirectory, read_join_endpoints
 from intertie.ports import Clock
 from intertie.sdk.membership.renewal import CertificateRenewer
 from intertie.transport.channels import Channels
@@ -103,7 +103,8 @@ class Connection:
         on_retry: Called with the error before each retry.
 
     Raises:
-        IntertieError: The identity cannot be loaded or its certificate has expired.
+        IntertieError: The identity cannot be loaded or its certificate has expired and cannot be
+            refreshed.
     """
 
     def __init__(
@@ -133,7 +134,7 @@ class Connection:
     def _check_not_expired(self) -> None:
         """Raise if the client certificate has expired. TLS would only report a failed handshake."""
         expired_error = expiry_error(self.identity, self.clock.now())
-        if expired_error is not None:
+        if expired_error is not None and not read_join_endpoints(self.identity.path):
             raise expired_error
 
     def gateway(self, region: str, scope: Scope, name: str) -> "Connection":
@@ -279,6 +280,7 @@ class Connection:
 
     async def _open(self, stub_class: StubFactory) -> tuple[Any, Metadata]:
         """Return a stub and the metadata for one call."""
+        await self._renewal.refresh_if_expired()
         if self._target is not None:
             return await self.gateways.open(self._target, stub_class)
         return self._stub(stub_class), clock_metadata(self.clock)

@@ -29,6 +29,7 @@ from typing import Any, TypeVar
 
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.files import make_private_directory, write_private
+from intertie.pki.load import CREDENTIAL_VARIABLE
 from intertie.pki.spiffe import (
     check_trust_domain,
     federation_dns_name,
@@ -107,9 +108,16 @@ class Contexts:
     def get(self, name: str = "") -> Context:
         """Return the named context, or the current context if `name` is empty.
 
+        If INTERTIE_CREDENTIAL is set, its service account replaces the current context. The first
+        use on a machine contacts the federation.
+
         Raises:
             IntertieError: CONFIG_INVALID if there is no such context.
         """
+        if not name and os.environ.get(CREDENTIAL_VARIABLE):
+            from intertie.sdk.membership.login import service_account_context  # slow to import
+
+            return service_account_context()
         selected = name or self.current
         if not selected:
             raise _config_error(
@@ -157,10 +165,12 @@ def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Cont
     try:
         data = tomllib.loads(path.read_text(encoding="utf-8"))
     except FileNotFoundError:
-        if missing_ok:
+        if missing_ok or os.environ.get(CREDENTIAL_VARIABLE):
             return Contexts(path)
         raise _config_error(
-            path, "does not exist", "Run intertie dev up, or intertie context add."
+            path,
+            "does not exist",
+            "Run intertie login, intertie join, intertie dev up, or intertie context add.",
         ) from None
     except OSError as exc:
         raise _config_error(

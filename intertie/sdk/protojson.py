@@ -23,12 +23,14 @@ from intertie.model.spec import FileRef, TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.membership.values import (
     BAN,
+    CREDENTIAL,
     DRAIN,
     IDENTITY,
     JOIN,
     TOKEN,
     WHO_AM_I,
     Ban,
+    Credential,
     Drain,
     IssuedIdentity,
     Join,
@@ -85,6 +87,7 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     JoinToken: TOKEN,
     Join: JOIN,
     Ban: BAN,
+    Credential: CREDENTIAL,
     Drain: DRAIN,
     IssuedIdentity: IDENTITY,
     WhoAmI: WHO_AM_I,

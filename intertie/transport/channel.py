@@ -45,8 +45,20 @@ def open_channel(
         clock: Its time is sent with each call, to detect clock skew.
         options: Size limits and timeouts.
     """
+    return grpc.aio.secure_channel(
+        target,
+        credentials,
+        options=channel_arguments(target, server_name, options),
+        interceptors=[ClientDefaults(clock, options.default_deadline_s)],
+    )
+
+
+def channel_arguments(
+    target: str, server_name: str, options: ChannelOptions = ChannelOptions()
+) -> list[tuple[str, str | int]]:
+    """Return the gRPC arguments of a channel. See `open_channel`."""
     proxy = proxy_for(target)
-    arguments: list[tuple[str, str | int]] = [
+    return [
         ("grpc.http_proxy", proxy.url) if proxy else ("grpc.enable_http_proxy", 0),
         ("grpc.ssl_target_name_override", server_name),
         ("grpc.max_receive_message_length", MAX_RESPONSE_BYTES),
@@ -63,9 +75,3 @@ def open_channel(
         # Channels of the same target must not share a connection made with an old certificate.
         ("grpc.use_local_subchannel_pool", 1),
     ]
-    return grpc.aio.secure_channel(
-        target,
-        credentials,
-        options=arguments,
-        interceptors=[ClientDefaults(clock, options.default_deadline_s)],
-    )

@@ -1,5 +1,7 @@
 """Converters for join tokens, join requests, bans and credentials."""
 
+from collections.abc import Iterable
+
 from intertie.api.federation.v1 import enrollment_service_pb2 as enrollment_pb
 from intertie.api.federation.v1 import join_pb2 as pb
 from intertie.enrollment.bans import Ban
@@ -87,7 +89,10 @@ def request_to_pb(request: JoinRequest) -> pb.Join:
 
 
 def credentials_to_pb(
-    issuance: Issuance, trust_pem: bytes, region_trust_pem: bytes = b""
+    issuance: Issuance,
+    trust_pem: bytes,
+    region_trust_pem: bytes = b"",
+    join_endpoints: Iterable[str] = (),
 ) -> pb.Credentials:
     """Convert an issued certificate, adding its trust anchors."""
     message = pb.Credentials(
@@ -96,6 +101,7 @@ def credentials_to_pb(
         trust_pem=trust_pem,
         region_trust_pem=region_trust_pem,
         serial=issuance.serial,
+        join_endpoints=filter(None, join_endpoints),
     )
     fill_timestamp(issuance.expires_ms, message.expire_time)
     return message
@@ -112,6 +118,7 @@ def issued_from_pb(message: pb.Credentials) -> Issued:
         chain_pem=message.chain_pem,
         trust_pem=message.trust_pem,
         region_trust_pem=message.region_trust_pem,
+        join_endpoints=tuple(message.join_endpoints),
         serial=message.serial,
         not_after_ms=not_after_ms,
     )

@@ -7,9 +7,9 @@ because the operator's token counts as approval.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from intertie.api.federation.v1 import credential_service_pb2 as credential_pb
 from intertie.api.federation.v1 import enrollment_service_pb2 as enrollment_pb
 from intertie.api.federation.v1 import join_pb2
 from intertie.api.regional.v1 import enrollment_service_pb2 as pb
@@ -26,6 +26,7 @@ from intertie.enrollment.join_string import (
     new_join_string,
     parse_join_string,
 )
+from intertie.enrollment.key_proof import credential_error, verify_request
 from intertie.enrollment.listener import peer_address
 from intertie.enrollment.public_keys import key_digest
 from intertie.enrollment.registry import Bearer
@@ -79,7 +80,7 @@ class NodeEnrollment(BaseEnrollment):
     """Enrollment state of a region. A region without a CA has no `ca`."""
 
     site: Site
-    ca: Authority | None = None
+    ca: Callable[[], Authority] | None = None
     is_live_pilot: Callable[[str], bool] = lambda _: False
 
     @property
@@ -91,7 +92,7 @@ class NodeEnrollment(BaseEnrollment):
                 "This scheduler has no CA key, so it cannot issue certificates.",
                 remedy="Set enrollment.ca_dir and enrollment.listen in its configuration.",
             )
-        return self.ca
+        return self.ca()
 
     @property
     def pin(self) -> str:
@@ -100,8 +101,8 @@ class NodeEnrollment(BaseEnrollment):
 
     def credentials(self, issuance: Issuance) -> join_pb2.Credentials:
         """Return a certificate with the trust anchors of the federation and of this region."""
-        root_pem = self.authority.root.public_bytes(serialization.Encoding.PEM)
-        return credentials_to_pb(issuance, root_pem, region_trust_pem(self.authority))
+        ca, endpoints = self.authority, self.site.join_endpoints
+        return credentials_to_pb(issuance, ca.trust_pem, region_trust_pem(ca), endpoints)
 
     def node(self, id_: str) -> SpiffeId:
         """Return the SPIFFE ID of a node. Raises IDENTITY_INVALID for an invalid node ID."""
@@ -272,6 +273,19 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             raise pilot_ended_error(name)
         return enrollment.credentials(
             await enrollment.renew(caller(), request.csr_pem, enrollment.issue_leaf_for)
+        )
+
+    async def Refresh(
+        self, request: credential_pb.RefreshRequest, context: Context
+    ) -> credential_pb.IssuedCertificate:
+        enrollment, ca = self._enrollment, self._enrollment.authority
+        proof = verify_request(ca, request.cert_pem, request.csr_pem, request.signature)
+        enrollment.resolve_member(str(proof.identity))
+        if proof.identity.role is Role.NODE and is_pilot(proof.identity.name):
+            raise credential_error("A pilot cannot return after its certificate has expired.")
+        issuance = await enrollment.refresh(proof, enrollment.issue_leaf_for)
+        return credential_pb.IssuedCertificate(
+            subject=issuance.subject, credentials=enrollment.credentials(issuance)
         )
 
     # --- bans ------------------------------------------------------------------------------------

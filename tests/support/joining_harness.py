@@ -18,8 +18,16 @@ from edge_agent.app import Application as AgentApplication
 from edge_agent.config import Config as AgentConfig
 from federation.app import Application
 from intertie.cli.app import app
+from intertie.clock import SystemClock
 from intertie.config import load
+from intertie.enrollment.pending_key import load_or_create_key
+from intertie.pki.ca_files import load_authority
+from intertie.pki.issue import issue
+from intertie.pki.load import KEY, write_identity
+from intertie.pki.load import load as load_identity
+from intertie.pki.spiffe import SERVING_ROLES
 from intertie.sdk.contexts import Context, Contexts, load_contexts
+from intertie.values import changed
 from regional.app import Application as RegionalApplication
 from regional.config import Config as RegionalConfig
 from tests.support.pki import FederationPki
@@ -113,6 +121,19 @@ class JoinHarness:
         self.background.run(region.stop())
         self.regions.remove(region)
 
+    def start_region_with_node(self) -> RegionalApplication:
+        """Join and start the region `eu`, and join the node `n1` without starting it."""
+        self.join_region(self.token("region", "--region", "eu", "--pre-approved"), self.path / "eu")
+        region = self.serve_region(self.path / "eu")
+        self.use_region_address("eu", region)
+        self.join_node(self.token("node", config="eu.toml"), self.path / "n1", region, "n1")
+        return region
+
+    def join_user(self, name: str = "ann") -> Path:
+        """Join a member of `demo` with contexts in `<name>.toml`, and return its identity."""
+        self.join(self.token("client", "--project", "demo", "--name", name), config=f"{name}.toml")
+        return Path(load_contexts(self.path / f"{name}.toml").get().identity)
+
     def task_state(self, name: str, config: str = "ann.toml") -> str:
         return str(self.json("task", "show", name, config=config)["state"])
 
@@ -165,3 +186,16 @@ class JoinHarness:
 def write_contexts(path: Path, pki: FederationPki, endpoint: str) -> None:
     admin = Context(name="root", endpoint=endpoint, identity=str(pki.directory("admin/root")))
     Contexts(path, "root", {"root": admin}).save()
+
+
+def expire(identity: Path, ca: Path, days: int = 31) -> str:
+    """Replace a certificate with one that was issued `days` ago, and return its serial."""
+    own, now = load_identity(identity, "intertie.example").identity, SystemClock().now()
+    assert own.spiffe_id is not None
+    key, _ = load_or_create_key(identity / KEY)
+    authority = load_authority(ca, "intertie.example", own.region)
+    then = changed(now, utc_ms=now.utc_ms - days * 86_400_000)
+    hosts = ("localhost",) if own.role in SERVING_ROLES else ()
+    issued = issue(authority, own.spiffe_id, key.public_key(), then, hosts=hosts, serial=own.serial)
+    write_identity(identity, key, issued)
+    return own.serial

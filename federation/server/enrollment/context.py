@@ -7,10 +7,13 @@ from federation.domain.regions.registry import RegionRecord
 from federation.domain.routing.prices import NO_PRICES
 from federation.server.enrollment.issuer import CertificateIssuer
 from intertie.api.federation.v1 import join_pb2 as pb
+from intertie.audit.entry import AuditEntry
 from intertie.billing.prices import PriceList
+from intertie.enrollment.issuance import Issuance
 from intertie.enrollment.issuing import BaseEnrollment
 from intertie.errors import Reason, error
 from intertie.model.states import RegionState
+from intertie.wire.join import credentials_to_pb
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +52,7 @@ class EnrollmentContext(BaseEnrollment):
 
     access: FederationAccess
     record_of: Callable[[str], RegionRecord | None]
+    audit: Callable[[AuditEntry], None]
     ca: CertificateIssuer | None = None
 
     @property
@@ -61,6 +65,10 @@ class EnrollmentContext(BaseEnrollment):
                 remedy="Set enrollment.ca_dir and enrollment.listen in its configuration.",
             )
         return self.ca
+
+    def user_credentials(self, issuance: Issuance) -> pb.Credentials:
+        """Return a certificate with the trust anchors, and the addresses that refresh it."""
+        return credentials_to_pb(issuance, self.issuer.trust_pem, b"", self.access.join_endpoints)
 
     def check_region(self, region: str) -> None:
         """Raise PERMISSION_DENIED if the region was removed. Removal is permanent."""

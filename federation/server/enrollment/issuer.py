@@ -1,6 +1,7 @@
 """Issue CA certificates to regions and leaf certificates to users."""
 
-from cryptography.hazmat.primitives import serialization
+from collections.abc import Callable
+
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from intertie.enrollment.issuance import Issuance
@@ -8,7 +9,7 @@ from intertie.enrollment.issuing import issue_leaf
 from intertie.enrollment.public_keys import key_from_text
 from intertie.enrollment.requests import JoinRequest
 from intertie.errors import invalid
-from intertie.pki.authority import Authority, region_issuer, root_pin, sign_regional
+from intertie.pki.authority import Authority, region_issuer, root_pin, sign_regional, to_pem
 from intertie.pki.spiffe import parse
 from intertie.ports import Clock
 
@@ -17,42 +18,49 @@ class CertificateIssuer:
     """Signs certificates. The caller is responsible for authorization.
 
     Args:
-        authority: The root CA or, so that the root can stay offline, an intermediate.
+        authority: Returns the root CA or, so that the root can stay offline, an intermediate.
         clock: Sets the validity period.
     """
 
-    def __init__(self, authority: Authority, clock: Clock) -> None:
-        assert authority.region is None, "expected the federation's CA"
+    def __init__(self, authority: Callable[[], Authority], clock: Clock) -> None:
+        assert authority().region is None, "expected the federation's CA"
         self._authority = authority
         self._clock = clock
-        self.pin = root_pin(authority.root)
-        self.trust_domain = authority.federation
-        self.trust_pem = authority.root.public_bytes(serialization.Encoding.PEM)
-        self._chain_pem = "".join(
-            cert.public_bytes(serialization.Encoding.PEM).decode()
-            for cert in region_issuer(authority).chain
-        )
+        self.trust_domain = authority().federation
+
+    @property
+    def authority(self) -> Authority:
+        """The current CA."""
+        return self._authority()
+
+    @property
+    def pin(self) -> str:
+        """The hash of the root's key, by which a new member verifies the server."""
+        return root_pin(self.authority.root)
+
+    @property
+    def trust_pem(self) -> bytes:
+        """The trust anchors of the federation."""
+        return self.authority.trust_pem
 
     def issue_region_ca(self, request: JoinRequest) -> Issuance:
         """Issue a region's CA certificate, constrained to the region's own names."""
-        now = self._clock.now()
+        now, authority = self._clock.now(), self.authority
         key = key_from_text(request.key_pem)
-        cert = sign_regional(self._authority, request.region, key, now, hosts=request.hosts)
+        cert = sign_regional(authority, request.region, key, now, hosts=request.hosts)
         return Issuance(
             subject=request.subject,
             key_sha256=request.key_sha256,
             serial=f"{cert.serial_number:x}",
             issued_ms=now.utc_ms,
             expires_ms=int(cert.not_valid_after_utc.timestamp()) * 1000,
-            cert_pem=cert.public_bytes(serialization.Encoding.PEM).decode(),
-            chain_pem=self._chain_pem,
+            cert_pem=to_pem(cert).decode(),
+            chain_pem=to_pem(*region_issuer(authority).chain).decode(),
             token_id=request.id,
         )
 
-    def issue_leaf_for(
-        self, subject: str, key: ec.EllipticCurvePublicKey, token_id: str = ""
-    ) -> Issuance:
+    def issue_leaf_for(self, subject: str, key: ec.EllipticCurvePublicKey) -> Issuance:
         """Issue a leaf certificate to a user or a program."""
         if parse(subject, self.trust_domain).region is not None:
             raise invalid("subject", f"{subject} is issued by its region.")
-        return issue_leaf(self._authority, subject, key, self._clock.now(), token_id)
+        return issue_leaf(self.authority, subject, key, self._clock.now(), "")

@@ -8,6 +8,7 @@ import hmac
 
 from federation.server.enrollment.approvals import Approvals
 from federation.server.enrollment.context import EnrollmentContext
+from federation.server.enrollment.credentials import Credential, CredentialKind, Credentials
 from federation.server.enrollment.rejoin import RejoinHandler
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2
@@ -38,6 +39,7 @@ class JoinHandler:
     def __init__(self, enrollment: EnrollmentContext, approvals: Approvals) -> None:
         self._enrollment = enrollment
         self._approvals = approvals
+        self._credentials = Credentials(enrollment)
         self._rejoins = RejoinHandler(enrollment)
 
     async def request(self, request: pb.RequestJoinRequest, address: str) -> join_pb2.Join:
@@ -82,11 +84,11 @@ class JoinHandler:
     ) -> join_pb2.Join:
         key = public_key_of_csr(request.csr_pem)
         bearer = Bearer(subject=token.subject, key_sha256=key_digest(key), address=address)
-        issuer = self._enrollment.issuer
+        id_, ttl_ms = presented.credential_id, self._enrollment.max_offline_ms
 
         def issue(used: Token) -> tuple[Issuance, JoinRequest | None]:
             if used.purpose is not Purpose.REGION:
-                return issuer.issue_leaf_for(used.subject, key, used.id), None
+                return self._credentials.issue(id_, used.subject, key, ttl_ms), None
             join_request = self._new_join_request(
                 request, presented, used, bearer, key_to_text(key)
             )
@@ -94,6 +96,16 @@ class JoinHandler:
             return waiting, join_request
 
         redeemed = await self._enrollment.registry.redeem(presented, bearer, issue)
+        if token.purpose is not Purpose.REGION:
+            credential = Credential(
+                id=id_,
+                kind=CredentialKind.TOKEN,
+                newest=redeemed.issuance,
+                creator=token.creator,
+                created_ms=redeemed.issuance.issued_ms,
+                expires_ms=redeemed.issuance.issued_ms + ttl_ms,
+            )
+            await self._credentials.create(credential)
         _log.info("token redeemed", token=token.id, subject=token.subject, address=address)
         return await self._build_response(redeemed)
 
@@ -107,7 +119,7 @@ class JoinHandler:
                 subject=token.subject,
                 key_sha256=redeemed.issuance.key_sha256,
                 inviter=token.creator,
-                credentials=credentials_to_pb(redeemed.issuance, self._enrollment.issuer.trust_pem),
+                credentials=self._enrollment.user_credentials(redeemed.issuance),
                 federation=self._enrollment.access.to_pb(),
             )
         assert join_request is not None, "a region's token creates a join request"

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from federation.server.enrollment.context import EnrollmentContext
+from federation.server.enrollment.credentials import Credentials
 from federation.server.enrollment.join import JoinHandler
 from federation.server.task.lists import page_size
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
@@ -11,13 +12,15 @@ from intertie.api.federation.v1 import join_pb2
 from intertie.enrollment.issuance import Issuance
 from intertie.enrollment.issuing import token_ttl_ms
 from intertie.enrollment.join_string import Purpose, hash_secret, new_join_string
+from intertie.enrollment.key_proof import credential_error
 from intertie.enrollment.listener import peer_address
 from intertie.enrollment.tokens import MAX_TTL_MS, Token
 from intertie.errors import invalid
+from intertie.pki.serials import credential_of
 from intertie.pki.spiffe import parse, region_trust_domain
 from intertie.telemetry.logs import logger
 from intertie.transport.call import Context, caller
-from intertie.wire.join import ban_to_pb, credentials_to_pb, purpose_from_pb, token_to_pb
+from intertie.wire.join import ban_to_pb, purpose_from_pb, token_to_pb
 from intertie.wire.scalars import fill_timestamp
 from intertie.wire.tokens import Tokens
 
@@ -76,9 +79,13 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     async def RenewCertificate(
         self, request: pb.RenewCertificateRequest, context: Context
     ) -> join_pb2.Credentials:
+        if credential_of(caller().serial):  # it would outlive its credential
+            raise credential_error(
+                "This certificate belongs to a credential.", "Call CredentialService/Refresh."
+            )
         issuer = self._enrollment.issuer
         issuance = await self._enrollment.renew(caller(), request.csr_pem, issuer.issue_leaf_for)
-        return credentials_to_pb(issuance, issuer.trust_pem)
+        return self._enrollment.user_credentials(issuance)
 
     async def RevokeIdentity(self, request: pb.RevokeIdentityRequest, context: Context) -> pb.Ban:
         if bool(request.subject) == bool(request.serial):
@@ -94,9 +101,10 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
     ) -> pb.ListIdentitiesResponse:
         size = page_size(request.page_size, 100)
         after = self._tokens.open_page("identities", (), request.page_token)
-        known = [
-            issuance for issuance in await self._enrollment.registry.identities() if issuance.serial
-        ]
+        issued = [credential.newest for credential in await Credentials(self._enrollment).all()]
+        issued += await self._enrollment.registry.identities()
+        issued.sort(key=lambda issuance: issuance.issued_ms)
+        known = {issuance.subject: issuance for issuance in issued if issuance.serial}.values()
         remaining = sorted(
             (f for f in known if f.subject > after), key=lambda issuance: issuance.subject
         )
@@ -147,6 +155,8 @@ def _subject(purpose: Purpose, request: pb.CreateJoinTokenRequest, trust_domain:
         Purpose.ADMIN: ("member",),
         Purpose.BILLING: ("member",),
     }
+    if purpose is Purpose.SERVICE:
+        raise invalid("purpose", "SERVICE has no join tokens.", remedy="Call CreateServiceAccount.")
     if purpose is Purpose.NODE:
         raise invalid(
             "purpose",

@@ -14,9 +14,10 @@ from intertie.enrollment.proof import prove
 from intertie.enrollment.public_keys import key_digest
 from intertie.errors import Reason, error
 from intertie.pki.authority import root_pin
-from intertie.pki.ca_files import ROOT_CERT
+from intertie.pki.ca_files import CA_CERT, OLD_ANCHORS, ROOT_CERT
 from intertie.pki.files import file_error, read_private, read_public
 from intertie.pki.issue import create_csr
+from intertie.pki.rotation import check_retirable
 from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.region_setup import issue_identities
@@ -35,16 +36,23 @@ def rejoin(
         list[str] | None,
         typer.Option("--host", help="Host name at which nodes reach the region. Repeatable."),
     ] = None,
+    force: Annotated[
+        bool, typer.Option("--force", help="Retire the old CA key although members may need it.")
+    ] = False,
 ) -> None:
-    """Replace a region's lost or expired CA certificate, without a token.
+    """Get a new CA certificate for a region, without a token.
 
     The region authenticates by signing with its metering key. If the CA key was lost too, its nodes
-    must join again.
+    must join again. This also finishes `intertie ca rotate`, and fetches the federation's roots.
+    A running scheduler uses the result without a restart.
     """
     config = _config(directory / "config.toml")
     region, host_names = str(config["region"]), tuple(hosts or ())
     root = x509.load_pem_x509_certificate(read_public(directory / "ca" / ROOT_CERT))
     seed = _seed(Path(str(config["state_dir"])) / "keys" / "log.key")
+    if not force and (anchors := directory / "ca" / OLD_ANCHORS).exists() and read_public(anchors):
+        rotated = x509.load_pem_x509_certificate(read_public(directory / "ca" / CA_CERT))
+        check_retirable(rotated, SystemClock().now())
     key, _ = load_or_create_ca_key(directory / "ca")
 
     async def call() -> None:
@@ -68,7 +76,7 @@ def rejoin(
     print_lines(
         [
             (f"region {region} has a new CA certificate and new scheduler and operator identities"),
-            f"next: intertie regional serve --config {directory / 'config.toml'}",
+            f"unless it is running: intertie regional serve --config {directory / 'config.toml'}",
         ]
     )
 

@@ -4,6 +4,7 @@ These commands are for the initial setup; running processes renew their own cert
 print a private key.
 """
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -12,17 +13,20 @@ import typer
 from intertie.cli.formatting import format_time
 from intertie.cli.printing import print_lines
 from intertie.clock import SystemClock
+from intertie.errors import invalid
 from intertie.model.units import parse_millis
 from intertie.pki.authority import (
+    Authority,
     create_intermediate,
     create_regional,
     create_root,
     new_key,
     root_pin,
 )
-from intertie.pki.ca_files import load_authority, write_authority
+from intertie.pki.ca_files import load_authority, replace_authority, write_authority
 from intertie.pki.issue import issue as issue_leaf
 from intertie.pki.load import write_identity
+from intertie.pki.rotation import check_retirable, retire_roots, rotate_region, rotate_root
 from intertie.pki.spiffe import parse
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN
 
@@ -33,6 +37,7 @@ Hosts = Annotated[
     list[str] | None,
     typer.Option("--host", help="Host name or address that clients connect to. Repeatable."),
 ]
+Region = Annotated[str, typer.Option("--region", help="The CA's region. Omit for a federation CA.")]
 CaDirectory = Annotated[Path, typer.Argument(metavar="CA", help="Directory of the CA.")]
 
 
@@ -89,13 +94,15 @@ def issue(
         str,
         typer.Argument(metavar="ID", help="SPIFFE ID, such as spiffe://DOMAIN/project/vision/ann."),
     ],
-    region: Annotated[
-        str, typer.Option("--region", help="The CA's region. Omit for a federation CA.")
-    ] = "",
+    region: Region = "",
     hosts: Hosts = None,
     ttl: Annotated[
         str, typer.Option("--ttl", "--life", help="A shorter certificate lifetime, such as 1h.")
     ] = "",
+    join_endpoints: Annotated[
+        list[str] | None,
+        typer.Option("--join-endpoint", help="Join port that renews it after it has expired."),
+    ] = None,
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
 ) -> None:
     """Issue an identity: key.pem, cert.pem and trust.pem in one directory."""
@@ -110,5 +117,76 @@ def issue(
         hosts=tuple(hosts or ()),
         ttl_ms=parse_millis(ttl, "--ttl") if ttl else None,
     )
-    write_identity(out, key, issued)
+    write_identity(out, key, replace(issued, join_endpoints=tuple(join_endpoints or ())))
     print_lines([f"wrote {identity} to {out}; it expires at {format_time(issued.not_after_ms)}"])
+
+
+@app.command()
+def show(ca: CaDirectory, region: Region = "", trust_domain: Domain = DEFAULT_TRUST_DOMAIN) -> None:
+    """Show when a CA expires, and the pins of the keys that it trusts."""
+    authority = load_authority(ca, trust_domain, region or None)
+    old = (*authority.old_roots, *authority.old_anchors)
+    print_lines(
+        [
+            f"expires: {authority.cert.not_valid_after_utc:%Y-%m-%d}",
+            f"pin of the root: sha256:{root_pin(authority.root)}",
+            *(f"not yet retired: sha256:{root_pin(cert)}" for cert in old),
+        ]
+    )
+
+
+@app.command()
+def rotate(
+    ca: CaDirectory,
+    region: Region = "",
+    root: Annotated[
+        Path | None, typer.Option("--root", metavar="DIR", help="The root, for an intermediate CA.")
+    ] = None,
+    trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
+) -> None:
+    """Give a CA a new key. Running servers load it, and old certificates stay valid.
+
+    Example: intertie ca rotate signer --root root
+    """
+    old, now = load_authority(ca, trust_domain, region or None), SystemClock().now()
+    if (root is not None) != (not region and old.cert != old.root):
+        raise invalid("--root", "must be given for an intermediate CA, and only then.")
+    if root is not None:
+        new = create_intermediate(_load_root(root, trust_domain), now)
+        if old.root not in (new.root, *new.old_roots):
+            raise invalid("--root", f"is neither the root of {ca} nor its successor.")
+        _replace(ca, new, "copy it to every replica")
+    elif region:
+        _replace(ca, rotate_region(old, now), "after all nodes have renewed: intertie rejoin")
+    else:
+        _replace(ca, rotate_root(old, now), f"intertie ca rotate INTERMEDIATE --root {ca}")
+
+
+@app.command()
+def retire(
+    ca: CaDirectory,
+    force: Annotated[bool, typer.Option("--force", help="Do not wait for 24 hours.")] = False,
+    trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
+) -> None:
+    """Stop trusting the earlier keys of a rotated root. Members that know only those are cut off.
+
+    Example: intertie ca retire root
+    """
+    root = _load_root(ca, trust_domain)
+    if not root.old_roots:
+        raise invalid("CA", "has no earlier key.", remedy="Run intertie ca rotate first.")
+    if not force:
+        check_retirable(root.cert, SystemClock().now())
+    _replace(ca, retire_roots(root), f"intertie ca rotate INTERMEDIATE --root {ca}")
+
+
+def _load_root(path: Path, trust_domain: str) -> Authority:
+    root = load_authority(path, trust_domain)
+    if root.cert != root.root:
+        raise invalid("CA", f"{path} is an intermediate CA, not the root.")
+    return root
+
+
+def _replace(path: Path, authority: Authority, next_step: str) -> None:
+    backup = replace_authority(path, authority, str(SystemClock().now().utc_ms))
+    print_lines([f"wrote {path}; delete its old files in {backup}", f"next: {next_step}"])

@@ -3,8 +3,10 @@
 from collections.abc import AsyncIterator
 from typing import Any
 
+from intertie.api.federation.v1 import credential_service_pb2 as credential_pb
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
+from intertie.api.federation.v1.credential_service_pb2_grpc import CredentialServiceStub
 from intertie.api.federation.v1.enrollment_service_pb2_grpc import EnrollmentServiceStub
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.enrollment.join_string import Purpose
@@ -14,6 +16,7 @@ from intertie.pki.spiffe import Role
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.membership.values import (
     BAN,
+    CREDENTIAL,
     CREDENTIALS,
     DRAIN,
     IDENTITY,
@@ -21,6 +24,7 @@ from intertie.sdk.membership.values import (
     TOKEN,
     WHO_AM_I,
     Ban,
+    Credential,
     Credentials,
     Drain,
     IssuedIdentity,
@@ -108,6 +112,31 @@ class AdminClient(ServiceClient):
         async for page in pages:
             for message in page.identities:
                 yield IDENTITY.from_pb(message)
+
+    async def create_service_account(self, name: str, role: str, ttl_ms: int) -> Credential:
+        """Create a credential for `project/ID`, `billing` or `admin`, with its secret."""
+        request = credential_pb.CreateServiceAccountRequest(
+            member=name, role=role, request_id=self._ids.uuid7()
+        )
+        fill_duration(ttl_ms, request.ttl)
+        response = await self.connection.unary(
+            CredentialServiceStub, "CreateServiceAccount", request
+        )
+        return CREDENTIAL.from_pb(response)
+
+    async def list_credentials(self) -> AsyncIterator[Credential]:
+        """Yield the credentials that the caller may see, oldest first."""
+        request = credential_pb.ListCredentialsRequest(page_size=PAGE)
+        async for page in self.connection.pages(CredentialServiceStub, "ListCredentials", request):
+            for message in page.credentials:
+                yield CREDENTIAL.from_pb(message)
+
+    async def revoke_credential(self, id_: str, reason: str) -> Credential:
+        """Revoke a credential and all of its certificates."""
+        name = full_name("credentials", id_)
+        request = credential_pb.RevokeCredentialRequest(name=name, reason=reason)
+        response = await self.connection.unary(CredentialServiceStub, "RevokeCredential", request)
+        return CREDENTIAL.from_pb(response)
 
     # --- regions ---------------------------------------------------------------------------------
 

@@ -42,6 +42,7 @@ def write_leaf(directory: Path, key: ec.EllipticCurvePrivateKey, credentials: Cr
             chain_pem=credentials.chain_pem,
             trust_pem=credentials.trust_pem,
             region_trust_pem=credentials.region_trust_pem,
+            join_endpoints=credentials.join_endpoints,
             serial=credentials.serial,
             not_after_ms=credentials.expires_ms,
         ),
@@ -57,8 +58,11 @@ def write_ca(
 ) -> Authority:
     """Check that the region's CA certificate matches the key, then write it next to the key."""
     chain = _chain_of(credentials, key)
-    root = x509.load_pem_x509_certificate(joiner.pinned.root_pem)
-    authority = Authority(key, chain[0], tuple(chain), root, joiner.pinned.trust_domain, region)
+    root, *old_roots = x509.load_pem_x509_certificates(credentials.trust_pem)
+    domain = joiner.pinned.trust_domain
+    authority = Authority(
+        key, chain[0], tuple(chain), root, domain, region, old_roots=tuple(old_roots)
+    )
     write_certificates(directory, authority)
     return authority
 

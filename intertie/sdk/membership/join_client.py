@@ -4,7 +4,9 @@ The server is authenticated by the root pin in the token. Every call can be repe
 key, so a lost response does not waste the token.
 """
 
+import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Self
 
 import grpc.aio
@@ -17,11 +19,11 @@ from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
 )
 from intertie.clock import SystemClock
 from intertie.enrollment.join_string import JoinString, Purpose, parse_join_string
-from intertie.enrollment.pinning import PinnedRoot, fetch_pinned
+from intertie.enrollment.pinning import RETRY_S, PinnedRoot, fetch_pinned
 from intertie.pki.spiffe import federation_dns_name, parse, region_trust_domain
 from intertie.ports import Clock
 from intertie.sdk.membership.values import ENROLLMENT, JOIN, Enrollment, Join, LogKeyProof
-from intertie.transport.channel import open_channel
+from intertie.transport.channel import ChannelOptions, open_channel
 from intertie.transport.credentials import anonymous_credentials
 from intertie.transport.rpc_errors import error_from_rpc
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
@@ -66,7 +68,13 @@ class JoinClient:
         pinned = await fetch_pinned(endpoint, token.pin)
         name = server_name(token, pinned.trust_domain)
         credentials = anonymous_credentials(pinned.root_pem)
-        channel = open_channel(endpoint, name, credentials, clock or SystemClock())
+        channel = open_channel(
+            endpoint, name, credentials, clock or SystemClock(), ChannelOptions(max_backoff_ms=100)
+        )
+        with suppress(
+            TimeoutError
+        ):  # a load balancer may pick a standby; a call reports other errors
+            await asyncio.wait_for(channel.channel_ready(), RETRY_S)
         return cls(token, pinned, channel, endpoint)
 
     async def __aenter__(self) -> Self:

@@ -20,8 +20,9 @@ from intertie.clock import SystemClock
 from intertie.enrollment.requests import JoinState
 from intertie.errors import IntertieError, Reason, error
 from intertie.pki.authority import Authority, new_key
+from intertie.pki.files import write_private
 from intertie.pki.issue import create_csr, issue
-from intertie.pki.load import write_identity
+from intertie.pki.load import JOIN_ENDPOINTS, write_identity
 from intertie.pki.spiffe import SERVING_ROLES, parse
 from intertie.sdk.contexts import RegionAccess
 from intertie.sdk.membership.config_file import write_config
@@ -87,6 +88,8 @@ async def join_region(
     region = join.region
     ca = write_ca(plan.directory / "ca", key, join.credentials, joiner, region)
     issue_identities(plan.directory, ca, plan.hosts)
+    join_endpoint = plan.advertised(plan.join_listen)
+    write_private(plan.directory / "operator" / JOIN_ENDPOINTS, join_endpoint.encode())
     config = plan.directory / "config.toml"
     price_version = join.federation.price_version or "none"
     write_config(

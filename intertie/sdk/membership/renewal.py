@@ -1,11 +1,12 @@
 """Renew the client certificate in the background.
 
 User certificates last 12 hours, and a client may run longer. A failed renewal is retried and never
-fails a call. Expiry is reported only when it happens.
+fails a call. An expired certificate is refreshed before the next call.
 """
 
 import asyncio
 import random
+from contextlib import suppress
 
 import grpc.aio
 
@@ -17,8 +18,9 @@ from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
 )
 from intertie.enrollment.renewal import Renewal
 from intertie.errors import IntertieError
+from intertie.pki.files import file_error
 from intertie.pki.issue import Issued
-from intertie.pki.load import IdentityDirectory
+from intertie.pki.load import IdentityDirectory, read_join_endpoints
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock
 from intertie.runtime.background import cancel_and_wait
@@ -60,19 +62,36 @@ class CertificateRenewer:
         rng = random.Random()
         self._renewal = Renewal(identity, self._request_certificate, clock, rng)
         self._task: asyncio.Task[None] | None = None
-        self._busy = False
+        self._idle = asyncio.Event()
+        self._idle.set()
 
     def start(self) -> None:
         """Start the renewal loop if this server issues certificates for the client's role."""
         if self._task is None and self._is_issuer():
             self._task = asyncio.create_task(self._run(), name="certificate renewal")
 
+    async def refresh_if_expired(self) -> None:
+        """Replace an expired certificate if it can be refreshed. Raises IntertieError."""
+        path = self._identity.path
+        if self._is_expired() and read_join_endpoints(path):
+            try:
+                self._identity.refresh()  # another process may have renewed it
+                if self._is_expired():
+                    await self._renewal.renew()
+            except OSError as exc:
+                remedy = "Make the identity directory writable."
+                raise file_error(path, f"cannot be renewed: {exc.strerror}", remedy) from exc
+            self._channels.refresh()
+
+    def _is_expired(self) -> bool:
+        return self._clock.now().utc_ms >= self._identity.current.identity.not_after_ms
+
     async def close(self) -> None:
         """Wait briefly for a renewal in progress, then stop."""
         if self._task is None:
             return
-        if self._busy:
-            await asyncio.wait([self._task], timeout=CLOSE_TIMEOUT_S)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._idle.wait(), CLOSE_TIMEOUT_S)
         await cancel_and_wait(self._task)
         self._task = None
 
@@ -81,18 +100,18 @@ class CertificateRenewer:
             if self._clock.now().utc_ms < self._renewal.due_ms:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
-            self._busy = True
+            self._idle.clear()
             try:
                 await self._renewal.renew()
                 self._channels.refresh()
             except (IntertieError, OSError):
-                self._busy = False
+                self._idle.set()
                 left_ms = self._identity.current.identity.not_after_ms - self._clock.now().utc_ms
                 await asyncio.sleep(
                     min(MAX_RETRY_DELAY_S, max(POLL_INTERVAL_S, left_ms / 1000 / 4))
                 )
             finally:
-                self._busy = False
+                self._idle.set()
 
     def _is_issuer(self) -> bool:
         identity = self._identity.current.identity
@@ -100,6 +119,11 @@ class CertificateRenewer:
         return identity.role is Role.OPERATOR if regional else identity.role in _FEDERATION_ROLES
 
     async def _request_certificate(self, csr_pem: bytes) -> Issued:
+        from intertie.transport.refresh import renew_or_refresh  # slow to import, rarely needed
+
+        return await renew_or_refresh(self._identity, self._clock, self._renew, csr_pem)
+
+    async def _renew(self, csr_pem: bytes) -> Issued:
         from intertie.wire.join import issued_from_pb  # slow to import, rarely needed
 
         channels, where = self._channels, (self._target, self._server_name)

@@ -3,7 +3,12 @@
 from enum import StrEnum
 from typing import Any
 
-from intertie.api.federation.v1 import enrollment_service_pb2, join_pb2, region_service_pb2
+from intertie.api.federation.v1 import (
+    credential_service_pb2,
+    enrollment_service_pb2,
+    join_pb2,
+    region_service_pb2,
+)
 from intertie.api.regional.v1 import enrollment_service_pb2 as regional_pb2
 from intertie.enrollment.join_string import Purpose
 from intertie.enrollment.requests import JoinState
@@ -50,6 +55,25 @@ class Credentials(Value, frozen=True, kw_only=True):
     region_trust_pem: bytes = b""
     serial: str = ""
     expires_ms: int = 0
+    join_endpoints: tuple[str, ...] = ()
+
+
+class Credential(Value, frozen=True, kw_only=True):
+    """A login or a service account. `secret` is set only in the response to its creator."""
+
+    name: str
+    kind: str
+    subject: str
+    state: str
+    creator: str = ""
+    created_ms: int = 0
+    issued_ms: int = 0
+    expires_ms: int = 0
+    reason: str = ""
+    secret: str = ""
+
+    def __repr__(self) -> str:
+        return f"Credential(name={self.name!r})"
 
 
 class FederationAccess(Value, frozen=True, kw_only=True):
@@ -177,6 +201,7 @@ class WhoAmI(Value, frozen=True, kw_only=True):
 TOKEN = mapper(JoinToken, join_pb2.JoinToken)
 JOIN = mapper(Join, join_pb2.Join)
 CREDENTIALS = mapper(Credentials, join_pb2.Credentials)
+CREDENTIAL = mapper(Credential, credential_service_pb2.Credential)
 ENROLLMENT = mapper(Enrollment, regional_pb2.Enrollment)
 BAN = mapper(Ban, enrollment_service_pb2.Ban)
 IDENTITY = mapper(IssuedIdentity, enrollment_service_pb2.IssuedIdentity)

@@ -10,6 +10,7 @@ from intertie.model.service_routes import ServicePeer, ServiceRoute
 from intertie.model.spec import ServiceProtocol, ServiceSpec
 from intertie.pki.authority import region_ca_name, user_ca_names
 from intertie.pki.load import Credentials
+from intertie.pki.serials import SERIAL_DIGITS, credential_of
 
 REPLAY_BYTES = 256 << 10
 """The largest request body that can be sent a second time."""
@@ -113,6 +114,8 @@ def _callers(route: ServiceRoute) -> list[str]:
 
 def _serial_pattern(serial: str) -> str:
     """Return the hex of a certificate's version 3 and this serial, which follows it in DER."""
+    if credential_of(serial):  # also a prefix, which matches all certificates of the credential
+        return f"A00302010202{SERIAL_DIGITS // 2 + 1:02X}00{serial.upper()}"
     size = len(serial) // 2 + (len(serial) % 2 or serial[:1] >= "8")
     return f"A00302010202{size:02X}{serial.upper().zfill(2 * size)}"
 

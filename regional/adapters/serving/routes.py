@@ -67,8 +67,8 @@ def _valid_peer(peer: ServicePeer) -> ServicePeer | None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         context.load_verify_locations(cadata=peer.gateway.trust_pem)
-        pem = ssl.DER_cert_to_PEM_cert(context.get_ca_certs(binary_form=True)[0])
-    except (ssl.SSLError, ValueError, TypeError, IndexError):
+        pem = "".join(map(ssl.DER_cert_to_PEM_cert, context.get_ca_certs(binary_form=True)))
+    except (ssl.SSLError, ValueError, TypeError):
         pem = ""
     if pem and address and 0 < int(address[2]) < 1 << 16 and REGION.fullmatch(peer.region):
         return changed(peer, gateway=changed(peer.gateway, trust_pem=pem))

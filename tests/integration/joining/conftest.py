@@ -37,8 +37,18 @@ def pki(tmp_path: Path) -> FederationPki:
 
 
 @pytest.fixture
+def federation_flags() -> list[str]:
+    """More settings for the federation. A test module can override this."""
+    return []
+
+
+@pytest.fixture
 def harness(
-    request: pytest.FixtureRequest, tmp_path: Path, pki: FederationPki, log_file: Path
+    federation_flags: list[str],
+    request: pytest.FixtureRequest,
+    tmp_path: Path,
+    pki: FederationPki,
+    log_file: Path,
 ) -> Iterator[JoinHarness]:
     """Start a federation.
 
@@ -60,6 +70,7 @@ def harness(
         "timing.unknown_after=600ms",
         f"enrollment.ca_dir={tmp_path / 'ca'}",
         "enrollment.listen=127.0.0.1:0",
+        *federation_flags,
     ]
     etcd = ExitStack()
     if getattr(request, "param", "") == "etcd":

@@ -4,33 +4,17 @@ import re
 from pathlib import Path
 
 from intertie.clock import SystemClock
-from intertie.enrollment.pending_key import load_or_create_key
 from intertie.pki.authority import create_regional
 from intertie.pki.ca_files import load_authority, write_certificates
-from intertie.pki.issue import issue
-from intertie.pki.load import KEY, load, write_identity
+from intertie.pki.load import JOIN_ENDPOINTS, load
 from intertie.pki.profile import REGIONAL_CA_TTL_MS
-from intertie.pki.spiffe import SERVING_ROLES, parse
 from intertie.values import changed
-from tests.support.joining_harness import JoinHarness
+from tests.support.joining_harness import JoinHarness, expire
 from tests.support.waiting import eventually_sync
 
 TD = "intertie.example"
 OUTAGE_MS = 3 * 86_400_000
 REACHABLE = "REACHABILITY_REACHABLE"
-
-
-def expire(identity: Path, ca: Path) -> str:
-    """Install a certificate that was issued three days ago, and return its serial."""
-    own = load(identity, TD).identity
-    now, (key, _) = SystemClock().now(), load_or_create_key(identity / KEY)
-    then = changed(now, utc_ms=now.utc_ms - OUTAGE_MS)
-    hosts = ("localhost",) if own.role in SERVING_ROLES else ()
-    issued = issue(
-        load_authority(ca, TD, "eu"), parse(str(own), TD), key.public_key(), then, hosts=hosts
-    )
-    write_identity(identity, key, issued)
-    return load(identity, TD).identity.serial
 
 
 def test_region_renews_its_expired_certificate_and_connects(
@@ -46,19 +30,31 @@ def test_region_renews_its_expired_certificate_and_connects(
     assert load(tmp_path / "eu" / "identity", TD).identity.serial != ended
 
 
-def test_node_with_an_expired_certificate_logs_how_to_rejoin(
+def test_node_and_operator_return_with_their_own_keys(harness: JoinHarness, tmp_path: Path) -> None:
+    region = harness.start_region_with_node()
+    (tmp_path / "eu" / "operator" / JOIN_ENDPOINTS).write_text(region.join_address)
+    harness.nodes("eu.toml")
+    expired = expire(tmp_path / "n1" / "identity", tmp_path / "eu" / "ca")
+    expire(tmp_path / "eu" / "operator", tmp_path / "eu" / "ca")
+    harness.serve_agent(tmp_path / "n1")
+    eventually_sync(lambda: harness.nodes("eu.toml") == ["n1"], what="the node")
+    assert load(tmp_path / "n1" / "identity", TD).identity.serial != expired
+    entries = harness.json("audit", "list", "--region", config="eu.toml")["entries"]
+    returned = {e["subject"] for e in entries if e.get("action") == "EnrollmentService/Refresh"}
+    assert returned == {f"spiffe://eu.{TD}/node/n1", f"spiffe://eu.{TD}/operator/owner"}
+
+
+def test_banned_node_cannot_return_and_logs_how_to_join_again(
     harness: JoinHarness, tmp_path: Path, log_file: Path
 ) -> None:
-    harness.join_region(
-        harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
-    )
-    region = harness.serve_region(tmp_path / "eu")
-    harness.use_region_address("eu", region)
-    harness.join_node(harness.token("node", config="eu.toml"), tmp_path / "n1", region, "n1")
-    expire(tmp_path / "n1" / "identity", tmp_path / "eu" / "ca")
+    region = harness.start_region_with_node()
+    serial = expire(tmp_path / "n1" / "identity", tmp_path / "eu" / "ca")
+    harness.cli("node", "revoke", "--serial", serial, "--reason", "stolen", config="eu.toml")
     harness.serve_agent(tmp_path / "n1")
+    eventually_sync(lambda: "node/n1 is banned" in log_file.read_text(), what="the refusal")
     alarm = r"ALARM: the certificate has expired.*`intertie (token create --role node --name n1)`"
     eventually_sync(lambda: re.search(alarm, log_file.read_text()), what="the alarm")
+    assert harness.nodes("eu.toml") == []
     command = re.search(alarm, log_file.read_text())
     assert command is not None
     token = harness.cli(*command[1].split(), "-o", "name", config="eu.toml").stdout.strip()

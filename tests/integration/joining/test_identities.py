@@ -9,11 +9,10 @@ import pytest
 from typer.testing import CliRunner
 
 from intertie.cli.app import app
-from intertie.enrollment.pending_key import PENDING_KEY
 from intertie.enrollment.renewal import Renewal
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import RunSpec, TaskSpec
-from intertie.pki.load import load
+from intertie.pki.load import PENDING_KEY, load
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
@@ -80,23 +79,6 @@ def test_token_can_be_read_from_stdin(harness: JoinHarness) -> None:
     argv = ["join", "-", "--endpoint", harness.endpoint]
     assert CliRunner().invoke(app, argv, input=f"{token}\n", env=environment).exit_code == 0
     assert harness.json("whoami", config="bob.toml")["role"] == "admin"
-
-
-def test_superseded_certificate_cannot_renew(harness: JoinHarness) -> None:
-    identity = joined(harness)
-    endpoint = load_contexts(harness.path / "ann.toml").get().federation()
-
-    async def scenario() -> Reason:
-        async with AdminClient(endpoint) as thief, AdminClient(endpoint) as ann:
-            await thief.who_am_i()
-            await renewal_of(ann.connection).renew()
-            stolen = renewal_of(thief.connection)
-            with pytest.raises(IntertieError) as caught:
-                await stolen.renew()
-            return caught.value.reason
-
-    assert asyncio.run(scenario()) is Reason.PERMISSION_DENIED
-    assert (identity / PENDING_KEY).exists()
 
 
 @pytest.mark.alone

@@ -20,7 +20,16 @@ EXEMPT = {
     "PayloadService/StorePayload": "has no effect without CreateTask",
     "AuditService/ExchangeHeads": "writes an entry of its own",
 }
-SECRETS = ("value", "token", "csr_pem", "log_key_proof", "submitter_signature", "body", "spec")
+SECRETS = (
+    "value",
+    "token",
+    "csr_pem",
+    "log_key_proof",
+    "submitter_signature",
+    "body",
+    "spec",
+    "id_token",
+)
 
 
 def methods() -> dict[str, MethodDescriptor]:

@@ -19,7 +19,7 @@ async def test_certificate_renewed_by_a_fast_clock_is_valid_for_peers(
     path = pki.directory("federation/r1")
     identity = IdentityDirectory(path, pki.trust_domain)
     ahead.advance(9 * DAY_S)
-    renewal = self_renewal(identity, pki.root, ahead, Random(1), lambda: False)
+    renewal = self_renewal(identity, lambda: pki.root, ahead, Random(1), lambda: False)
     assert renewal.is_due
     await renewal.renew()
     assert not renewal.is_due
@@ -35,7 +35,9 @@ async def test_expired_certificate_is_renewed_again_after_the_clock_is_confirmed
     began_ms = identity.current.identity.not_before_ms
     clock.advance(90 * DAY_S)
     confirmations: list[bool] = []
-    renewal = self_renewal(identity, pki.root, clock, Random(1), lambda: bool(confirmations))
+    renewal = self_renewal(
+        identity, lambda: pki.root, clock, Random(1), lambda: bool(confirmations)
+    )
     await renewal.renew()
     assert identity.current.identity.not_before_ms == began_ms
     assert not renewal.is_due

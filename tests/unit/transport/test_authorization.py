@@ -81,7 +81,7 @@ def test_billing_reads_metering_and_nothing_else() -> None:
         method for method in allowed if "/intertie.api.federation.v1.EnrollmentService/" in method
     }
     assert {method.rpartition("/")[2] for method in own} == {"RenewCertificate", "WhoAmI"}
-    allowed -= own
+    allowed -= own | {m for m in allowed if m.endswith(("/ListCredentials", "/RevokeCredential"))}
     services = {method.split("/")[1] for method in allowed}
     assert services == {
         "intertie.api.metering.v1.MeteringService",
@@ -93,7 +93,14 @@ def test_billing_reads_metering_and_nothing_else() -> None:
 
 def test_anonymous_peers_can_only_enroll() -> None:
     open_methods = {method for method, roles in METHODS.items() if Role.ANONYMOUS in roles}
-    assert all("EnrollmentService" in method for method in open_methods)
+    assert {method.rpartition("/")[2] for method in open_methods} == {
+        "RequestJoin",
+        "GetJoin",
+        "Enroll",
+        "GetLoginSettings",
+        "Login",
+        "Refresh",
+    }
 
 
 def call_of(role: Role, request: object) -> Call:

@@ -18,6 +18,7 @@ class JoinPurpose(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     JOIN_PURPOSE_CLIENT: _ClassVar[JoinPurpose]
     JOIN_PURPOSE_ADMIN: _ClassVar[JoinPurpose]
     JOIN_PURPOSE_BILLING: _ClassVar[JoinPurpose]
+    JOIN_PURPOSE_SERVICE: _ClassVar[JoinPurpose]
 
 class JoinState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -31,6 +32,7 @@ JOIN_PURPOSE_NODE: JoinPurpose
 JOIN_PURPOSE_CLIENT: JoinPurpose
 JOIN_PURPOSE_ADMIN: JoinPurpose
 JOIN_PURPOSE_BILLING: JoinPurpose
+JOIN_PURPOSE_SERVICE: JoinPurpose
 JOIN_STATE_UNSPECIFIED: JoinState
 JOIN_STATE_REQUESTED: JoinState
 JOIN_STATE_APPROVED: JoinState
@@ -67,20 +69,22 @@ class JoinToken(_message.Message):
     def __init__(self, name: _Optional[str] = ..., purpose: _Optional[_Union[JoinPurpose, str]] = ..., token: _Optional[str] = ..., subject: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., max_uses: _Optional[int] = ..., uses: _Optional[int] = ..., pre_approved: bool = ..., networks: _Optional[_Iterable[str]] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., revoked: bool = ..., endpoints: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Credentials(_message.Message):
-    __slots__ = ("cert_pem", "chain_pem", "trust_pem", "serial", "expire_time", "region_trust_pem")
+    __slots__ = ("cert_pem", "chain_pem", "trust_pem", "serial", "expire_time", "region_trust_pem", "join_endpoints")
     CERT_PEM_FIELD_NUMBER: _ClassVar[int]
     CHAIN_PEM_FIELD_NUMBER: _ClassVar[int]
     TRUST_PEM_FIELD_NUMBER: _ClassVar[int]
     SERIAL_FIELD_NUMBER: _ClassVar[int]
     EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
     REGION_TRUST_PEM_FIELD_NUMBER: _ClassVar[int]
+    JOIN_ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
     cert_pem: bytes
     chain_pem: bytes
     trust_pem: bytes
     serial: str
     expire_time: _timestamp_pb2.Timestamp
     region_trust_pem: bytes
-    def __init__(self, cert_pem: _Optional[bytes] = ..., chain_pem: _Optional[bytes] = ..., trust_pem: _Optional[bytes] = ..., serial: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., region_trust_pem: _Optional[bytes] = ...) -> None: ...
+    join_endpoints: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cert_pem: _Optional[bytes] = ..., chain_pem: _Optional[bytes] = ..., trust_pem: _Optional[bytes] = ..., serial: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., region_trust_pem: _Optional[bytes] = ..., join_endpoints: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class FederationAccess(_message.Message):
     __slots__ = ("trust_domain", "endpoints", "grant_keys", "witnesses", "price_version", "currency")

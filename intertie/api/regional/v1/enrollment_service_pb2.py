@@ -23,37 +23,38 @@ _sym_db = _symbol_database.Default()
 
 
 from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
+from intertie.api.federation.v1 import credential_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_credential__service__pb2
 from intertie.api.federation.v1 import enrollment_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2
 from intertie.api.federation.v1 import join_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_join__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n1intertie/api/regional/v1/enrollment_service.proto\x12\x18intertie.api.regional.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x33intertie/api/federation/v1/enrollment_service.proto\x1a%intertie/api/federation/v1/join.proto\"\x86\x01\n\x16\x43reateNodeTokenRequest\x12\x10\n\x08max_uses\x18\x01 \x01(\x05\x12\x10\n\x08networks\x18\x02 \x03(\t\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04node\x18\x04 \x01(\t\x12\x12\n\nrequest_id\x18\x05 \x01(\t\">\n\x15ListNodeTokensRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"h\n\x16ListNodeTokensResponse\x12\x35\n\x06tokens\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.JoinToken\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"J\n\x16RevokeNodeTokenRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\x92\x01\n\rEnrollRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0f\n\x07\x63sr_pem\x18\x03 \x01(\x0c\x12\x10\n\x08software\x18\x04 \x01(\t\x12\x14\n\x0cprotocol_min\x18\x05 \x01(\x05\x12\x14\n\x0cprotocol_max\x18\x06 \x01(\x05\x12\x15\n\rvalidate_only\x18\x07 \x01(\x08\"\xaa\x01\n\nEnrollment\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12<\n\x0b\x63redentials\x18\x02 \x01(\x0b\x32\'.intertie.api.federation.v1.Credentials\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x14\n\x0ctrust_domain\x18\x04 \x01(\t\x12\x14\n\x0cjurisdiction\x18\x05 \x01(\t\x12\x11\n\tendpoints\x18\x06 \x03(\t\"\x1f\n\x0cRenewRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"\\\n\x15RevokeIdentityRequest\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0e\n\x06serial\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"8\n\x0fListBansRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"Z\n\x10ListBansResponse\x12-\n\x04\x62\x61ns\x18\x01 \x03(\x0b\x32\x1f.intertie.api.federation.v1.Ban\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t2\xda\x05\n\x11\x45nrollmentService\x12j\n\x0f\x43reateNodeToken\x12\x30.intertie.api.regional.v1.CreateNodeTokenRequest\x1a%.intertie.api.federation.v1.JoinToken\x12s\n\x0eListNodeTokens\x12/.intertie.api.regional.v1.ListNodeTokensRequest\x1a\x30.intertie.api.regional.v1.ListNodeTokensResponse\x12j\n\x0fRevokeNodeToken\x12\x30.intertie.api.regional.v1.RevokeNodeTokenRequest\x1a%.intertie.api.federation.v1.JoinToken\x12W\n\x06\x45nroll\x12\'.intertie.api.regional.v1.EnrollRequest\x1a$.intertie.api.regional.v1.Enrollment\x12X\n\x05Renew\x12&.intertie.api.regional.v1.RenewRequest\x1a\'.intertie.api.federation.v1.Credentials\x12\x62\n\x0eRevokeIdentity\x12/.intertie.api.regional.v1.RevokeIdentityRequest\x1a\x1f.intertie.api.federation.v1.Ban\x12\x61\n\x08ListBans\x12).intertie.api.regional.v1.ListBansRequest\x1a*.intertie.api.regional.v1.ListBansResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n1intertie/api/regional/v1/enrollment_service.proto\x12\x18intertie.api.regional.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x33intertie/api/federation/v1/credential_service.proto\x1a\x33intertie/api/federation/v1/enrollment_service.proto\x1a%intertie/api/federation/v1/join.proto\"\x86\x01\n\x16\x43reateNodeTokenRequest\x12\x10\n\x08max_uses\x18\x01 \x01(\x05\x12\x10\n\x08networks\x18\x02 \x03(\t\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04node\x18\x04 \x01(\t\x12\x12\n\nrequest_id\x18\x05 \x01(\t\">\n\x15ListNodeTokensRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"h\n\x16ListNodeTokensResponse\x12\x35\n\x06tokens\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.JoinToken\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"J\n\x16RevokeNodeTokenRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\x92\x01\n\rEnrollRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0f\n\x07\x63sr_pem\x18\x03 \x01(\x0c\x12\x10\n\x08software\x18\x04 \x01(\t\x12\x14\n\x0cprotocol_min\x18\x05 \x01(\x05\x12\x14\n\x0cprotocol_max\x18\x06 \x01(\x05\x12\x15\n\rvalidate_only\x18\x07 \x01(\x08\"\xaa\x01\n\nEnrollment\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12<\n\x0b\x63redentials\x18\x02 \x01(\x0b\x32\'.intertie.api.federation.v1.Credentials\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x14\n\x0ctrust_domain\x18\x04 \x01(\t\x12\x14\n\x0cjurisdiction\x18\x05 \x01(\t\x12\x11\n\tendpoints\x18\x06 \x03(\t\"\x1f\n\x0cRenewRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"\\\n\x15RevokeIdentityRequest\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0e\n\x06serial\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"8\n\x0fListBansRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"Z\n\x10ListBansResponse\x12-\n\x04\x62\x61ns\x18\x01 \x03(\x0b\x32\x1f.intertie.api.federation.v1.Ban\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t2\xc0\x06\n\x11\x45nrollmentService\x12j\n\x0f\x43reateNodeToken\x12\x30.intertie.api.regional.v1.CreateNodeTokenRequest\x1a%.intertie.api.federation.v1.JoinToken\x12s\n\x0eListNodeTokens\x12/.intertie.api.regional.v1.ListNodeTokensRequest\x1a\x30.intertie.api.regional.v1.ListNodeTokensResponse\x12j\n\x0fRevokeNodeToken\x12\x30.intertie.api.regional.v1.RevokeNodeTokenRequest\x1a%.intertie.api.federation.v1.JoinToken\x12W\n\x06\x45nroll\x12\'.intertie.api.regional.v1.EnrollRequest\x1a$.intertie.api.regional.v1.Enrollment\x12X\n\x05Renew\x12&.intertie.api.regional.v1.RenewRequest\x1a\'.intertie.api.federation.v1.Credentials\x12\x64\n\x07Refresh\x12*.intertie.api.federation.v1.RefreshRequest\x1a-.intertie.api.federation.v1.IssuedCertificate\x12\x62\n\x0eRevokeIdentity\x12/.intertie.api.regional.v1.RevokeIdentityRequest\x1a\x1f.intertie.api.federation.v1.Ban\x12\x61\n\x08ListBans\x12).intertie.api.regional.v1.ListBansRequest\x1a*.intertie.api.regional.v1.ListBansResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.regional.v1.enrollment_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_CREATENODETOKENREQUEST']._serialized_start=204
-  _globals['_CREATENODETOKENREQUEST']._serialized_end=338
-  _globals['_LISTNODETOKENSREQUEST']._serialized_start=340
-  _globals['_LISTNODETOKENSREQUEST']._serialized_end=402
-  _globals['_LISTNODETOKENSRESPONSE']._serialized_start=404
-  _globals['_LISTNODETOKENSRESPONSE']._serialized_end=508
-  _globals['_REVOKENODETOKENREQUEST']._serialized_start=510
-  _globals['_REVOKENODETOKENREQUEST']._serialized_end=584
-  _globals['_ENROLLREQUEST']._serialized_start=587
-  _globals['_ENROLLREQUEST']._serialized_end=733
-  _globals['_ENROLLMENT']._serialized_start=736
-  _globals['_ENROLLMENT']._serialized_end=906
-  _globals['_RENEWREQUEST']._serialized_start=908
-  _globals['_RENEWREQUEST']._serialized_end=939
-  _globals['_REVOKEIDENTITYREQUEST']._serialized_start=941
-  _globals['_REVOKEIDENTITYREQUEST']._serialized_end=1033
-  _globals['_LISTBANSREQUEST']._serialized_start=1035
-  _globals['_LISTBANSREQUEST']._serialized_end=1091
-  _globals['_LISTBANSRESPONSE']._serialized_start=1093
-  _globals['_LISTBANSRESPONSE']._serialized_end=1183
-  _globals['_ENROLLMENTSERVICE']._serialized_start=1186
-  _globals['_ENROLLMENTSERVICE']._serialized_end=1916
+  _globals['_CREATENODETOKENREQUEST']._serialized_start=257
+  _globals['_CREATENODETOKENREQUEST']._serialized_end=391
+  _globals['_LISTNODETOKENSREQUEST']._serialized_start=393
+  _globals['_LISTNODETOKENSREQUEST']._serialized_end=455
+  _globals['_LISTNODETOKENSRESPONSE']._serialized_start=457
+  _globals['_LISTNODETOKENSRESPONSE']._serialized_end=561
+  _globals['_REVOKENODETOKENREQUEST']._serialized_start=563
+  _globals['_REVOKENODETOKENREQUEST']._serialized_end=637
+  _globals['_ENROLLREQUEST']._serialized_start=640
+  _globals['_ENROLLREQUEST']._serialized_end=786
+  _globals['_ENROLLMENT']._serialized_start=789
+  _globals['_ENROLLMENT']._serialized_end=959
+  _globals['_RENEWREQUEST']._serialized_start=961
+  _globals['_RENEWREQUEST']._serialized_end=992
+  _globals['_REVOKEIDENTITYREQUEST']._serialized_start=994
+  _globals['_REVOKEIDENTITYREQUEST']._serialized_end=1086
+  _globals['_LISTBANSREQUEST']._serialized_start=1088
+  _globals['_LISTBANSREQUEST']._serialized_end=1144
+  _globals['_LISTBANSRESPONSE']._serialized_start=1146
+  _globals['_LISTBANSRESPONSE']._serialized_end=1236
+  _globals['_ENROLLMENTSERVICE']._serialized_start=1239
+  _globals['_ENROLLMENTSERVICE']._serialized_end=2071
 # @@protoc_insertion_point(module_scope)

@@ -1,6 +1,7 @@
 import datetime
 
 from google.protobuf import duration_pb2 as _duration_pb2
+from intertie.api.federation.v1 import credential_service_pb2 as _credential_service_pb2
 from intertie.api.federation.v1 import enrollment_service_pb2 as _enrollment_service_pb2
 from intertie.api.federation.v1 import join_pb2 as _join_pb2
 from google.protobuf.internal import containers as _containers

@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from intertie.api.federation.v1 import credential_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_credential__service__pb2
 from intertie.api.federation.v1 import enrollment_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2
 from intertie.api.federation.v1 import join_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_join__pb2
 from intertie.api.regional.v1 import enrollment_service_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_enrollment__service__pb2
@@ -30,7 +31,7 @@ if _version_not_supported:
 class EnrollmentServiceStub(object):
     """Manages the identities in the region's trust domain. Callers: the operator and nodes.
 
-    Enroll is served on a separate port that needs no client certificate.
+    Enroll and Refresh are served on a separate port that needs no client certificate.
     """
 
     def __init__(self, channel):
@@ -64,6 +65,11 @@ class EnrollmentServiceStub(object):
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_enrollment__service__pb2.RenewRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_join__pb2.Credentials.FromString,
                 _registered_method=True)
+        self.Refresh = channel.unary_unary(
+                '/intertie.api.regional.v1.EnrollmentService/Refresh',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_credential__service__pb2.RefreshRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_credential__service__pb2.IssuedCertificate.FromString,
+                _registered_method=True)
         self.RevokeIdentity = channel.unary_unary(
                 '/intertie.api.regional.v1.EnrollmentService/RevokeIdentity',
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_enrollment__service__pb2.RevokeIdentityRequest.SerializeToString,
@@ -79,7 +85,7 @@ class EnrollmentServiceStub(object):
 class EnrollmentServiceServicer(object):
     """Manages the identities in the region's trust domain. Callers: the operator and nodes.
 
-    Enroll is served on a separate port that needs no client certificate.
+    Enroll and Refresh are served on a separate port that needs no client certificate.
     """
 
     def CreateNodeToken(self, request, context):
@@ -112,6 +118,13 @@ class EnrollmentServiceServicer(object):
 
     def Renew(self, request, context):
         """Issues a new certificate to the caller, who must present its latest certificate.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Refresh(self, request, context):
+        """Issues a new certificate to a node or operator that holds the key of its expired one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -159,6 +172,11 @@ def add_EnrollmentServiceServicer_to_server(servicer, server):
                     request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_enrollment__service__pb2.RenewRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_join__pb2.Credentials.SerializeToString,
             ),
+            'Refresh': grpc.unary_unary_rpc_method_handler(
+                    servicer.Refresh,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_credential__service__pb2.RefreshRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_credential__service__pb2.IssuedCertificate.SerializeToString,
+            ),
             'RevokeIdentity': grpc.unary_unary_rpc_method_handler(
                     servicer.RevokeIdentity,
                     request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_enrollment__service__pb2.RevokeIdentityRequest.FromString,
@@ -180,7 +198,7 @@ def add_EnrollmentServiceServicer_to_server(servicer, server):
 class EnrollmentService(object):
     """Manages the identities in the region's trust domain. Callers: the operator and nodes.
 
-    Enroll is served on a separate port that needs no client certificate.
+    Enroll and Refresh are served on a separate port that needs no client certificate.
     """
 
     @staticmethod
@@ -308,6 +326,33 @@ class EnrollmentService(object):
             '/intertie.api.regional.v1.EnrollmentService/Renew',
             intertie_dot_api_dot_regional_dot_v1_dot_enrollment__service__pb2.RenewRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_join__pb2.Credentials.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Refresh(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.EnrollmentService/Refresh',
+            intertie_dot_api_dot_federation_dot_v1_dot_credential__service__pb2.RefreshRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_credential__service__pb2.IssuedCertificate.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,0 +1,220 @@
+"""The federation's CredentialService (docs/login.md)."""
+
+import asyncio
+import re
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from federation.config import ROLE_PATTERN, OidcSection
+from federation.server.enrollment.context import EnrollmentContext
+from federation.server.enrollment.credentials import Credential, CredentialKind, Credentials
+from federation.server.enrollment.service import check_reason
+from federation.server.task.lists import page_size
+from intertie.api.federation.v1 import credential_service_pb2 as pb
+from intertie.api.federation.v1 import credential_service_pb2_grpc as pb_grpc
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.issuing import token_ttl_ms
+from intertie.enrollment.join_string import Purpose, hash_secret, new_join_string, parse_join_string
+from intertie.enrollment.key_proof import credential_error, verify_request
+from intertie.enrollment.listener import peer_address
+from intertie.enrollment.public_keys import key_digest
+from intertie.errors import Reason, error, invalid
+from intertie.pki.issue import public_key_of_csr
+from intertie.pki.profile import CA_TTL_MS, DAY_MS
+from intertie.pki.serials import credential_of
+from intertie.pki.spiffe import Role, parse
+from intertie.transport.call import Context, caller
+from intertie.wire.scalars import fill_timestamp
+from intertie.wire.tokens import Tokens
+
+if TYPE_CHECKING:
+    from federation.server.enrollment.oidc import IdTokenVerifier, User
+
+SERVICE_TTL_MS = 365 * DAY_MS
+
+
+class CredentialServicer(pb_grpc.CredentialServiceServicer):
+    """Implements CredentialService. See docs/protocol.md for the methods."""
+
+    def __init__(self, enrollment: EnrollmentContext, oidc: OidcSection, tokens: Tokens) -> None:
+        self._enrollment = enrollment
+        self._credentials = Credentials(enrollment)
+        self._oidc = oidc
+        self._tokens = tokens
+
+    async def GetLoginSettings(
+        self, request: pb.GetLoginSettingsRequest, context: Context
+    ) -> pb.LoginSettings:
+        oidc = self._provider()
+        return pb.LoginSettings(
+            issuer=oidc.issuer,
+            client_id=oidc.client_id,
+            client_secret=oidc.client_secret,
+            scopes=oidc.scopes,
+        )
+
+    async def Login(self, request: pb.LoginRequest, context: Context) -> pb.IssuedCertificate:
+        now_ms, ttl_ms = self._enrollment.clock.now().utc_ms, self._provider().session_ttl
+        key = public_key_of_csr(request.csr_pem)
+        with self._enrollment.counting_bad_credentials(peer_address(context)):
+            verify = self._verifier.verify
+            user = await asyncio.to_thread(verify, request.id_token, key_digest(key), now_ms / 1000)
+        subject = self._subject_of(user, request.role)
+        credential = await self._credentials.create(
+            Credential(
+                id=user.token_id,
+                kind=CredentialKind.LOGIN,
+                newest=self._credentials.issue(user.token_id, subject, key, ttl_ms),
+                creator=user.login,
+                created_ms=now_ms,
+                expires_ms=now_ms + ttl_ms,
+            )
+        )
+        if credential.newest.key_sha256 != key_digest(key):
+            raise credential_error("The ID token was already used.", "Run intertie login again.")
+        self._credentials.check_active(credential)
+        response = self._certificate_to_pb(credential.newest)
+        response.user = user.login
+        response.roles.extend(user.roles)
+        return response
+
+    async def Refresh(self, request: pb.RefreshRequest, context: Context) -> pb.IssuedCertificate:
+        with self._enrollment.counting_bad_credentials(peer_address(context)):
+            if request.secret:
+                presented = parse_join_string(request.secret, "secret")
+                key = public_key_of_csr(request.csr_pem)
+                issuance = await self._credentials.refresh_with_secret(presented, key)
+            else:
+                issuance = await self._refresh_with_key(request)
+        return self._certificate_to_pb(issuance)
+
+    async def CreateServiceAccount(
+        self, request: pb.CreateServiceAccountRequest, context: Context
+    ) -> pb.Credential:
+        enrollment, creator = self._enrollment, str(caller())
+        if not re.fullmatch(ROLE_PATTERN, request.role):
+            raise invalid("role", "must be project/PROJECT, billing or admin.")
+        ttl_ms = token_ttl_ms(request.ttl, SERVICE_TTL_MS)
+        if not 0 < ttl_ms <= CA_TTL_MS:
+            raise invalid("ttl", f"must be above 0 and at most {CA_TTL_MS // DAY_MS}d.")
+        pin, endpoints = enrollment.issuer.pin, enrollment.access.join_endpoints
+        if not all(endpoints):
+            raise error(
+                Reason.CONFIG_INVALID,
+                "Service accounts need the join port, which this federation does not serve.",
+                remedy="Set enrollment.listen in its configuration.",
+            )
+        request_key = f"{creator}\n{request.request_id}" if request.request_id else ""
+        secret = new_join_string(Purpose.SERVICE, pin, enrollment.ids, request=request_key)
+        now_ms = enrollment.clock.now().utc_ms
+        credential = Credential(
+            id=secret.credential_id,
+            kind=CredentialKind.SERVICE,
+            newest=Issuance(subject=self._subject(request.role, request.member), key_sha256=""),
+            creator=creator,
+            created_ms=now_ms,
+            expires_ms=now_ms + ttl_ms,
+            secret_sha256=hash_secret(secret.secret),
+        )
+        self._credentials.check_active(credential)
+        if await self._credentials.create(credential) != credential:
+            raise error(
+                Reason.ALREADY_EXISTS,
+                f"Credential {credential.id} was created, and its secret cannot be shown again.",
+                remedy="Revoke it and create another.",
+            )
+        message = self._to_pb(credential)
+        message.secret = f"{secret.reveal()}@{','.join(endpoints)}"
+        return message
+
+    async def ListCredentials(
+        self, request: pb.ListCredentialsRequest, context: Context
+    ) -> pb.ListCredentialsResponse:
+        found = [credential for credential in await self._credentials.all() if _may_see(credential)]
+        size = page_size(request.page_size, 100)
+        page, token = self._tokens.paginate("credentials", (), request.page_token, found, size)
+        return pb.ListCredentialsResponse(credentials=map(self._to_pb, page), next_page_token=token)
+
+    async def RevokeCredential(
+        self, request: pb.RevokeCredentialRequest, context: Context
+    ) -> pb.Credential:
+        credential = await self._credentials.get(request.name.removeprefix("credentials/")[:64])
+        if credential is None or not _may_see(credential):
+            message = f"{request.name[:80]} does not exist."
+            raise error(Reason.NOT_FOUND, message, remedy="Run intertie credential list.")
+        reason = check_reason(request.reason)
+        return self._to_pb(await self._credentials.revoke(credential, str(caller()), reason))
+
+    async def _refresh_with_key(self, request: pb.RefreshRequest) -> Issuance:
+        issuer = self._enrollment.issuer
+        proof = verify_request(
+            issuer.authority, request.cert_pem, request.csr_pem, request.signature
+        )
+        if credential_of(proof.identity.serial):
+            return await self._credentials.refresh_with_key(proof)
+        if proof.identity.role not in (Role.ADMIN, Role.PROJECT, Role.BILLING, Role.WITNESS):
+            raise credential_error(f"{proof.identity} cannot refresh at the federation.")
+        return await self._enrollment.refresh(proof, issuer.issue_leaf_for)
+
+    def _provider(self) -> OidcSection:
+        if not self._oidc.issuer:
+            raise error(
+                Reason.CONFIG_INVALID,
+                "This federation has no OpenID Connect provider (oidc.issuer).",
+                remedy="Ask an administrator for a token, and run intertie join.",
+            )
+        return self._oidc
+
+    @cached_property
+    def _verifier(self) -> "IdTokenVerifier":
+        from federation.server.enrollment.oidc import IdTokenVerifier  # slow to import
+
+        return IdTokenVerifier(self._oidc)
+
+    def _subject_of(self, user: "User", role: str) -> str:
+        if not user.roles or (role and role not in user.roles):
+            raise error(
+                Reason.PERMISSION_DENIED,
+                f"The groups of {user.login} grant {', '.join(user.roles) or 'no role'}"
+                + (f", not {role[:80]}." if role else "."),
+                remedy=f"Ask an administrator to map one of your groups to it in oidc.groups, and "
+                f"to check that ID tokens have the claim {self._oidc.groups_claim!r}.",
+            )
+        subject = self._subject(role or user.roles[0], user.name)
+        # Many providers let users rename themselves, which must not lift a ban.
+        start, end = subject.removesuffix(user.name), user.name[user.name.rindex("-") :]
+        if any(id_.startswith(start) and id_.endswith(end) for id_ in self._enrollment.bans.ids):
+            raise error(Reason.BANNED, f"{subject} is banned.", remedy="Ask an administrator.")
+        return subject
+
+    def _subject(self, role: str, name: str) -> str:
+        domain = self._enrollment.access.trust_domain
+        return str(parse(f"spiffe://{domain}/{role}/{name}", domain))
+
+    def _certificate_to_pb(self, issuance: Issuance) -> pb.IssuedCertificate:
+        id_ = credential_of(issuance.serial)
+        return pb.IssuedCertificate(
+            subject=issuance.subject,
+            credential=id_ and f"credentials/{id_}",
+            credentials=self._enrollment.user_credentials(issuance),
+            federation=self._enrollment.access.to_pb(),
+        )
+
+    def _to_pb(self, credential: Credential) -> pb.Credential:
+        message = pb.Credential(
+            name=f"credentials/{credential.id}",
+            kind=credential.kind,
+            subject=credential.newest.subject,
+            creator=credential.creator,
+            state=self._credentials.state(credential),
+            reason=credential.revoked,
+        )
+        fill_timestamp(credential.created_ms, message.create_time)
+        fill_timestamp(credential.expires_ms, message.expire_time)
+        if credential.newest.issued_ms:
+            fill_timestamp(credential.newest.issued_ms, message.issue_time)
+        return message
+
+
+def _may_see(credential: Credential) -> bool:
+    return caller().role is Role.ADMIN or credential.newest.subject == str(caller())

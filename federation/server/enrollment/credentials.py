@@ -1,0 +1,199 @@
+"""Credentials: long-lived, revocable rights to get short-lived certificates (docs/login.md).
+
+A user's credential is bound to the key of its newest certificate, and each refresh replaces that
+key. If an earlier key is used again, someone has a copy, so the credential is revoked (refresh
+token rotation, RFC 9700 section 4.14.2). A service account has a fixed secret instead, because many
+jobs use it at once.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from enum import StrEnum
+
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from federation.server.enrollment.context import EnrollmentContext
+from intertie.audit.entry import AuditEntry, Kind
+from intertie.enrollment.bans import Ban
+from intertie.enrollment.issuance import Issuance
+from intertie.enrollment.issuing import issue_leaf
+from intertie.enrollment.join_string import JoinString, secret_matches
+from intertie.enrollment.key_proof import KeyProof, credential_error
+from intertie.errors import IntertieError, Reason, error
+from intertie.pki.profile import DAY_MS, HOUR_MS, LEAF_TTL_MS, MINUTE_MS
+from intertie.pki.serials import credential_of, serial_prefix
+from intertie.pki.spiffe import Role
+from intertie.store.codec import decoder, encode
+
+PREFIX = "enrollment/credentials/"
+RETENTION_MS = 30 * DAY_MS
+"""How long an expired credential is kept, so that it is reported as expired and not as unknown."""
+REUSED = "an earlier key was used again, so the identity directory has been copied"
+
+
+class CredentialKind(StrEnum):
+    """How a credential was created."""
+
+    LOGIN = "login"
+    TOKEN = "token"  # noqa: S105 - not a secret
+    SERVICE = "service"
+
+
+_REMEDIES = {
+    CredentialKind.LOGIN: "Run intertie login.",
+    CredentialKind.TOKEN: "Ask an administrator for a new token (intertie token create).",
+    CredentialKind.SERVICE: "Ask an administrator for a new secret (intertie credential create).",
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Credential:
+    """A stored credential. `newest` names its subject; `revoked` is the reason, or empty."""
+
+    id: str
+    kind: CredentialKind
+    newest: Issuance
+    creator: str
+    created_ms: int
+    expires_ms: int
+    secret_sha256: str = ""
+    revoked: str = ""
+
+
+_decode = decoder(Credential)
+
+
+class Credentials:
+    """Stores credentials in the enrollment ledger and issues their certificates."""
+
+    def __init__(self, enrollment: EnrollmentContext) -> None:
+        self._enrollment = enrollment
+        self._registry = enrollment.registry
+
+    @property
+    def _now_ms(self) -> int:
+        return self._enrollment.clock.now().utc_ms
+
+    async def all(self) -> list[Credential]:
+        """Return all credentials, oldest first."""
+        return sorted(map(_decode, await self._registry.values(PREFIX)), key=lambda c: c.created_ms)
+
+    async def get(self, id_: str) -> Credential | None:
+        """Return a credential, or None."""
+        value = await self._registry.value(PREFIX + id_)
+        return _decode(value) if value is not None else None
+
+    async def create(self, credential: Credential) -> Credential:
+        """Store a credential and return it. If its ID is in use, return that one instead."""
+        for old in await self.all():
+            if self._now_ms > old.expires_ms + RETENTION_MS:
+                await self._registry.remove(PREFIX + old.id)
+        return await self._change(credential.id, lambda before: before or credential)
+
+    def state(self, credential: Credential) -> str:
+        """Return `active`, `expired`, `revoked` or `banned`."""
+        newest = credential.newest
+        # Banning one job's certificate must not stop the other jobs of a service account.
+        is_service = credential.kind is CredentialKind.SERVICE
+        serial = serial_prefix(credential.id) if is_service else newest.serial
+        if credential.revoked:
+            return "revoked"
+        if self._enrollment.bans.covers(newest.subject, serial):
+            return "banned"
+        return "expired" if self._now_ms >= credential.expires_ms else "active"
+
+    def issue(
+        self, id_: str, subject: str, key: ec.EllipticCurvePublicKey, max_ttl_ms: int
+    ) -> Issuance:
+        """Sign a certificate whose serial names the credential `id_`."""
+        enrollment = self._enrollment
+        serial = serial_prefix(id_) + enrollment.ids.token_hex(8)
+        ttl_ms = min(max_ttl_ms, LEAF_TTL_MS[Role.PROJECT])
+        authority, now = enrollment.issuer.authority, enrollment.clock.now()
+        return issue_leaf(authority, subject, key, now, "", serial=serial, ttl_ms=ttl_ms)
+
+    async def refresh_with_secret(
+        self, presented: JoinString, key: ec.EllipticCurvePublicKey
+    ) -> Issuance:
+        """Issue a certificate to a service account. Raises CREDENTIAL_INVALID or BANNED."""
+        credential = await self.get(presented.credential_id)
+        if credential is None or not secret_matches(presented.secret, credential.secret_sha256):
+            raise _unknown()
+        self.check_active(credential)
+        ttl_ms = min(HOUR_MS, credential.expires_ms - self._now_ms)
+        issuance = self.issue(credential.id, credential.newest.subject, key, ttl_ms)
+        if issuance.issued_ms - credential.newest.issued_ms > MINUTE_MS:  # jobs start in bursts
+            await self._change(credential.id, lambda c: replace(c or credential, newest=issuance))
+        return issuance
+
+    async def refresh_with_key(self, proof: KeyProof) -> Issuance:
+        """Issue a user's next certificate. Raises CREDENTIAL_INVALID or BANNED."""
+
+        def advance(credential: Credential | None) -> Credential:
+            if credential is None or credential.kind is CredentialKind.SERVICE:
+                raise _unknown()
+            is_newest = proof.continues(credential.newest) is not None
+            if not is_newest and not proof.is_issued_here:
+                raise _unknown()  # a forged certificate must not revoke someone's credential
+            self.check_active(credential)
+            if not is_newest:
+                return replace(credential, revoked=REUSED)
+            expires_ms = credential.expires_ms
+            if credential.kind is CredentialKind.TOKEN:
+                expires_ms = self._now_ms + self._enrollment.max_offline_ms
+            subject, ttl_ms = credential.newest.subject, expires_ms - self._now_ms
+            issuance = self.issue(credential.id, subject, proof.new_key, ttl_ms)
+            return replace(credential, newest=issuance, expires_ms=expires_ms)
+
+        credential = await self._change(credential_of(proof.identity.serial), advance)
+        if credential.revoked:
+            actor = credential.newest.subject
+            entry = AuditEntry(
+                kind=Kind.ACTION,
+                at_ms=self._now_ms,
+                actor=actor,
+                action="CredentialService/RevokeCredential",
+                subject=f"credentials/{credential.id}",
+                reason=REUSED,
+                outcome="OK",
+            )
+            self._enrollment.audit(entry)
+            self.check_active(await self.revoke(credential, actor, REUSED))
+        return credential.newest
+
+    async def revoke(self, credential: Credential, actor: str, reason: str) -> Credential:
+        """Ban all certificates of a credential, and refuse further ones. Idempotent."""
+        serial = serial_prefix(credential.id)
+        await self._enrollment.bans.add(
+            Ban(serial=serial, reason=reason, banned_by=actor, at_ms=self._now_ms)
+        )
+        revoked = credential.revoked or reason
+        return await self._change(
+            credential.id, lambda c: replace(c or credential, revoked=revoked)
+        )
+
+    def check_active(self, credential: Credential) -> None:
+        """Raise BANNED or CREDENTIAL_INVALID unless the credential may be used."""
+        state, subject = self.state(credential), credential.newest.subject
+        if state == "banned":
+            raise error(Reason.BANNED, f"{subject} is banned.", remedy="Ask an administrator.")
+        if state != "active":
+            what = f"was revoked: {credential.revoked}" if credential.revoked else "has expired"
+            message = f"The credential {credential.id} of {subject} {what}."
+            remedy, metadata = _REMEDIES[credential.kind], {"credential": credential.id}
+            raise error(Reason.CREDENTIAL_INVALID, message, remedy=remedy, metadata=metadata)
+
+    async def _change(
+        self, id_: str, change: Callable[[Credential | None], Credential]
+    ) -> Credential:
+        def update(value: bytes | None) -> bytes:
+            return encode(change(_decode(value) if value is not None else None))
+
+        return _decode(await self._registry.update(PREFIX + id_, update))
+
+
+def _unknown() -> IntertieError:
+    return credential_error(
+        "The federation does not know this credential, or its secret is wrong.",
+        "Log in again, or ask an administrator for a new token or secret.",
+    )
