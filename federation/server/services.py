@@ -183,8 +183,13 @@ def _metering_servicer(deps: ServiceDeps) -> MeteringServicer:
         prices,
         deps.signer,
         deps.archiver,
-        partial(deps.tasks.check_project, what="payer"),
+        partial(_check_payer, deps.tasks),
     )
+
+
+def _check_payer(tasks: TaskReader, payer: str, caller: Identity) -> None:
+    if not tasks.core.accounts.exists(payer):
+        tasks.check_project(payer, caller, what="payer")
 
 
 def _task_servicer(deps: ServiceDeps, tasks: TaskReader, trail: AuditTrail) -> TaskServicer:

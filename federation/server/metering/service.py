@@ -41,7 +41,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         prices: Finds price lists.
         signer: Signs statements.
         archiver: Archives closed periods.
-        check_payer: Raises NOT_FOUND for a payer that is not a known project.
+        check_payer: Raises NOT_FOUND for a payer that is not a known account or project.
     """
 
     def __init__(
