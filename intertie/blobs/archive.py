@@ -75,7 +75,7 @@ class Archive:
         except self._errors as exc:
             raise error(
                 Reason.STORE_UNAVAILABLE,
-                f"The archive failed at {path}: {str(exc).splitlines()[0]}",
+                f"The archive failed at {path}: " + str(exc).partition("\n")[0],
                 remedy="Check archive.url of the federation and, for S3, its AWS_* variables.",
             ) from exc
 

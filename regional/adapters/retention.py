@@ -166,8 +166,9 @@ def make_sweepers(
         before_ms = clock.now().utc_ms - config.blob.upload_timeout
         return sum([await collector.collect(sha256, before_ms) for sha256 in abandoned])
 
-    async def sweep_snapshots() -> int:
-        return await snapshots.sweep(collector.collect)
+    async def sweep_blobs() -> int:
+        # In sequence, because `references` scans all runs whenever the cutoff changes.
+        return await snapshots.sweep(collector.collect) + await collector.sweep()
 
     collector = BlobCollector(
         blobs,
@@ -180,6 +181,5 @@ def make_sweepers(
         Sweeper("request ids", Retention(commit_loop.store, clock, REQUESTS).sweep),
         Sweeper("ended runs", RunRetention(commit_loop, clock, config.retention.runs).sweep),
         Sweeper("unclaimed uploads", sweep_uploads, config.blob.gc_interval / 1000),
-        Sweeper("superseded snapshots", sweep_snapshots, config.blob.gc_interval / 1000),
-        Sweeper("blobs", collector.sweep, config.blob.gc_interval / 1000),
+        Sweeper("blobs", sweep_blobs, config.blob.gc_interval / 1000),
     )

@@ -25,13 +25,13 @@ def first_row(cluster: RealCluster, service: str, kind: str) -> str:
 
 
 async def wait_for_record(metering: MeteringClient, kind: str) -> dict[str, Any]:
-    async def find() -> dict[str, Any] | None:
+    async def find() -> dict[str, Any]:
         for note in await metering.checkpoints():
             async for leaves in metering.entries(ORIGIN, 0, int(note.split(b"\n")[1])):
                 for record in (json.loads(leaf) for leaf in leaves if isinstance(leaf, bytes)):
                     if record["kind"] == kind:
                         return dict(record)
-        return None
+        return {}
 
     return await eventually(find, what=f"a cosigned {kind} record")
 

@@ -37,7 +37,7 @@ async def export_log(
         raise error(
             Reason.CONFIG_INVALID,
             f"archive.url: {archive.url}/{path} is missing, outdated or belongs to another log.",
-            remedy="Give each federation its own archive, and move all files if you change the URL.",
+            remedy="Give each federation its own archive, and move all files to a new URL.",
         )
     # The first pass only verifies, so that a damaged mirror cannot overwrite a good file.
     async for _ in _tiles(reader, archived, opened):

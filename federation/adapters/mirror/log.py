@@ -227,8 +227,8 @@ class Mirror:
                 if not seqs:
                     return count
                 changes = [delete_entry(origin, seq) for seq in seqs]
-                for index in range(seqs.start // WIDTH, seqs.stop // WIDTH):
-                    changes.append(Delete(TILE, tile_key(origin, Tile(0, index))))
+                full = range(seqs.start // WIDTH, seqs.stop // WIDTH)
+                changes += [Delete(TILE, tile_key(origin, Tile(0, index))) for index in full]
                 await self._commit(log, replace(head, pruned=seqs.stop), log.edge, changes)
             count += len(seqs)
 

@@ -1,7 +1,7 @@
 """Delete final tasks and routing decisions when their retention period has passed.
 
 The shared spec of an array is deleted with its last member. A task's events stay in the change log,
-and its grants stay so that bills can be verified.
+and its grants stay until they are archived.
 """
 
 from federation.domain.effects import EffectBuffer

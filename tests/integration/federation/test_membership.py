@@ -6,12 +6,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import grpc.aio
 import pytest
 
 from federation.adapters.restore.__main__ import restore
 from federation.adapters.restore.etcd_monitor import KEY
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.rows import REGION
+from intertie.api.etcd.v3 import etcd_pb2
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
@@ -55,6 +57,27 @@ async def test_replica_registers_in_etcd_and_deregisters_on_stop(
     await eventually(registered)
     await replica.stop()
     assert not await registered()
+    await client.close()
+
+
+async def test_replica_compacts_the_history_of_etcd(
+    harness: FederationHarness, etcd: EtcdServers
+) -> None:
+    client = EtcdClient(etcd.endpoints)
+    first = await client.txn((), (Write("key", b"old"),))
+    await client.txn((), (Write("key", b"new"),))
+    harness.overrides["etcd.compact_interval"] = "50ms"
+    replica = await with_etcd(harness, etcd.endpoints[0]).start()
+    await harness.region(replica.address).attach()  # Sweeps wait until a peer confirms the clock.
+    request = etcd_pb2.RangeRequest(key=b"key", revision=first.revision).SerializeToString()
+
+    async def is_compacted() -> bool:
+        async with grpc.aio.insecure_channel(etcd.endpoints[0]) as channel:
+            read: Any = channel.unary_unary("/etcdserverpb.KV/Range")
+            return bool(await read(request).code() is grpc.StatusCode.OUT_OF_RANGE)
+
+    await eventually(is_compacted, what="the compaction")
+    assert [entry.value for entry in (await client.list("key")).entries] == [b"new"]
     await client.close()
 
 

@@ -1,6 +1,7 @@
 """Builds the Go programs in this directory, which check logs with golang.org/x/mod/sumdb.
 
-The build is offline: every Go toolchain includes the source of that module. `make test` installs Go.
+The build is offline: every Go toolchain includes the source of that module.
+`make test` installs Go.
 """
 
 import os
