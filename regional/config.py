@@ -612,6 +612,19 @@ class Config(ServiceSettings):
         return tuple(Key.parse(text) for text in self.federation.witnesses)
 
     @model_validator(mode="after")
+    def _check_providers(self) -> Self:
+        enrollment = self.enrollment
+        if self.providers and not enrollment.listen:
+            raise ValueError("providers: pilots must be able to join; set enrollment.listen")
+        for key, addresses in (
+            ("join_endpoints", enrollment.join_endpoints or (enrollment.listen,)),
+            ("endpoints", enrollment.endpoints or (self.listen,)),
+        ):
+            if self.providers and addresses[0].startswith(("0.0.0.0:", "[::]:")):
+                raise ValueError(f"enrollment.{key}: set the host:port that pilots connect to")
+        return self
+
+    @model_validator(mode="after")
     def _check_consistency(self) -> Self:
         timing = self.timing
         if timing.heartbeat * 3 > timing.agent_lease:
@@ -626,8 +639,6 @@ class Config(ServiceSettings):
                 "`move` run has no time to run"
             )
             raise ValueError(message)
-        if self.providers and not self.enrollment.listen:
-            raise ValueError("providers: pilots must be able to join; set enrollment.listen")
         if self.federation.endpoints and not self.federation.grant_keys:
             raise ValueError("federation.grant_keys: is empty, so no assignment can be verified")
         if self.federation.endpoints and not self.federation.witnesses:

@@ -523,6 +523,7 @@ class RegionCore:
 
     def _on_pilot_removed(self, node_id: str) -> None:
         self.health.store.purge(node_id)
+        self.pilot_controller.startable.update_pool_size()
         self._on_node_removed(node_id)
 
     def _build_summary(self, revision: int) -> Summary:

@@ -2,10 +2,12 @@
 
 import importlib
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, get_args
 
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
+
+from regional.provider_config import ProviderSection
 
 SERVICES = {"Federation": "federation", "Region": "regional", "Agent": "edge_agent"}
 
@@ -37,8 +39,21 @@ def _rows(settings: type[BaseModel], prefix: str) -> Iterator[tuple[str, str, st
         section = field.annotation
         if isinstance(section, type) and issubclass(section, BaseModel):
             yield from _rows(section, f"{prefix}{name}.")
+        elif name == "providers":
+            yield from _provider_rows()
         else:
             yield f"{prefix}{name}", _default(field), (field.description or "").replace("|", "\\|")
+
+
+def _provider_rows() -> Iterator[tuple[str, str, str]]:
+    """Yield the keys that all providers have, and then those of each kind."""
+    common = list(_rows(ProviderSection, "providers.NAME."))
+    yield from common
+    for section in ProviderSection.__subclasses__():
+        (kind,) = get_args(section.model_fields["kind"].annotation)
+        for key, default, meaning in _rows(section, "providers.NAME."):
+            if (key, default, meaning) not in common:
+                yield key, default, meaning if key.endswith(".kind") else f"For `{kind}`. {meaning}"
 
 
 def _default(field: FieldInfo) -> str:

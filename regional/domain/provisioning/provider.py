@@ -122,7 +122,7 @@ class ProviderState:
             job = jobs.get(name) or PilotJob(name=name, state=JobState.ENDED, detail="not listed")
             pilot = self.pilots.setdefault(name, Pilot(job, now.utc_ms, now.boot_ns, now.boot_ns))
             if job.state is not pilot.job.state:
-                pilot.state_since_ns = now.boot_ns
+                pilot.state_since_ns, pilot.next_cancel_ns = now.boot_ns, 0
             pilot.job, pilot.has_joined = job, pilot.has_joined or name in joined
             if name in expected and (failure := self._start_failure(pilot, now)):
                 pilot.released = self._fail(failure, now)

@@ -9,7 +9,7 @@ from intertie.model.units import format_millis
 from intertie.values import changed
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.classes import NodeClasses
-from regional.domain.nodes.pool import NodePool
+from regional.domain.nodes.pool import Node, NodePool
 from regional.domain.provisioning.demand import lasts_for
 from regional.domain.provisioning.observation import JobState, PilotJob
 from regional.domain.provisioning.provider import ProviderState
@@ -63,7 +63,8 @@ class StartableCapacity:
         offer, and shows the reason of the refusal to the task's owner.
         """
         for provider in self.providers:
-            if not (count := self._missing(provider)):
+            count = provider.limit - sum(node.is_schedulable for node in self._joined(provider))
+            if count <= 0:
                 continue
             free = min(count, provider.capacity.free) * provider.is_usable(self.effects.now)
             classes = NodeClasses()
@@ -81,16 +82,17 @@ class StartableCapacity:
         """Count the pilots that could still join in the size to which the lending share applies."""
         total = Quantity()
         for provider in self.providers:
-            count, node = self._missing(provider), provider.template.hardware.capability
+            count = max(0, provider.limit - len(self._joined(provider)))
+            node = provider.template.hardware.capability
             size = Quantity(
                 cpu=node.cpu * count, memory=node.memory * count, devices=len(node.devices) * count
             )
             total = total.plus(size)
         self.pool.startable = total
 
-    def _missing(self, provider: ProviderState) -> int:
-        nodes = map(self.pool.nodes.get, provider.pilots)
-        return max(0, provider.limit - sum(n is not None and n.is_schedulable for n in nodes))
+    def _joined(self, provider: ProviderState) -> list[Node]:
+        nodes = self.pool.nodes
+        return [nodes[name] for name in self.pool.pilots if name in nodes and provider.owns(name)]
 
 
 def _describe(job: PilotJob) -> str:

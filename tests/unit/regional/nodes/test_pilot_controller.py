@@ -1,0 +1,244 @@
+"""How many pilots a region starts and releases, against a scripted cluster."""
+
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+from intertie.model.agent_session import StartRun
+from intertie.model.federation_session import Offer, OfferRequest
+from intertie.model.lending import Lending
+from intertie.model.pilots import PilotStatus
+from intertie.model.pool import Summary
+from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
+from intertie.model.states import Outcome
+from intertie.model.validate.requests import resource_requests
+from intertie.runtime.effects import Reply, Tick
+from intertie.values import changed
+from regional.domain.effects import WakeProvider
+from regional.domain.events import ProviderObserved, SetLending
+from regional.domain.provisioning.observation import (
+    Actions,
+    Capacity,
+    JobState,
+    Observation,
+    PilotJob,
+)
+from regional.provider_config import CommandSection
+from tests.support.regional import CAPABILITY, SITE, Region, gpu_spec, present, sent, task_name
+
+HALF = TaskSpec(run=RunSpec(command=("true",)), resources=Resources(cpu=2_000))
+"""Takes half of a pilot."""
+MINUTE_MS = 60_000
+
+
+@dataclass
+class Cluster:
+    """Plays the adapter and the cluster. Submitted jobs stay pending until a test changes them."""
+
+    region: Region
+    settings: dict[str, Any] = field(default_factory=dict)
+    jobs: dict[str, PilotJob] = field(default_factory=dict)
+    count: int = 0
+
+    def restart(self, **settings: Any) -> None:
+        self.settings |= settings
+        table = {"kind": "command", "command": ["x"], "cpu": 4, "memory": "8GiB", **self.settings}
+        policy = CommandSection.model_validate(table).as_policy("lab")
+        self.region.restart(site=changed(SITE, providers=(policy,)))
+        self.region.connect_federation()
+        self.poll()
+
+    def observe(self, observation: Observation) -> Actions:
+        (reply,) = (
+            effect.value
+            for effect in self.region.handle(ProviderObserved(1, "lab", observation))
+            if isinstance(effect, Reply)
+        )
+        assert isinstance(reply, Actions)
+        return reply
+
+    def poll(self, submitted: tuple[str, ...] = ()) -> Actions:
+        jobs, capacity = tuple(self.jobs.values()), Capacity(total=9, free=9)
+        actions = self.observe(Observation(jobs=jobs, capacity=capacity, submitted=submitted))
+        for name in actions.cancel:
+            del self.jobs[name]
+        names = tuple(f"pilot-lab-{self.count + n}" for n in range(actions.submit))
+        self.count += actions.submit
+        for name in names:
+            self.set(name, JobState.PENDING, "Priority")
+        if names:
+            assert not self.poll(names).submit, "the same demand is served twice"
+        return actions
+
+    def set(self, name: str, state: JobState, detail: str = "") -> None:
+        self.jobs[name] = PilotJob(name=name, state=state, detail=detail)
+
+    def join(self, name: str, **capability: Any) -> list[StartRun]:
+        self.set(name, JobState.RUNNING)
+        node = changed(CAPABILITY, **capability)
+        return sent(self.region.attach(name, capability=node, pilot=PilotStatus()), StartRun)
+
+    def wait(self, ms: int) -> list[object]:
+        """Let time pass while the nodes send heartbeats."""
+        out = []
+        for step in [2_000] * (ms // 2_000) + [ms % 2_000]:
+            self.region.advance_ms(step)
+            self.region.renew()
+            for node in self.region.sessions:
+                self.region.heartbeat(node)
+            out += self.region.handle(Tick())
+        return out
+
+    def offer(self, spec: TaskSpec) -> Offer:
+        requests = resource_requests(spec)
+        request = OfferRequest(id="o", resource_requests=requests, count=100, hold_ms=0)
+        return sent(self.region.from_federation(request), Offer)[0]
+
+    def lend(self, policy: Lending) -> None:
+        ids: Any = {"correlation_id": 1, "request_id": "l", "request_digest": "d"}
+        self.region.handle(SetLending(**ids, policy=policy, revision=-1))
+
+
+@pytest.fixture
+def cluster(region: Region) -> Cluster:
+    made = Cluster(region)
+    made.restart(idle_timeout="1m", pending_timeout="3m", start_timeout="2m")
+    return made
+
+
+def test_an_empty_region_advertises_and_offers_what_it_could_start(cluster: Cluster) -> None:
+    (node_class,) = sent(cluster.wait(2_000), Summary)[-1].classes
+    assert (node_class.nodes, node_class.startable, node_class.free_cpu) == (4, 4, 16_000)
+    offer = cluster.offer(HALF)
+    assert (offer.units, offer.units_now) == (16, 0)
+    for _ in range(10):
+        cluster.region.assign(HALF)
+    assert cluster.offer(HALF).units == 6
+    for spec in (gpu_spec(1), changed(HALF, gang=Gang(nodes=5))):
+        assert cluster.offer(spec).refusal == "no node could ever run it"
+
+
+@pytest.mark.parametrize(("tasks", "pilots"), [(1, 1), (2, 1), (3, 2), (50, 4)])
+def test_queued_runs_are_packed_onto_new_pilots(cluster: Cluster, tasks: int, pilots: int) -> None:
+    for _ in range(tasks):
+        cluster.region.assign(HALF)
+    assert WakeProvider("lab") in cluster.wait(100)
+    assert cluster.poll().submit == pilots
+    cluster.restart()
+    assert cluster.count == pilots, "a restarted region adopts its pilots"
+
+
+def test_the_first_pilot_of_a_gang_waits_for_the_second(cluster: Cluster) -> None:
+    cluster.region.assign(changed(HALF, gang=Gang(nodes=2)))
+    assert cluster.poll().submit == 2
+    assert not cluster.join("pilot-lab-0")
+    cluster.wait(2 * MINUTE_MS)
+    assert cluster.poll() == Actions()
+    assert len(cluster.join("pilot-lab-1")) == 2
+
+
+def test_a_pilot_is_released_only_after_its_idle_timeout(cluster: Cluster) -> None:
+    cluster.region.assign(HALF)
+    cluster.poll()
+    (start,) = cluster.join("pilot-lab-0")
+    cluster.region.report_running("pilot-lab-0", start)
+    cluster.wait(2 * MINUTE_MS)
+    assert cluster.poll() == Actions()
+    cluster.region.report_ended("pilot-lab-0", start)
+    cluster.poll()
+    cluster.wait(MINUTE_MS - 1)
+    assert cluster.poll() == Actions()
+    cluster.wait(1)
+    assert cluster.poll().cancel == ("pilot-lab-0",)
+
+
+def test_an_idle_pilot_of_one_project_makes_way_for_another(cluster: Cluster) -> None:
+    cluster.restart(max_pilots=1)
+    cluster.region.assign(HALF)
+    cluster.poll()
+    (start,) = cluster.join("pilot-lab-0")
+    cluster.region.report_running("pilot-lab-0", start)
+    cluster.region.assign(HALF, task_name(99).replace("vision", "speech"))
+    assert cluster.poll() == Actions()
+    cluster.region.report_ended("pilot-lab-0", start)
+    assert cluster.poll().cancel == ("pilot-lab-0",)
+    assert cluster.poll().submit == 1
+
+
+@pytest.mark.parametrize(
+    ("policy", "pilots"), [(Lending(share=500), 2), (Lending(share=100), 0), (Lending(share=0), 0)]
+)
+def test_no_pilot_starts_beyond_the_lent_share(
+    cluster: Cluster, policy: Lending, pilots: int
+) -> None:
+    for _ in range(8):
+        cluster.region.assign(HALF)
+    cluster.lend(policy)
+    assert cluster.poll().submit == pilots
+    assert sum(len(cluster.join(name)) for name in list(cluster.jobs)) == 2 * pilots
+    assert not cluster.poll().submit
+
+
+@pytest.mark.parametrize(
+    ("state", "after_ms", "problem"),
+    [
+        (JobState.PENDING, 3 * MINUTE_MS, "a pilot was pending for 3m: why"),
+        (JobState.RUNNING, 2 * MINUTE_MS, "a pilot ran for 2m without joining"),
+        (JobState.ENDED, 0, "a pilot ended before it joined: why"),
+    ],
+)
+def test_a_pilot_that_does_not_join_is_cancelled_and_explained(
+    cluster: Cluster, state: JobState, after_ms: int, problem: str
+) -> None:
+    task, _ = cluster.region.assign(HALF)
+    cluster.poll()
+    cluster.set("pilot-lab-0", state, "why")
+    if after_ms:
+        cluster.poll()
+        cluster.wait(after_ms)
+    assert cluster.poll() == Actions(cancel=("pilot-lab-0",), problem=problem)
+    assert cluster.offer(HALF).refusal == f"provider lab: {problem}"
+    cluster.wait(3_000)
+    assert problem in present(cluster.region.run(task).wait).detail
+    cluster.wait(6_900)
+    assert cluster.region.run(task).result.outcome is Outcome.EVICTED
+
+
+def test_the_backoff_doubles_until_a_pilot_joins(cluster: Cluster) -> None:
+    for n, backoff_ms in enumerate((10_000, 20_000, 40_000)):
+        cluster.region.assign(HALF)
+        assert cluster.poll().submit == 1
+        del cluster.jobs[f"pilot-lab-{n}"]
+        cluster.poll()
+        cluster.wait(backoff_ms - 1)
+        assert not cluster.offer(HALF).units
+        cluster.wait(1)
+    cluster.region.assign(HALF)
+    cluster.poll()
+    cluster.join("pilot-lab-3")
+    assert cluster.poll() == Actions()
+
+
+def test_an_unreachable_cluster_changes_no_pilot_and_no_run(cluster: Cluster) -> None:
+    task, _ = cluster.region.assign(HALF)
+    cluster.poll()
+    cluster.region.report_running("pilot-lab-0", *cluster.join("pilot-lab-0"))
+    assert cluster.observe(Observation(error="down")) == Actions(problem="down")
+    assert cluster.offer(HALF).units_now == 1
+    assert cluster.offer(changed(HALF, gang=Gang(nodes=2))).refusal == "provider lab: down"
+    cluster.jobs.clear()  # A missing job does not prove that the run is dead.
+    assert cluster.poll() == Actions()
+    cluster.wait(MINUTE_MS)
+    assert cluster.region.run(task).is_live
+
+
+def test_no_pilot_starts_for_a_run_that_it_could_not_take(cluster: Cluster) -> None:
+    long, _ = cluster.region.assign(changed(HALF, run=changed(HALF.run, timeout=300 * MINUTE_MS)))
+    assert not cluster.poll().submit
+    cluster.wait(3_000)
+    assert "lower run.timeout" in present(cluster.region.run(long).wait).detail
+    cluster.region.assign(HALF)
+    assert cluster.poll().submit == 1
+    assert not cluster.join("pilot-lab-0", cpu=1_000), "it is smaller than configured"
+    assert not cluster.poll().submit
