@@ -5,10 +5,11 @@
 
 import os
 import signal
-import time
+
+from intertie.clock import SystemClock
 
 if __name__ == "__main__":
-    started_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    started_ns = SystemClock().now().boot_ns
     # The first process of a container ignores the signals that it does not handle.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     # uvloop starts helpers with fork(2), and gRPC's fork handlers often abort the child.

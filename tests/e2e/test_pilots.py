@@ -1,4 +1,4 @@
-"""Real pilots of an ordinary user, which these tests start and signal as Slurm or a kubelet does."""
+"""Real pilots of an ordinary user, started and signalled as Slurm or a kubelet would."""
 
 import hashlib
 import os
@@ -89,8 +89,9 @@ class Site:
         }
         as_user = unprivileged.COMMAND if os.geteuid() == 0 else ()
         command = [*as_user, sys.executable, *PILOT_ARGUMENTS]
-        self.started.append(subprocess.Popen(command, env=variables, cwd="/"))
-        return self.started[-1]
+        pilot = subprocess.Popen(command, env=variables, cwd="/")  # noqa: ASYNC220 - it is quick
+        self.started.append(pilot)
+        return pilot
 
     async def pilots(self, count: int) -> list[Any]:
         """Wait until the node list has this many pilots, and return them."""
