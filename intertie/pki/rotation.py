@@ -52,7 +52,7 @@ def check_retirable(cert: x509.Certificate, now: Now) -> None:
     if cert.not_valid_before_utc > utc(now.utc_ms - BACKDATE_MS - DAY_MS):
         raise error(
             Reason.WRONG_STATE,
-            "The CA was rotated less than 24 hours ago, so members may still depend on its old key.",
+            "The CA was rotated less than 24 hours ago, so members may still need its old key.",
             remedy="Wait until they have renewed their certificates, or pass --force.",
         )
 

@@ -4,7 +4,7 @@ Such a serial is `cc`, the credential's ID (16 hex digits) and 16 random hex dig
 first two parts covers all certificates of the credential, so the server need not remember them.
 """
 
-from collections.abc import Set
+from collections.abc import Container
 
 SERIAL_DIGITS, PREFIX_DIGITS = 34, 18
 _MARK = "cc"
@@ -21,6 +21,6 @@ def credential_of(serial: str) -> str:
     return serial[len(_MARK) : PREFIX_DIGITS] if has_id else ""
 
 
-def is_banned(serial: str, banned: Set[str]) -> bool:
+def is_banned(serial: str, banned: Container[str]) -> bool:
     """Return whether a serial, or its whole credential, is among the `banned` serials."""
     return serial in banned or (len(serial) == SERIAL_DIGITS and serial[:PREFIX_DIGITS] in banned)

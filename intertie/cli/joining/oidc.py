@@ -1,8 +1,8 @@
 """Get an ID token from an OpenID Connect provider.
 
 With a browser, this is the authorization code flow with PKCE and a loopback redirect (RFC 8252).
-Without one, it is the device flow (RFC 8628) if the provider offers it. Otherwise the user opens the
-URL on another machine and pastes the address to which the browser was redirected.
+Without one, it is the device flow (RFC 8628) if the provider offers it. Otherwise the user opens
+the URL on another machine and pastes the address to which the browser was redirected.
 """
 
 import secrets

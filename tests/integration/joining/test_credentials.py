@@ -39,6 +39,7 @@ def service_account(harness: JoinHarness, role: str) -> str:
     return harness.cli("credential", "create", "job", "--role", role, "-o", "name").stdout.strip()
 
 
+@pytest.mark.heavy
 def test_concurrent_processes_refresh_an_expired_certificate_once(harness: JoinHarness) -> None:
     expire(harness.join_user(), harness.path / "ca")
     environment = os.environ | {"INTERTIE_CONFIG": str(harness.path / "ann.toml")}
@@ -111,7 +112,9 @@ def test_forged_certificate_neither_refreshes_nor_revokes(harness: JoinHarness) 
     assert states(harness) == ["active"]
 
 
-@pytest.mark.parametrize("harness", ["store", "etcd"], indirect=True)
+@pytest.mark.parametrize(
+    "harness", ["store", pytest.param("etcd", marks=pytest.mark.heavy)], indirect=True
+)
 def test_revocation_closes_streams_and_stops_refreshes(harness: JoinHarness) -> None:
     identity, _ = harness.join_user(), harness.join_user("bob")
     [own] = harness.json("credential", "list", config="ann.toml")["credentials"]
@@ -196,6 +199,7 @@ def test_nightly_job_needs_only_one_variable(
         harness.cli("whoami", config=f"{machine}/none.toml", expect=DENIED)
 
 
+@pytest.mark.heavy
 def test_bad_service_account_input_is_explained(
     harness: JoinHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -142,8 +142,8 @@ def test_browser_login_lasts_and_can_be_repeated_without_arguments(
     ("form", "suffix", "message"),
     [
         ({}, "", "logged in"),
-        ({"action": "deny"}, "", "access_denied"),
-        ({}, "x", "not the complete"),
+        pytest.param({"action": "deny"}, "", "access_denied", marks=pytest.mark.heavy),
+        pytest.param({}, "x", "not the complete", marks=pytest.mark.heavy),
     ],
 )
 def test_login_over_ssh_by_pasting_the_redirect(
