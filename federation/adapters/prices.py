@@ -12,7 +12,7 @@ from federation.adapters.mirror.rows import SHARD
 from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.tasks.price_changes import SIGNED_TARIFF
-from intertie.billing.prices import PAYLOAD_TYPE, PriceList, SignedPrices
+from intertie.billing.prices import PAYLOAD_TYPE, PriceList, SignedPrices, sign_prices
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering import canonical
 from intertie.metering.dsse import StatementSigner, open_envelope
@@ -80,11 +80,6 @@ async def register_prices(
         head = await store.acquire(SHARD)
         await store.commit([ShardCommit(SHARD, head.epoch, 0, puts)])
     return lists
-
-
-def sign_prices(prices: PriceList, signer: StatementSigner) -> SignedPrices:
-    """Sign the canonical form of a tariff."""
-    return SignedPrices(prices, signer.sign(PAYLOAD_TYPE, canonical.encode(prices.to_fields())))
 
 
 def _setting(region: str) -> str:

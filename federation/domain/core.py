@@ -359,7 +359,7 @@ class FederationCore:
         registry.watch(enqueuer.on_region_change)
         registry.watch(self.drains.on_region_change)
 
-    def _load(self, rows: Sequence[LoadedRow]) -> None:
+    def _load(self, rows: Sequence[LoadedRow]) -> None:  # noqa: C901 - one case per type
         specs = {row.key: row.value for row in rows if row.kind == SPEC}
         for row in sorted(rows, key=_load_order):
             match row.value:

@@ -17,6 +17,8 @@ import msgspec
 from intertie.billing.schedule import Schedule
 from intertie.capability.matching import model_matches
 from intertie.errors import IntertieError, invalid
+from intertie.metering import canonical
+from intertie.metering.dsse import StatementSigner
 from intertie.metering.grant import DEFAULT_TERMS, Terms
 from intertie.model.meters import DEVICE_METER, EGRESS_METER, METERS, STORAGE_METER
 from intertie.model.money import Money
@@ -306,6 +308,11 @@ class SignedPrices:
 
     prices: PriceList
     envelope: bytes
+
+
+def sign_prices(prices: PriceList, signer: StatementSigner) -> SignedPrices:
+    """Sign the canonical form of a tariff."""
+    return SignedPrices(prices, signer.sign(PAYLOAD_TYPE, canonical.encode(prices.to_fields())))
 
 
 def prices_schema() -> dict[str, Any]:

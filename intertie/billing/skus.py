@@ -47,17 +47,21 @@ def max_hourly_nanos(grant: Grant, prices: PriceList) -> int:
 def credits_of(run_end: Mapping[str, Any], grant: Grant, prices: PriceList) -> list[Credit]:
     """Return the credits for the time that one rank lost through a reclaim or a hardware failure.
 
-    Lost time is credited at the prices that applied just before the loss. Egress and storage are
-    not credited.
+    Lost time is credited at the prices that applied just before the loss. Egress, storage and time
+    that was never billed (`unbilled_ms`) are not credited.
     """
     found = []
-    end_ms = run_end.get("lost_end_ms", run_end["end_ms"])
+    end_ms, unbilled_ms = (
+        run_end.get("lost_end_ms", run_end["end_ms"]),
+        run_end.get("unbilled_ms", 0),
+    )
     for reason, lost_ms, percent in (
         ("reclaim", run_end["reclaimed_ms"], prices.reclaim_credit_percent),
         ("hardware", run_end.get("hardware_ms", 0), prices.hardware_credit_percent),
     ):
         # The limit keeps a forged duration from making this loop long.
-        start_ms = max(end_ms - lost_ms, end_ms - _MAX_CREDIT_MS)
+        start_ms = end_ms - min(max(0, lost_ms - unbilled_ms), _MAX_CREDIT_MS)
+        unbilled_ms = max(0, unbilled_ms - lost_ms)
         for since_ms, until_ms, period in prices.schedule.split(start_ms, end_ms):
             for meter in TIME_METERS:
                 rate = grant.resources.get(meter, 0) // grant.nodes

@@ -93,7 +93,7 @@ def run_end(
 ) -> Body:
     """Build the end record of a rank. `complete` means that all its usage was committed.
 
-    `credit` has the optional fields `hardware_ms`, `lost_end_ms`, `model` and `share`.
+    `credit` has the optional fields that `intertie.billing.skus.credits_of` reads.
     """
     rid = run_rid(key.task, key.run, key.rank, "run_end")
     fields = {

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from intertie.errors import IntertieError, Reason
-from intertie.model.meters import EGRESS_METER, ENERGY_METER, STORAGE_METER
+from intertie.model.meters import DEVICE_METER, EGRESS_METER, ENERGY_METER, STORAGE_METER
 from intertie.model.states import WaitReason
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
@@ -23,6 +23,7 @@ from tests.support.cluster import RealCluster, connect, make_cluster
 from tests.support.waiting import eventually_sync
 
 MIB = 1 << 20
+SIMULATED_WATTS = 70
 TARIFF = """
 version: own-1
 currency: EUR
@@ -132,7 +133,8 @@ async def test_published_tariff_prices_and_credits_a_run(
 
         totals = eventually_sync(metered)
         assert 4 * MIB < totals[EGRESS_METER] < 5 * MIB
-        assert totals[STORAGE_METER] > 0 < totals[ENERGY_METER]
+        assert totals[STORAGE_METER] > 0
+        assert 0 < totals[ENERGY_METER] <= SIMULATED_WATTS * totals[DEVICE_METER]
     lines = cluster.cli("bill", "statement").stdout.splitlines()
     assert any("credit" in line and "model=A100/period=peak" in line for line in lines), lines
     verified = cluster.cli(

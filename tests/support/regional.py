@@ -150,6 +150,7 @@ class Region:
         epoch: Epoch = Epoch(1, 1),
         retries: int = 2,
         budget_ms: int = 0,
+        caps: dict[str, int] | None = None,
         **changes: Any,
     ) -> tuple[str, list[object]]:
         task = task or task_name(next(self._numbers))
@@ -173,6 +174,7 @@ class Region:
             assignment=Assignment(**fields),
             spec=spec,
             budget_ms=budget_ms,
+            caps=caps or {},
             grant_sha256="a" * 64,
         )
         return task, self.handle(event)
@@ -235,7 +237,14 @@ class Region:
         return out
 
     def sample(
-        self, node: str, start: StartRun, interval: int, ms: int = 1_000, *, final: bool = False
+        self,
+        node: str,
+        start: StartRun,
+        interval: int,
+        ms: int = 1_000,
+        *,
+        final: bool = False,
+        **counters: Any,
     ) -> list[object]:
         """Advance the clock and report the interval as a usage sample."""
         self.advance_ms(ms)
@@ -251,6 +260,7 @@ class Region:
                 cpu_used_ms=ms // 2,
                 memory_peak=1 << 20,
                 final=final,
+                **counters,
             ),
         )
 

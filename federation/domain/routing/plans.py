@@ -161,8 +161,9 @@ class Planner:
         members = pending.what_if.members(self._fleet.members)
         feasible = (members[v.region] for v in verdicts if v.feasible)
         starts = StartTimes(scheduling_class, feasible, facts)
-        start = starts.best(scheduling_class.deadline_ms)
-        return start and Plan(verdicts=verdicts, chosen=start.region, wait=starts.wait_for(start))
+        if (start := starts.best(scheduling_class.deadline_ms)) is None:
+            return None
+        return Plan(verdicts=verdicts, chosen=start.region, wait=starts.wait_for(start))
 
     def _choose(self, pending: _PendingPlan, verdicts: tuple[Verdict, ...]) -> str:
         """Return the region that an offer round would choose, or "" if none can start it now."""

@@ -3,11 +3,10 @@
 import asyncio
 from collections.abc import Callable
 
-from federation.adapters.prices import sign_prices
 from federation.domain.events import PublishTariff
 from federation.domain.routing.prices import Prices
 from intertie.api.metering.v1 import metering_service_pb2 as pb
-from intertie.billing.prices import SignedPrices
+from intertie.billing.prices import SignedPrices, sign_prices
 from intertie.errors import Reason, error, invalid
 from intertie.metering.dsse import StatementSigner
 from intertie.pki.identity import Identity
@@ -49,6 +48,7 @@ class PriceLists:
         """
         region = request.region
         if caller.role is Role.OPERATOR:
+            assert caller.region, "an operator belongs to a region"
             if region not in ("", caller.region):
                 raise error(Reason.PERMISSION_DENIED, f"{caller} may price only its own region.")
             region = caller.region

@@ -232,7 +232,7 @@ def _print_terms(tariff: PriceList) -> None:
     if len(schedule.names) > 1:
         fields.append(("time zone", schedule.time_zone))
         spans = zip(pairwise((*schedule.starts, WEEK_MINUTES)), schedule.periods, strict=True)
-        fields += [(f"{week_time(a)} to {week_time(b)}", schedule.names[p]) for (a, b), p in spans]
+        fields += [(schedule.names[p], f"{week_time(a)} to {week_time(b)}") for (a, b), p in spans]
     print_lines([""])
     print_fields(fields)
 

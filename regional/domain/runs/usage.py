@@ -256,7 +256,9 @@ def _credit_fields(run: RegionRun) -> Body:
     end_ms = billing.metered_until_ms if billing.reclaimed_ms else billing.lost_end_ms
     # The grant already has the fraction, unless the placement decided it.
     share = 0 if run.resources.fraction else placement.share % WHOLE
+    billed_ms = -(-1000 * billing.billed.get("cpu.held_core_ms", 0) // run.resources.cpu)
     return {
+        "unbilled_ms": max(0, run.run_ms - billed_ms),
         "hardware_ms": billing.hardware_ms,
         "lost_end_ms": end_ms,
         "model": placement.model,

@@ -67,7 +67,7 @@ def test_signed_forms_round_trip() -> None:
 
 def test_record_is_priced_by_model_and_local_time() -> None:
     peak = sku_of(_record("2026-07-06T19:59+02:00"), GRANT, FRANKFURT)
-    assert (peak.id, peak.price) == (f"{DEVICE_METER}/model=H100/period=peak", 3)
+    assert (peak.id, peak.price) == (f"{DEVICE_METER}/model=H100/period=peak", Decimal(3))
     assert sku_of(_record("2026-07-06T20:00+02:00"), GRANT, FRANKFURT).price == Decimal("1.8")
     assert sku_of(_record("2026-07-05T12:00+02:00", "T4"), GRANT, FRANKFURT).price == Decimal("0.8")
     assert max_hourly_nanos(GRANT, FRANKFURT) == 12 * 10**9
@@ -146,6 +146,7 @@ def test_lost_time_is_credited_at_the_prices_that_were_paid() -> None:
         totals[credit.reason] += int(cost * 100)
     # A rank has two devices. The reclaim lost half an hour in each period.
     assert totals == {"reclaim": -(300 + 180), "hardware": -300}
+    assert not credits_of(end | {"reclaimed_ms": 5_000, "unbilled_ms": 5_000}, GRANT, tariff)
     assert not credits_of(end | {"reclaimed_ms": 0, "lost_ms": HOUR_MS}, GRANT, tariff)
 
 

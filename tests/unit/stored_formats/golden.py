@@ -99,7 +99,7 @@ class _Sampler:
     def __init__(self) -> None:
         self.enums: dict[str, list[Json]] = {}
 
-    def sample(self, info: inspect.Type, name: str = "", default: object = None) -> Json:
+    def sample(self, info: inspect.Type, name: str = "", default: object = None) -> Json:  # noqa: C901 - one case per type
         match info:
             case inspect.BoolType():
                 return not default

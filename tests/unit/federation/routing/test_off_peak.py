@@ -18,7 +18,7 @@ from intertie.sdk.tariff_file import parse_tariff
 from intertie.values import changed
 from tests.support.federation import CoreHarness, all_of, make_spec, messages, present, reply
 
-CHEAP_LATER = {"rates": [{"meter": "cpu", "price": {"peak": 2, "low": 1}}]}
+CHEAP_LATER: dict[str, Any] = {"rates": [{"meter": "cpu", "price": {"peak": 2, "low": 1}}]}
 GREEN_LATER = {"grid_g_per_kwh": {"peak": 400, "low": 100}}
 
 

@@ -15,6 +15,7 @@ from intertie.model.agent_session import (
     StartRun,
     StopRun,
 )
+from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
@@ -431,3 +432,34 @@ def test_failure_classes_reach_the_federation(running: tuple[Region, str, StartR
     out = region.report_ended("n1", start, exit_code=None, signal=9, evidence={"oom": "1"})
     (update,) = sent(out, RunUpdate)
     assert update.failure_class is FailureClass.OOM_HOST
+
+
+def test_storage_and_egress_are_measured_and_capped_by_the_grant(connected: Region) -> None:
+    caps = {"net.egress_bytes": 1_000, "storage.held_mib_ms": 1_024_000}
+    (start,) = sent(connected.assign(move_spec(), caps=caps, budget_ms=60_000)[1], StartRun)
+    connected.report_running("n1", start)
+    for interval, disk_mib in enumerate((10, 1 << 20, 0), start=1):
+        connected.sample("n1", start, interval, disk_bytes=disk_mib << 20, egress_total_bytes=2_500)
+    usage = connected.records("usage")
+    billed = {meter: [r["quantity"] for r in usage if r["meter"] == meter] for meter in caps}
+    assert billed["net.egress_bytes"] == [1_000, 1_000, 500]
+    assert billed["storage.held_mib_ms"] == [10_000, (start.disk >> 20) * 1_000]
+
+
+@pytest.mark.parametrize(
+    ("source", "hardware_ms"), [(EvidenceSource.DEVICE, 3_000), (EvidenceSource.LOG, 0)]
+)
+def test_only_a_verified_hardware_failure_is_credited(
+    connected: Region, source: EvidenceSource, hardware_ms: int
+) -> None:
+    (start,) = sent(connected.assign(move_spec(), retries=0)[1], StartRun)
+    connected.report_running("n1", start)
+    connected.sample("n1", start, 1, ms=4_000, final=True)
+    connected.checkpoint("n1", start, step=1, at_ms=1_000)
+    found = Diagnosis(
+        failure_class=FailureClass.HARDWARE, confidence=1, source=source, summary="ECC"
+    )
+    connected.report_ended("n1", start, exit_code=1, boot_ms=4_000, diagnosis=found)
+    (end,) = connected.records("run_end")
+    assert (end["lost_ms"], end.get("hardware_ms", 0)) == (3_000, hardware_ms)
+    assert "unbilled_ms" not in end
