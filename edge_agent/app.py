@@ -254,7 +254,9 @@ class Application:
         )
         self._watchdog = asyncio.create_task(watchdog.run())
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
-        self.metrics_port = await self._telemetry.start(settings.metrics_port)
+        self.metrics_port = await self._telemetry.start(
+            settings.metrics_port, settings.metrics_host
+        )
         self._register_gauges()
         _log.info("serving", node=settings.node, metrics_port=self.metrics_port)
 

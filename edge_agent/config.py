@@ -396,8 +396,15 @@ class Config(Settings):
         default=False,
         description="Renew the certificate through the region. Works only if the region issued it.",
     )
+    metrics_host: str = Field(
+        default="127.0.0.1",
+        description="Address of /metrics and /healthz. They have no authentication.",
+    )
     metrics_port: int = Field(
-        default=0, ge=0, le=65_535, description="Loopback port for /metrics. 0 picks a free port."
+        default=0,
+        ge=0,
+        le=65_535,
+        description="Port of /metrics and /healthz. 0 picks a free port.",
     )
     log_level: str = Field(default="INFO", pattern="^(DEBUG|INFO|WARNING|ERROR)$")
     task_path: str = Field(
@@ -480,6 +487,7 @@ class Config(Settings):
             state_dir=str(self.state_dir),
             identity_dir=str(self.identity_dir.absolute()),
             renew=self.renew,
+            metrics_host=self.metrics_host,
             metrics_port=self.metrics_port,
             log_level=self.log_level,
             task_path=tuple(part for part in self.task_path.split(":") if part),

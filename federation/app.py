@@ -260,7 +260,7 @@ class Application(BaseApplication):
         await self._server.start()
         await join_listener.start()
         self._telemetry = TelemetryServer(self.metrics.registry, lambda: commit_loop.is_loaded)
-        self.metrics_port = await self._telemetry.start(config.metrics_port)
+        self.metrics_port = await self._telemetry.start(config.metrics_port, config.metrics_host)
         self._register_metrics(commit_loop)
         self._start_sweepers(deps, auditing)
         self._start_etcd_session()

@@ -297,7 +297,7 @@ class _Standby:
         self._channels.start()
         if self._renewal is not None:
             self._renewal.start()
-        metrics_port = await self._telemetry.start(config.metrics_port)
+        metrics_port = await self._telemetry.start(config.metrics_port, config.metrics_host)
         address = f"{config.listen.rpartition(':')[0]}:{port}"
         return {"address": address, "metrics_port": metrics_port, "join_address": ""}
 

@@ -183,6 +183,10 @@ class ServiceSettings(Settings):
         default="",
         description="Directory or fsspec URL of the blob root; <state_dir>/blobs if empty.",
     )
+    metrics_host: str = Field(
+        default="127.0.0.1",
+        description="Address of /metrics and /healthz. They have no authentication.",
+    )
     metrics_port: int = Field(
         default=0,
         ge=0,

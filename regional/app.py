@@ -365,6 +365,7 @@ class Application(BaseApplication):
             config.region,
             config.timing.kill,
             partial(self._rotate_log_key, keys),
+            config.lending(),
         )
         served = BlobServicer(blobs, access, self._source.fetch)
         add_services(self._server, agents, served, pool)

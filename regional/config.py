@@ -6,6 +6,7 @@ are rejected at load time.
 """
 
 from ipaddress import IPv4Address
+from pathlib import Path
 from typing import Annotated, Self
 
 from pydantic import AfterValidator, Field, model_validator
@@ -23,10 +24,12 @@ from intertie.errors import IntertieError
 from intertie.metering.dsse import StatementKey
 from intertie.metering.log.note import ED25519_COSIGNATURE, Key
 from intertie.model.jurisdiction import path_error
+from intertie.model.lending import Lending
 from intertie.model.position import parse_position
 from intertie.model.requires import requirement_error
 from intertie.model.tags import TAGS
 from intertie.scheduling.order import DEFAULT_ORDER, OrderPolicy
+from intertie.sdk.lending_file import load_lending
 from regional.domain.settings import (
     HealthPolicy,
     PlacementPolicy,
@@ -513,6 +516,15 @@ def _check_host_ports(addresses: dict[str, str]) -> None:
             raise ValueError(f"{name}: {address[:80]!r} is not host:port")
 
 
+def _check_lending(path: Path | None) -> Path | None:
+    try:
+        if path is not None:
+            load_lending(path)
+    except IntertieError as exc:
+        raise ValueError(exc.message) from None
+    return path
+
+
 class Config(ServiceSettings):
     """Top-level settings of a regional scheduler."""
 
@@ -532,9 +544,6 @@ class Config(ServiceSettings):
     )
     trust_domain: str = Field(description="Trust domain of the federation.")
     listen: str = Field(default="127.0.0.1:7171", description="host:port for agents and operators.")
-    metrics_host: str = Field(
-        default="127.0.0.1", description="Private address of /metrics and /healthz."
-    )
     max_queue: int = Field(
         default=10_000,
         ge=1,
@@ -549,6 +558,13 @@ class Config(ServiceSettings):
         description=(
             "Capability tags that cannot be measured and that the operator declares for all nodes, "
             'for example {"sovereign": "true"}. They stay marked as declared.'
+        ),
+    )
+    initial_lending: Annotated[Path | None, AfterValidator(_check_lending)] = Field(
+        default=None,
+        description=(
+            "File with the lending policy that applies until `intertie pool lend` sets one. "
+            "Without it, the region lends everything."
         ),
     )
     federation: FederationSection = FederationSection()
@@ -566,6 +582,10 @@ class Config(ServiceSettings):
         description="Clusters on which the region starts pilots, by name (docs/providers.md).",
     )
 
+    def lending(self) -> Lending:
+        """Read the initial lending policy."""
+        return load_lending(self.initial_lending) if self.initial_lending else Lending()
+
     def as_site(self, incarnation: str, software: str) -> Site:
         """Describe this region and process for the domain."""
         return Site(
@@ -579,6 +599,7 @@ class Config(ServiceSettings):
             health=self.health.as_policy(),
             declared=self.declared_tags,
             providers=tuple(section.as_policy(name) for name, section in self.providers.items()),
+            lending=self.lending(),
             placement=PlacementPolicy(**self.placement.model_dump()),
         )
 

@@ -1,12 +1,13 @@
 """The `[providers.NAME]` tables of a region's configuration (docs/providers.md)."""
 
 from pathlib import Path
-from typing import Annotated, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
 from intertie.capability.simulated import nominal_devices
 from intertie.config import Bytes, Millis, Section, millis
+from intertie.model.pilots import PILOT_ARGUMENTS
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import requirement_error
 from regional.domain.settings import ProviderPolicy
@@ -150,5 +151,47 @@ class CommandSection(ProviderSection):
     )
 
 
-AnyProviderSection = Annotated[SlurmSection | CommandSection, Field(discriminator="kind")]
+class KubernetesSection(ProviderSection):
+    """Pilots are Jobs in one namespace of a Kubernetes cluster."""
+
+    kind: Literal["kubernetes"] = Field(description="`kubernetes`.")
+    image: str = Field(min_length=1, description="An image built from Intertie's Containerfile.")
+    agent: tuple[str, ...] = Field(
+        default=("catatonit", "--", "python", *PILOT_ARGUMENTS),
+        min_length=1,
+        description="The command that starts a pilot in the image.",
+    )
+    kubeconfig: Path | None = Field(
+        default=None,
+        description="Default: the pod's service account, KUBECONFIG or ~/.kube/config.",
+    )
+    namespace: str = Field(default="", description="Default: that of the credentials.")
+    priority_class: str = Field(
+        default="", description="A PriorityClass below that of your own pods, which then preempt."
+    )
+    queue: str = Field(default="", description="The LocalQueue, if Kueue admits your Jobs.")
+    node_selector: dict[str, str] = Field(
+        default_factory=dict, description="Labels of the nodes that may run pilots."
+    )
+    tolerations: tuple[dict[str, str | int], ...] = Field(
+        default=(), description="Tolerations, as in a pod's spec."
+    )
+    device_resource: str = Field(
+        default="nvidia.com/gpu", description="The extended resource for `accelerators`."
+    )
+    privileged: bool = Field(
+        default=False,
+        description="Run pilots as root in privileged pods, so that they can nest the sandbox.",
+    )
+    pod: dict[str, Any] = Field(
+        default_factory=dict, description="More fields of the pod's spec, such as `volumes`."
+    )
+    container: dict[str, Any] = Field(
+        default_factory=dict, description="More fields of the container, such as `volumeMounts`."
+    )
+
+
+AnyProviderSection = Annotated[
+    SlurmSection | KubernetesSection | CommandSection, Field(discriminator="kind")
+]
 ProviderName = Annotated[str, Field(pattern=r"^[a-z][a-z0-9-]{0,19}$")]

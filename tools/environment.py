@@ -60,6 +60,24 @@ SLURM_PROGRAMS = {
     "slurmd": ("slurmd",),
 }
 """Only `make test-all` and the benchmarks need these."""
+KUBERNETES_PROGRAMS = {
+    "buildah": ("buildah",),
+    "containerd": ("containerd",),
+    "debootstrap": ("debootstrap",),
+    "ip": ("iproute2",),
+    "iptables": ("iptables",),
+    "runc": ("runc",),
+    "/usr/lib/cni/bridge": ("containernetworking-plugins",),
+}
+CONDA_PROGRAMS = {
+    "coredns": "coredns",
+    "grpcurl": "grpcurl",
+    "helm": "kubernetes-helm",
+    "kubectl": "kubernetes-client=1.34",
+    "kubelet": "kubernetes-server=1.34",
+    "weed": "seaweedfs",
+}
+"""The conda-forge package of each program that only `make test-all` needs."""
 DEBIAN_POSTGRES = Path("/usr/lib/postgresql")
 """Debian installs PostgreSQL's server programs here, outside PATH."""
 
@@ -78,7 +96,7 @@ for package in "$@"; do
     [ -d /run/systemd/system ] || continue
     case "$package" in
         etcd-server) systemctl disable --quiet --now etcd || true ;;
-        munge | slurmctld | slurmd) systemctl disable --quiet --now "$package" || true ;;
+        containerd | munge | slurmctld | slurmd) systemctl disable --quiet --now "$package" || true ;;
         postgresql) systemctl disable --quiet --now postgresql || true ;;
     esac
 done
@@ -103,12 +121,12 @@ def main(purpose: str) -> int:
 
 def install_heavy_software() -> None:
     """Install the third-party software of `make test-all` into `.tools/`."""
-    if not all((CONDA_PREFIX / "bin" / name).exists() for name in ("grpcurl", "weed")):
+    if not all((CONDA_PREFIX / "bin" / name).exists() for name in CONDA_PROGRAMS):
         if shutil.which("micromamba") is None:
             sys.exit("make test-all needs micromamba on PATH: see https://mamba.readthedocs.io")
-        progress("installing grpcurl and SeaweedFS into .tools/")
+        progress("installing Kubernetes, Helm, grpcurl and SeaweedFS into .tools/")
         create = ["micromamba", "create", "-qy", "-p", str(CONDA_PREFIX), "-c", "conda-forge"]
-        subprocess.run([*create, "grpcurl", "seaweedfs"], check=True)
+        subprocess.run([*create, *CONDA_PROGRAMS.values()], check=True)
     if not ML_VENV.exists():
         progress("installing PyTorch, Transformers and Lightning into .tools/")
         # Tasks run under their own user IDs, which cannot reach a Python in a home directory.
@@ -143,7 +161,7 @@ def missing_packages(purpose: str) -> list[str]:
     if purpose == "test" and not buf_program().exists():
         programs |= {"node": ("nodejs",), "npm": ("npm",)}
     if purpose == "heavy":
-        programs |= SLURM_PROGRAMS
+        programs |= SLURM_PROGRAMS | KUBERNETES_PROGRAMS
     missing = [
         package
         for program, packages in programs.items()
@@ -186,7 +204,7 @@ def install_python_packages() -> None:
     if python.resolve() != Path(sys.executable).resolve():
         subprocess.run([sys.executable, "-m", "venv", "--clear", str(VENV)], check=True)
     subprocess.run([*PIP_INSTALL, PIP], check=True, cwd=ROOT)
-    pip_install(["--editable", ".[examples,postgres]", "--group", "dev"])
+    pip_install(["--editable", ".[server,examples,postgres]", "--group", "dev"])
     stamp.write_text(expected, encoding="ascii")
 
 

@@ -76,6 +76,7 @@ class Settings(Value, frozen=True, kw_only=True):
     state_dir: str
     identity_dir: str
     renew: bool
+    metrics_host: str
     metrics_port: int
     log_level: str
     task_path: tuple[str, ...]

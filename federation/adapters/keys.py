@@ -17,6 +17,7 @@ from pathlib import Path
 from intertie.metering.dsse import StatementSigner
 from intertie.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.pki.files import (
+    FEDERATION_KEYS,
     load_or_create_secret,
     make_private_directory,
     write_private,
@@ -48,7 +49,9 @@ def witness_name(trust_domain: str) -> str:
 def load_keys(directory: Path, trust_domain: str, ids: IdSource) -> Keys:
     """Load the keys, creating any that are missing. Raises CONFIG_INVALID for a bad file."""
     make_private_directory(directory)
-    secrets = {name: load_or_create_secret(directory / f"{name}.key", ids) for name in _NAMES}
+    secrets = {
+        name: load_or_create_secret(directory / f"{name}.key", ids) for name in FEDERATION_KEYS
+    }
     keys = Keys(
         Signer.from_seed(witness_name(trust_domain), secrets["witness"], ED25519_COSIGNATURE),
         StatementSigner.from_seed(secrets["grant"]),
@@ -59,6 +62,3 @@ def load_keys(directory: Path, trust_domain: str, ids: IdSource) -> Keys:
     write_private(directory / "witness.vkey", keys.witness.key.vkey.encode() + b"\n")
     write_private(directory / "grant.pub", keys.statements.key.public.hex().encode() + b"\n")
     return keys
-
-
-_NAMES = ("witness", "grant", "token", "principal", "secret")

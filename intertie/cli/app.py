@@ -15,6 +15,7 @@ from typer.main import get_command
 from intertie.cli.errors import print_error, print_internal_error, print_traceback
 from intertie.cli.lazy import Entry, LazyGroup
 from intertie.cli.options import GlobalOptions
+from intertie.cli.setup.extras import SERVER_MODULES, missing_extra
 from intertie.errors import IntertieError, invalid
 
 _TASKS, _POOLS, _BILLING, _SETUP = "Tasks", "Regions and pools", "Metering", "Setup"
@@ -112,7 +113,7 @@ COMMANDS: Mapping[str, Entry] = {
         _SETUP,
     ),
     "federation": Entry(
-        "intertie.cli.setup.serve", "federation", "Run a federation replica.", _SETUP
+        "intertie.cli.setup.serve", "federation", "Create a federation, or run a replica.", _SETUP
     ),
     "regional": Entry("intertie.cli.setup.serve", "regional", "Run a regional scheduler.", _SETUP),
     "agent": Entry(
@@ -138,7 +139,7 @@ class Root(LazyGroup):
     def invoke(self, ctx: Any) -> Any:  # noqa: ANN401 - as in typer
         """Run the command."""
         try:
-            with _reject_non_utf8():
+            with _reject_non_utf8(), _explain_missing_extra():
                 return super().invoke(ctx)
         except IntertieError as exc:
             if isinstance(ctx.obj, GlobalOptions) and ctx.obj.traceback:
@@ -159,6 +160,16 @@ def _reject_non_utf8() -> Iterator[None]:
         if exc.reason != "surrogates not allowed":
             raise
         raise invalid("argument", f"{exc.object[:120]!r} is not valid UTF-8") from exc
+
+
+@contextmanager
+def _explain_missing_extra() -> Iterator[None]:
+    try:
+        yield
+    except ModuleNotFoundError as exc:
+        if exc.name not in SERVER_MODULES:
+            raise
+        raise missing_extra(str(exc.name)) from exc
 
 
 def _context_in_use(ctx: Any) -> str:  # noqa: ANN401 - as in typer

@@ -15,6 +15,12 @@ _LABEL = "[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _HOST = re.compile(rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*")
 
 
+def check_host_syntax(host: str, field: str) -> None:
+    """Raise INVALID_FIELD for `field` unless a certificate can name the host."""
+    if not is_address(host) and _HOST.fullmatch(host) is None:
+        raise invalid(field, f"{host[:80]!r} is not a lower-case host name or an IP address.")
+
+
 def check_hosts(hosts: Sequence[str], trust_domain: str) -> None:
     """Reject malformed hosts, and hosts that overlap the federation's trust domain.
 
@@ -26,8 +32,7 @@ def check_hosts(hosts: Sequence[str], trust_domain: str) -> None:
     for host in hosts:
         if is_address(host):
             continue
-        if _HOST.fullmatch(host) is None:
-            raise invalid("hosts", f"{host[:80]!r} is not a lower-case host name or an IP address.")
+        check_host_syntax(host, "hosts")
         if f".{trust_domain}".endswith(f".{host}") or host.endswith(f".{trust_domain}"):
             raise invalid(
                 "hosts",

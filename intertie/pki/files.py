@@ -10,6 +10,8 @@ from intertie.ports import IdSource
 PRIVATE = 0o600
 SECRET_BYTES = 32
 MAX_FILE_BYTES = 1024 * 1024
+FEDERATION_KEYS = ("witness", "grant", "token", "principal", "secret")
+"""The secrets that all replicas share, each in a file NAME.key."""
 
 
 def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:

@@ -171,7 +171,7 @@ class RegionCore:
         controller = self._controller = RunController(
             timing, effects, runs, pool, session, fencing, site.region, residency.zone_paths
         )
-        self.lender = Lender(timing, effects, pool, controller.stop)
+        self.lender = Lender(timing, effects, pool, controller.stop, site.lending)
         self.health = HealthController(site, effects, pool, runs.ranks, controller.stop_rank)
         self._completion = RunCompletion(
             timing,

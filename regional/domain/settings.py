@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from enum import StrEnum
 
+from intertie.model.lending import Lending
 from intertie.model.pool import NodeCapability
 from intertie.scheduling.order import DEFAULT_ORDER, OrderPolicy
 from intertie.values import Value, field
@@ -76,6 +77,7 @@ class Site(Value, frozen=True, kw_only=True):
     Attributes:
         is_shared: Whether another scheduler can take over the store while this one is running.
         declared: Capability tags that the operator declares for all nodes.
+        lending: The lending policy until an operator sets one.
     """
 
     region: str
@@ -89,6 +91,7 @@ class Site(Value, frozen=True, kw_only=True):
     queue: QueuePolicy = QueuePolicy()
     health: HealthPolicy = HealthPolicy()
     providers: tuple[ProviderPolicy, ...] = ()
+    lending: Lending = Lending()
 
 
 class Timing(Value, frozen=True, kw_only=True):

@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.packaging import ROOT, Installed
 
+_INSTALL = ("-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input")
+
 
 @pytest.fixture(scope="session")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -21,10 +23,21 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="session")
-def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installed:
+def client(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installed:
     """A fresh environment with the wheel; nothing of the development environment is in it."""
-    environment = Installed(tmp_path_factory.mktemp("outside") / "venv")
+    environment = Installed(tmp_path_factory.mktemp("client") / "venv")
     subprocess.run([sys.executable, "-m", "venv", environment.directory], check=True)
-    quiet = ("--quiet", "--disable-pip-version-check", "--no-input")
-    environment.run(environment.python, "-m", "pip", "install", *quiet, wheel)
+    environment.run(environment.python, *_INSTALL, wheel)
     return environment
+
+
+@pytest.fixture(scope="session")
+def installed(
+    wheel: Path, client: Installed, tmp_path_factory: pytest.TempPathFactory
+) -> Installed:
+    """Like `client`, with the extra `server`."""
+    server = Installed(tmp_path_factory.mktemp("server") / "venv")
+    # Copying is faster than installing the client's packages again.
+    subprocess.run(["cp", "-al", client.directory, server.directory], check=True)
+    server.run(server.python, *_INSTALL, f"{wheel}[server]")
+    return server

@@ -1,11 +1,15 @@
 """The wheel works when installed outside the checkout."""
 
+import subprocess
 import tomllib
 import zipfile
 from pathlib import Path
 
 import pytest
 
+from intertie.cli.app import COMMANDS
+from intertie.cli.setup.extras import SERVER_MODULES
+from tests.support.cluster import make_cluster
 from tests.support.packaging import Installed
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -30,6 +34,11 @@ try:
 except IntertieError as refused:
     print(refused.reason, refused.remedy)
 """
+CALL_FUNCTION = """
+import intertie
+print(intertie.function(cpu=0.1, memory="256MiB")(lambda n: 2 * n).remote(21))
+"""
+SERVER_COMMANDS = {"backup", "demo", "dev"}
 HEAVY_MODULES = """
 import sys, intertie
 print(*sorted({name.split(".")[0] for name in sys.modules} & {"grpc", "google", "pydantic"}))
@@ -65,7 +74,44 @@ def test_importing_the_installed_library_loads_no_grpc(installed: Installed) -> 
     assert installed.run(installed.python, "-I", "-c", HEAVY_MODULES).split() == []
 
 
-def test_the_installed_command_prints_its_version(installed: Installed) -> None:
+def test_the_installed_command_prints_its_version(client: Installed) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    output = installed.run(installed.directory / "bin" / "intertie", "version")
+    output = client.run(client.directory / "bin" / "intertie", "version")
     assert project["version"] in output
+
+
+def test_the_client_has_no_server_package_and_loads_all_user_commands(client: Installed) -> None:
+    modules = {entry.module for name, entry in COMMANDS.items() if name not in SERVER_COMMANDS}
+    program = (
+        f"import importlib.util, {', '.join(modules)}\n"
+        f"print(*filter(importlib.util.find_spec, {sorted(SERVER_MODULES)}))"
+    )
+    assert client.run(client.python, "-I", "-c", program).split() == []
+
+
+@pytest.mark.parametrize("arguments", ["dev up", "agent serve --config agent.toml"])
+def test_a_server_command_of_the_client_names_the_extra(client: Installed, arguments: str) -> None:
+    command = [str(client.python), "-I", "-m", "intertie.cli", *arguments.split()]
+    done = subprocess.run(
+        command, cwd=client.directory, capture_output=True, text=True, check=False
+    )
+    assert done.returncode != 0
+    assert "[server]" in done.stderr
+
+
+def test_the_client_runs_a_task_and_a_function_and_verifies_the_usage(client: Installed) -> None:
+    cluster = make_cluster(agents=1)
+    cluster.per_task_users = False
+    try:
+        cluster.up(cluster.agents)
+        cli = ("env", f"INTERTIE_CONFIG={cluster.layout.context_file}", client.python, "-I")
+        task = ROOT / "examples" / "no-op" / "task.yaml"
+        client.run(*cli, "-m", "intertie.cli", "submit", task, "--wait")
+        assert client.run(*cli, "-c", CALL_FUNCTION).split() == ["42"]
+        client.run(*cli, "-m", "intertie.cli", "bill", "statement")
+        client.run(*cli, "-m", "intertie.cli", "metering", "pull", "logs")
+        client.run(
+            *cli, "-m", "intertie.cli", "metering", "verify", "--policy=logs/trust.policy", "logs"
+        )
+    finally:
+        cluster.end()

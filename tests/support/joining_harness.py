@@ -94,7 +94,8 @@ class JoinHarness:
     def join_region(self, token: str, directory: Path, *arguments: str, expect: int = 0) -> Result:
         argv = ("--dir", str(directory), "--jurisdiction", JURISDICTION, "--host", "localhost")
         config = f"{directory.name}.toml"
-        return self.join(token, *argv, *arguments, config=config, expect=expect)
+        terms = () if "--lend" in arguments else ("--lend", "100%", "--free")
+        return self.join(token, *argv, *terms, *arguments, config=config, expect=expect)
 
     def serve_region(self, directory: Path) -> RegionalApplication:
         """Start a scheduler from the configuration that `intertie join` wrote."""

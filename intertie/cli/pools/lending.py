@@ -20,12 +20,12 @@ from intertie.cli.formatting import (
 from intertie.cli.options import AuditReason, Format, Output
 from intertie.cli.printing import Column, View, print_notice, should_show_progress
 from intertie.errors import invalid
-from intertie.model.lending import FULL_SHARE, Hours, Lending, Quantity, Reclaim, ReclaimState
+from intertie.model.lending import Hours, Lending, Quantity, Reclaim, ReclaimState
 from intertie.model.tags import suggestion
 from intertie.model.units import format_milli, parse_bytes, parse_milli, parse_millis
+from intertie.sdk.lending_file import load_lending
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.protojson import json_of
-from intertie.sdk.specfile import load_value
 
 POLL_INTERVAL_S = 0.5
 MAX_INT32, MAX_INT64 = 2**31 - 1, 2**63 - 1
@@ -137,13 +137,7 @@ def lend(
 
     Example: intertie pool lend lending.yaml --reason "lend at night"
     """
-    policy = load_value(file, Lending)
-    if not 0 <= policy.share <= FULL_SHARE:
-        raise invalid(
-            "share",
-            f"{format_milli(policy.share)} is not between 0 and 1",
-            remedy="0.75 lends three quarters of the pool.",
-        )
+    policy = load_lending(file)
     view = _with_region_column(ctx, LENDING)
 
     async def call() -> Lending:

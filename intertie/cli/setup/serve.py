@@ -17,14 +17,17 @@ import typer
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_fields, print_structured
 from intertie.cli.setup.classify import classify
+from intertie.cli.setup.extras import require_server_extra
+from intertie.cli.setup.init import init
 from intertie.errors import Reason, error
 from intertie.haproxy.config import installation_problem
 from intertie.sdk.membership.sandbox_probe import sandbox_problems
 
-federation = typer.Typer(no_args_is_help=True, help="Run a federation replica.")
+federation = typer.Typer(no_args_is_help=True, help="Create a federation, or run a replica.")
 regional = typer.Typer(no_args_is_help=True, help="Run a regional scheduler.")
 agent = typer.Typer(no_args_is_help=True, help="Run a node agent, or inspect this machine.")
 agent.command()(classify)
+federation.command()(init)
 
 PROBE_S = 30
 _NO_GUESTS = "the node takes no guests unless sandbox.guests_without_sandbox is set"
@@ -41,7 +44,7 @@ Settings = Annotated[
 
 @federation.callback()
 def federation_group() -> None:
-    """Run a federation replica."""
+    """Create a federation, or run a replica."""
 
 
 @regional.callback()
@@ -65,6 +68,7 @@ def restore(
     Stop all replicas first. Tasks acknowledged after the backup are lost, and their runs are
     stopped when their regions reconnect.
     """
+    require_server_extra()
     command = [sys.executable, "-m", "federation.adapters.restore"]
     command += ["--config", str(config), "--reason", reason]
     sys.stdout.flush()
@@ -102,6 +106,9 @@ def _exec_service(
     module: str, config: Path | None, settings: Sequence[str], *, check: bool
 ) -> None:
     command = [sys.executable, "-m", module, *(("--config", str(config)) if config else ())]
+
+    require_server_extra()
+    command = [sys.executable, "-m", module, "--config", str(config)]
     for setting in settings:
         command += ["--set", setting]
     if check:
@@ -123,6 +130,7 @@ def doctor(
     `isolation` is the level that tasks would get from an agent of the current user. Each part of
     the sandbox that does not work is listed with its remedy.
     """
+    require_server_extra()
     probes = _probe(directory) | _isolation(sandbox_problems(directory))
     problem = installation_problem()
     probes["haproxy"] = {"value": f"unavailable: {problem}" if problem else "works"}

@@ -1,4 +1,4 @@
-"""Write the initial TOML configuration file of a region or node."""
+"""Write the initial TOML configuration file of a replica, region or node."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -12,6 +12,9 @@ def write_config(path: Path, settings: Mapping[str, object], *comments: str) -> 
     """Create the file with mode 0600. Keep an existing file, because it may have been edited."""
     if path.exists():
         return
-    header = ["Created by `intertie join`. You can edit it; it is never overwritten.", *comments]
+    header = [
+        "Created by the `intertie` command. You can edit it; it is never overwritten.",
+        *comments,
+    ]
     text = "".join(f"# {line}\n" for line in header) + tomli_w.dumps(settings)
     write_private(path, text.encode())

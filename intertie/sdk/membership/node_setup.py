@@ -82,6 +82,5 @@ async def join_node(
             f"wrote its identity and configuration to {directory}",
             python_note,
             *_sandbox_warning(),
-            f"next: intertie agent serve --config {config}",
         ]
     )

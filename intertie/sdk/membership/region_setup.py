@@ -32,6 +32,7 @@ from intertie.sdk.membership.values import FederationAccess, Join
 
 POLL_INTERVAL_S = 2.0
 OPERATOR = "owner"
+LENDING_FILE = "lending.yaml"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,7 +40,8 @@ class RegionSettings:
     """Settings for a new region.
 
     `wait` blocks until an administrator decides. `contexts` is the client configuration file that
-    receives the operator's context; None selects the default file.
+    receives the operator's context; None selects the default file. With
+    `has_lending_file`, the caller writes `LENDING_FILE`, and the region does not start without it.
     """
 
     directory: Path
@@ -50,6 +52,7 @@ class RegionSettings:
     wait: bool
     contexts: Path | None = None
     gateway_listen: str = ""
+    has_lending_file: bool = False
 
     def advertised(self, listen: str) -> str:
         """Return the address at which other hosts reach the given listen address."""
@@ -61,7 +64,7 @@ async def join_region(
     plan: RegionSettings,
     report: Callable[[Sequence[str]], None],
     notice: Callable[[str], None],
-) -> None:
+) -> Join | None:
     """Redeem a region token, wait for approval and write the region's files.
 
     Args:
@@ -69,6 +72,9 @@ async def join_region(
         plan: Settings for the region.
         report: Called with lines of output for the user.
         notice: Called with a status message before waiting for approval.
+
+    Returns:
+        The approved request, or None if it is pending and `plan.wait` is false.
 
     Raises:
         IntertieError: JOIN_TOKEN_INVALID; JOIN_REJECTED; CONFIG_INVALID if the directory belongs to
@@ -80,7 +86,7 @@ async def join_region(
     request = await _get_or_create_request(joiner, plan, csr_pem, key_existed=key_existed)
     join = await _await_decision(joiner, plan, request, report, notice)
     if join is None:
-        return
+        return None
     if join.credentials is None or join.federation is None:
         raise error(
             Reason.INTERNAL, "The federation approved the join but returned no certificate."
@@ -91,11 +97,9 @@ async def join_region(
     join_endpoint = plan.advertised(plan.join_listen)
     write_private(plan.directory / "operator" / JOIN_ENDPOINTS, join_endpoint.encode())
     config = plan.directory / "config.toml"
-    price_version = join.federation.price_version or "none"
     write_config(
         config,
         _config(plan, region, join.federation),
-        f"Grants use the federation's price list: {price_version}.",
         "To receive tasks with a latency limit, enable a UDP beacon (docs/latency.md):",
         '[beacon] listen = "0.0.0.0:7173", advertise = "HOST:7173"',
     )
@@ -105,9 +109,9 @@ async def join_region(
             f"region {region} joined {join.federation.trust_domain}",
             f"wrote its CA, identities and configuration to {plan.directory}",
             *messages,
-            f"next: intertie regional serve --config {config}",
         ]
     )
+    return join
 
 
 async def _check_directory(joiner: JoinClient, plan: RegionSettings, csr_pem: bytes) -> None:
@@ -214,18 +218,24 @@ def issue_identities(directory: Path, ca: Authority, hosts: Sequence[str]) -> No
         write_identity(directory / subdirectory, key, issued)
 
 
+def operator_context(region: str) -> str:
+    """Return the name of the context that `join_region` adds."""
+    return f"{region}-operator"
+
+
 def _write_context(plan: RegionSettings, region: str, access: FederationAccess) -> list[str]:
     operator = plan.directory / "operator"
     region_access = RegionAccess(
         id=region, endpoint=plan.advertised(plan.listen), identity=str(operator.absolute())
     )
     return write_context(
-        f"{region}-operator", operator, access, region=region_access, file=plan.contexts
+        operator_context(region), operator, access, region=region_access, file=plan.contexts
     )
 
 
 def _config(plan: RegionSettings, region: str, access: FederationAccess) -> dict[str, object]:
     base, gateway = plan.directory.absolute(), plan.gateway_listen
+    lending = {"initial_lending": str(base / LENDING_FILE)} if plan.has_lending_file else {}
     return {
         "region": region,
         "jurisdiction": plan.jurisdiction,
@@ -233,6 +243,7 @@ def _config(plan: RegionSettings, region: str, access: FederationAccess) -> dict
         "state_dir": str(base / "state"),
         "identity_dir": str(base / "identity"),
         "listen": plan.listen,
+        **lending,
         "federation": {
             "endpoints": list(access.endpoints),
             "grant_keys": list(access.grant_keys),

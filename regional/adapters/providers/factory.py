@@ -9,7 +9,12 @@ from regional.adapters.providers.base import PilotRequest, Provider
 from regional.adapters.providers.command import CommandProvider
 from regional.adapters.providers.slurm import SlurmProvider
 from regional.config import Config
-from regional.provider_config import CommandSection, ProviderSection, SlurmSection
+from regional.provider_config import (
+    CommandSection,
+    KubernetesSection,
+    ProviderSection,
+    SlurmSection,
+)
 
 
 def open_provider(config: Config, name: str) -> Provider:
@@ -19,6 +24,11 @@ def open_provider(config: Config, name: str) -> Provider:
     match section := config.providers[name]:
         case SlurmSection():
             return SlurmProvider(section, scope)
+        case KubernetesSection():
+            # Other regions do not pay for importing lightkube.
+            from regional.adapters.providers.kubernetes import KubernetesProvider
+
+            return KubernetesProvider(section, scope)
         case CommandSection():
             return CommandProvider(section, scope)
         case _:

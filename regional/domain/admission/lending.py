@@ -47,9 +47,10 @@ class Lender:
     effects: EffectBuffer
     pool: NodePool
     stop_run: RunStopper
+    initial_policy: Lending = _UNRESTRICTED
 
     def __post_init__(self) -> None:
-        self.policy = Lending()
+        self.policy = self.initial_policy
         self.reclaims: dict[str, Reclaim] = {}
         self._reclaim_expiries_ns: dict[str, int] = {}
         self._stored_pool_size = Quantity()

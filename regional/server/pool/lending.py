@@ -6,17 +6,12 @@ from intertie.api.regional.v1 import lending_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import (
-    FULL_SHARE,
-    MINUTES_PER_DAY,
-    Hours,
     Lending,
-    ProjectCap,
     Quantity,
     Reclaim,
 )
-from intertie.model.names import PROJECT
-from intertie.model.spec import Kind
 from intertie.model.tags import suggestion
+from intertie.model.validate.lending import MAX_DURATION_MS, check_policy, check_quantity
 from intertie.ports import IdSource, Store
 from intertie.residency.parser import decode_policy
 from intertie.runtime.commit_loop import CommitLoop
@@ -36,10 +31,6 @@ LENDING_PB = mapper(Lending, lending_pb2.Lending)
 RECLAIM_PB = mapper(Reclaim, lending_pb2.Reclaim)
 _QUANTITY = mapper(Quantity, lending_pb2.Quantity)
 _decode_lending, _decode_reclaim = decoder(Lending), decoder(Reclaim)
-_MAX_LIST = 1_000
-_MAX_NAME = 128
-_DAYS_PER_WEEK = 7
-_MAX_DURATION_MS = 366 * 86_400_000
 
 
 class LendingMethods:
@@ -51,16 +42,24 @@ class LendingMethods:
         tokens: Creates and verifies page tokens.
         ids: Generates the names of reclaims.
         kill_ms: The time to kill a task, which is the minimum deadline of a reclaim.
+        initial_lending: The policy until an operator sets one.
     """
 
     def __init__(
-        self, commit_loop: CommitLoop, store: Store, tokens: Tokens, ids: IdSource, kill_ms: int
+        self,
+        commit_loop: CommitLoop,
+        store: Store,
+        tokens: Tokens,
+        ids: IdSource,
+        kill_ms: int,
+        initial_lending: Lending,
     ) -> None:
         self._commit_loop = commit_loop
         self._store = store
         self._tokens = tokens
         self._ids = ids
         self._kill_ms = kill_ms
+        self._initial_lending = initial_lending
 
     async def GetLendingPolicy(
         self, request: pb.GetLendingPolicyRequest, context: Context
@@ -70,7 +69,9 @@ class LendingMethods:
 
     async def _load_policy(self) -> lending_pb2.Lending:
         body = await self._store.get(SHARD, LENDING, SINGLETON_KEY)
-        return LENDING_PB.to_pb(_decode_lending(body) if body is not None else Lending())
+        return LENDING_PB.to_pb(
+            _decode_lending(body) if body is not None else self._initial_lending
+        )
 
     async def SetLendingPolicy(
         self, request: pb.SetLendingPolicyRequest, context: Context
@@ -108,7 +109,7 @@ class LendingMethods:
         check_request_id(request.request_id)
         check_reason(request.reason)
         quantity = _QUANTITY.from_pb(request.quantity, "quantity")
-        _check_quantity("quantity", quantity)
+        check_quantity("quantity", quantity)
         if quantity == Quantity():
             raise invalid("quantity", "must not be zero", remedy="Specify devices, cpu or memory.")
         deadline_ms = request.deadline.ToMilliseconds()
@@ -118,7 +119,7 @@ class LendingMethods:
                 f"{deadline_ms} ms is too short: killing a task may take {self._kill_ms} ms",
             )
         duration_ms = request.duration.ToMilliseconds()
-        if not 0 <= duration_ms <= _MAX_DURATION_MS:
+        if not 0 <= duration_ms <= MAX_DURATION_MS:
             raise invalid("duration", "is not between 0 and 366 days")
         name = f"reclaims/{self._ids.uuid7()}"
         make_event = partial(
@@ -182,52 +183,3 @@ class LendingMethods:
             return await self._load_reclaim(reply.result)
         assert isinstance(reply, Reclaim), f"expected a Reclaim, got {type(reply).__name__}"
         return RECLAIM_PB.to_pb(reply)
-
-
-def check_policy(policy: Lending) -> None:
-    """Validate a lending policy. Raises INVALID_FIELD naming the field."""
-    if not 0 <= policy.share <= FULL_SHARE:
-        raise invalid(
-            "policy.share", f"{policy.share} is not between 0 and {FULL_SHARE} thousandths"
-        )
-    _check_quantity("policy.floor", policy.floor)
-    for name in ("models", "projects", "kinds", "data_classes"):
-        names: tuple[str, ...] = getattr(policy, name)
-        if len(names) > _MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
-            raise invalid(f"policy.{name}", f"is not a list of up to {_MAX_LIST} names")
-    for kind in policy.kinds:
-        if kind not in tuple(Kind):
-            raise invalid("policy.kinds", f"{kind!r} is not one of {', '.join(Kind)}")
-    if policy.network not in ("", "none", "internet"):
-        raise invalid("policy.network", f"{policy.network[:40]!r} is not none or internet")
-    _check_caps(policy.caps)
-    for i, hours in enumerate(policy.hours):
-        _check_hours(f"policy.hours[{i}]", hours)
-    for name, value in (("longest_run", policy.longest_run), ("notice", policy.notice)):
-        if not 0 <= value <= _MAX_DURATION_MS:
-            raise invalid(f"policy.{name}", "is not between 0 and 366 days")
-
-
-def _check_caps(caps: tuple[ProjectCap, ...]) -> None:
-    seen: set[str] = set()
-    for i, cap in enumerate(caps):
-        if not PROJECT.fullmatch(cap.project):
-            raise invalid(f"policy.caps[{i}].project", f"{cap.project[:80]!r} is not a project ID")
-        if cap.project in seen:
-            raise invalid(f"policy.caps[{i}].project", f"{cap.project} already has a cap")
-        seen.add(cap.project)
-        _check_quantity(f"policy.caps[{i}].limit", cap.limit)
-
-
-def _check_quantity(field: str, quantity: Quantity) -> None:
-    for name in ("cpu", "memory", "devices"):
-        if getattr(quantity, name) < 0:
-            raise invalid(f"{field}.{name}", "must not be negative")
-
-
-def _check_hours(field: str, hours: Hours) -> None:
-    if not hours.days or any(not 0 <= day < _DAYS_PER_WEEK for day in hours.days):
-        raise invalid(f"{field}.days", "must have days from 0 (Monday) to 6")
-    for name in ("start_minute", "end_minute"):
-        if not 0 <= getattr(hours, name) <= MINUTES_PER_DAY:
-            raise invalid(f"{field}.{name}", f"is not between 0 and {MINUTES_PER_DAY}")

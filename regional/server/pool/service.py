@@ -19,6 +19,7 @@ from intertie.metering import records
 from intertie.metering.schema import MAX_TEXT
 from intertie.model.dependencies import upstreams_of
 from intertie.model.inputs import blob_items, digest_of
+from intertie.model.lending import Lending
 from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.secrets import secret_names
 from intertie.model.spec import Kind, TaskSpec
@@ -76,6 +77,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         region: ID of this region.
         kill_ms: Maximum time to kill a task.
         rotate_key: Replaces the log key, and returns the new vkey.
+        initial_lending: The lending policy until an operator sets one.
     """
 
     def __init__(
@@ -89,9 +91,10 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         region: str,
         kill_ms: int,
         rotate_key: Callable[[], str],
+        initial_lending: Lending,
     ) -> None:
-        super().__init__(commit_loop, store, tokens, ids, kill_ms)
         self._rotate_key = rotate_key
+        super().__init__(commit_loop, store, tokens, ids, kill_ms, initial_lending)
         self._blobs = blobs
         self._log = log
         self._region = region

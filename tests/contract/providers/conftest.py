@@ -3,17 +3,21 @@
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from regional.adapters.providers.base import Provider
 from regional.adapters.providers.command import CommandProvider
+from regional.adapters.providers.kubernetes import KubernetesProvider
 from regional.adapters.providers.slurm import SlurmProvider
-from regional.provider_config import CommandSection, SlurmSection
+from regional.provider_config import CommandSection, KubernetesSection, SlurmSection
+from tests.support.kubernetes.cluster import Kubernetes
+from tests.support.kubernetes.image import PAUSE_IMAGE
 from tests.support.providers import Backend, command_provider, new_scope
 from tests.support.slurm import Slurm, running_slurm
 
-KINDS = ["command", pytest.param("slurm", marks=pytest.mark.heavy)]
+KINDS = ["command", *(pytest.param(k, marks=pytest.mark.heavy) for k in ("slurm", "kubernetes"))]
 
 
 @pytest.fixture(params=KINDS)
@@ -65,4 +69,27 @@ def slurm_backend(slurm: Slurm) -> Backend:
         open=opener(),
         open_misconfigured=opener(partition="missing"),
         open_unreachable=opener(wrapper=["env", f"SLURM_CONF={closed_port}"]),
+    )
+
+
+@pytest.fixture(scope="session")
+def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]:
+    with Kubernetes(tmp_path_factory.mktemp("kubernetes")) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def kubernetes_backend(kubernetes: Kubernetes, tmp_path: Path) -> Backend:
+    def opener(**changes: Any) -> partial[Provider]:
+        changes.setdefault("kubeconfig", kubernetes.kubeconfig)
+        size: dict[str, Any] = {"cpu": 1, "memory": "128MiB", "disk": "64MiB"}
+        section = KubernetesSection(kind="kubernetes", image=PAUSE_IMAGE, **size, **changes)
+        return partial(KubernetesProvider, section)
+
+    closed_port = tmp_path / "kubeconfig"
+    closed_port.write_text(kubernetes.kubeconfig.read_text().replace(":6443", ":1"))
+    return Backend(
+        open=opener(),
+        open_misconfigured=opener(priority_class="missing"),
+        open_unreachable=opener(kubeconfig=closed_port),
     )

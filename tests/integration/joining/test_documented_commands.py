@@ -70,8 +70,11 @@ class Hosts:
         """Replace the hosts, ports and token of the page with local values."""
         for port, free in self.ports.items():
             text = text.replace(f":{port}", f":{free}")
-        # The page omits the region's ports, because it uses the defaults.
-        if "--jurisdiction" in text:
+        # The page omits the ports, because it uses the defaults.
+        if "federation init" in text:
+            members, joiners = self.ports["7443"], self.ports["7444"]
+            text += f" --listen 0.0.0.0:{members} --join-listen 0.0.0.0:{joiners}"
+        elif "--jurisdiction" in text:
             agents, joiners = self.ports["7171"], self.ports["7172"]
             text += f" --listen 0.0.0.0:{agents} --join-listen 0.0.0.0:{joiners}"
             text += f" --gateway-listen 0.0.0.0:{self.ports['7174']}"
@@ -97,6 +100,7 @@ class Hosts:
             ["/bin/sh", "-c", command],
             cwd=self.directory(step.host),
             env=self._environment(step.host),
+            stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
             timeout=COMMAND_S,
@@ -170,7 +174,7 @@ def hosts() -> Iterator[Hosts]:
 @pytest.mark.timeout(300)
 def test_documented_commands_work_in_order(hosts: Hosts) -> None:
     done = list(steps())
-    assert len(done) > 20
+    assert len(done) > 15
     for step in done:
         hosts.do(step)
     # The federation is outside this area, so the task runs only if `--gateway-listen` took effect.

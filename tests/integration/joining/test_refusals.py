@@ -78,7 +78,7 @@ def test_repeated_join_cannot_change_the_jurisdiction(harness: JoinHarness, tmp_
     harness.join_region(token, tmp_path / "eu", "--no-wait")
     harness.cli("region", "approve", "eu")
     elsewhere = ("--dir", str(tmp_path / "eu"), "--jurisdiction", "DE/DE-BY/muc")
-    result = harness.join(token, *elsewhere, expect=2)
+    result = harness.join(token, *elsewhere, "--no-wait", expect=2)
     assert "DE/DE-BY/muc differs from DE/DE-HE/fra1, which eu already requested" in result.output
     assert not (tmp_path / "eu" / "config.toml").exists()
     harness.join_region(token, tmp_path / "eu")
@@ -110,7 +110,9 @@ def test_token_of_another_federation_is_unknown(harness: JoinHarness) -> None:
 def test_token_is_not_sent_to_a_server_with_another_root(harness: JoinHarness) -> None:
     other = root_pin(create_root("other.example", SystemClock().now()).cert)
     token = new_join_string(Purpose.REGION, other, SystemIds()).reveal()
-    result = harness.join(token, "--dir", "x", "--jurisdiction", "DE/DE-HE/fra1", expect=6)
+    result = harness.join(
+        token, "--dir", "x", "--jurisdiction", "DE/DE-HE/fra1", "--no-wait", expect=6
+    )
     assert "its root does not match the token" in result.output
     assert "the connection may be intercepted" in result.output
 

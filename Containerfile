@@ -1,0 +1,33 @@
+# One image for the federation, regions, agents and pilots:
+#
+#     podman build -t intertie .        (or: docker build -f Containerfile -t intertie .)
+#
+# Tasks without an image of their own see the programs of this image.
+ARG BASE=docker.io/library/debian:bookworm-slim
+FROM ${BASE}
+
+RUN apt-get update \
+    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+        ca-certificates catatonit crun haproxy nftables python3 python3-venv skopeo slirp4netns umoci \
+    && rm -rf /var/lib/apt/lists/* \
+    && useradd --uid 7443 --create-home intertie \
+    && python3 -m venv /opt/intertie
+ENV PATH=/opt/intertie/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+
+# Install the dependencies with empty packages first, so that a change of the code reuses this layer.
+WORKDIR /usr/src/intertie
+COPY pyproject.toml ./
+COPY tools/constraints.txt ./
+RUN mkdir intertie federation regional edge_agent && touch README.md \
+    && pip install --no-cache-dir --constraint constraints.txt '.[server,postgres,stacks]'
+COPY README.md LICENSE ./
+COPY intertie intertie
+COPY federation federation
+COPY regional regional
+COPY edge_agent edge_agent
+RUN pip install --no-cache-dir --no-deps --force-reinstall .
+
+WORKDIR /home/intertie
+USER 7443:7443
+ENTRYPOINT ["catatonit", "--", "intertie"]
+CMD ["--help"]

@@ -1,0 +1,7 @@
+apiVersion: v2
+name: intertie
+description: A federation, a region or the agents of Intertie (see docs/kubernetes.md)
+type: application
+version: 0.2.0
+appVersion: 0.2.0.dev0
+kubeVersion: ">=1.27.0-0"

@@ -1,0 +1,67 @@
+{{/* The selector of a part. Takes (list $ PART). */}}
+{{- define "intertie.labels" -}}
+app.kubernetes.io/name: intertie
+app.kubernetes.io/instance: {{ (first .).Release.Name }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{- define "intertie.image" -}}
+{{ required "image is required: build the Containerfile and push it to your registry" .Values.image }}
+{{- end }}
+
+{{- define "intertie.regionHost" -}}
+{{ .Release.Name }}-region.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The metadata of a pod, and the fields of its spec that all parts have. Takes (list $ VALUES PART). */}}
+{{- define "intertie.pod" -}}
+{{- $values := index . 1 -}}
+metadata:
+  labels: {{- include "intertie.labels" (list (first .) (last .)) | nindent 4 }}
+  annotations:
+    prometheus.io/scrape: "true"
+    prometheus.io/port: "9464"
+spec:
+  # Kubernetes would set variables such as INTERTIE_FEDERATION_PORT, which are unknown settings.
+  enableServiceLinks: false
+  imagePullSecrets: {{ toJson (first .).Values.imagePullSecrets }}
+  nodeSelector: {{ toJson $values.nodeSelector }}
+  tolerations: {{ toJson $values.tolerations }}
+{{- end }}
+
+{{- define "intertie.unprivilegedPod" -}}
+securityContext:
+  runAsNonRoot: true
+  fsGroup: 7443
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "intertie.unprivilegedContainer" -}}
+securityContext:
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The settings of a service as environment variables. Takes (list PREFIX DEFAULTS VALUES). */}}
+{{- define "intertie.settings" -}}
+{{- $prefix := first . }}
+{{- $metrics := dict "metrics_host" "0.0.0.0" "metrics_port" 9464 }}
+{{- range $key, $value := mergeOverwrite $metrics (index . 1) (last .).config }}
+- name: INTERTIE_{{ $prefix }}_{{ upper $key }}
+  value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
+{{- end }}
+{{- end }}
+
+{{/* The fields that the main containers of all parts have. Takes VALUES. */}}
+{{- define "intertie.server" -}}
+resources: {{ toJson .resources }}
+terminationMessagePolicy: FallbackToLogsOnError
+readinessProbe:
+  httpGet: {path: /healthz, port: 9464}
+  periodSeconds: 2
+  timeoutSeconds: 5
+{{- with .envSecret }}
+envFrom: [{secretRef: {name: {{ quote . }}}}]
+{{- end }}
+{{- end }}

@@ -1,0 +1,57 @@
+{{- with .Values.agents }}{{- if .enabled }}
+{{- $endpoint := .endpoint }}
+{{- if $.Values.region.enabled }}
+{{- $endpoint = default (printf "%s:7172" (include "intertie.regionHost" $)) .endpoint }}
+{{- end }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: {{ $.Release.Name }}-agent
+spec:
+  # A new pod ends the tasks of the old one, so the operator chooses when to replace each pod.
+  updateStrategy: {type: OnDelete}
+  selector:
+    matchLabels: {{- include "intertie.labels" (list $ "agent") | nindent 6 }}
+  template:
+    {{- include "intertie.pod" (list $ . "agent") | nindent 4 }}
+      automountServiceAccountToken: false
+      securityContext: {runAsUser: 0, runAsGroup: 0}
+      volumes:
+        - name: data
+          hostPath: {path: {{ quote .hostPath }}, type: DirectoryOrCreate}
+        - name: token
+          secret:
+            secretName: {{ required "agents.tokenSecret is required" .tokenSecret | quote }}
+            optional: true
+      initContainers:
+        - name: join
+          image: {{ include "intertie.image" $ }}
+          securityContext: {privileged: true}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command:
+            - sh
+            - -ec
+            - |
+              [ -e /data/node/config.toml ] ||
+                intertie join - --dir /data/node --node "${NODE_NAME%%.*}" --endpoint "$1" </secret/token
+            - sh
+            - {{ required "agents.endpoint is required without a region" $endpoint | quote }}
+          env:
+            - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: token, mountPath: /secret}
+      containers:
+        - name: agent
+          image: {{ include "intertie.image" $ }}
+          command: [catatonit, --, python, -m, edge_agent, --config, /data/node/config.toml]
+          # The agent creates a sandbox and a cgroup for each task.
+          securityContext: {privileged: true}
+          {{- include "intertie.server" . | nindent 10 }}
+          env:
+            {{- include "intertie.settings" (list "AGENT" dict .) | indent 12 }}
+          ports:
+            - {name: metrics, containerPort: 9464}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+{{- end }}{{- end }}

@@ -1,0 +1,91 @@
+# Enable the parts that you need. docs/kubernetes.md has an example of each.
+#
+# Each part has `config`, which takes the settings of docs/configuration.md and overrides those
+# that the chart sets. `envSecret` names a Secret whose keys become environment variables.
+
+# Required: an image built from the Containerfile, such as registry.example.net/intertie:0.2.
+image: ""
+imagePullSecrets: []
+
+federation:
+  enabled: false
+  replicas: 2
+  # The name or address at which regions and users reach the Service.
+  host: ""
+  # The next three must match `intertie federation init`.
+  trustDomain: intertie.example
+  jurisdiction: ""
+  currency: ""
+  # A Secret with `keys.tar`: the directories ca/ and keys/ from `intertie federation init`.
+  keysSecret: ""
+  # A Secret with INTERTIE_FEDERATION_STORE (the URL of PostgreSQL) and the AWS_* variables for S3.
+  envSecret: ""
+  # The bucket, such as s3://intertie-blobs.
+  blobs: ""
+  etcd:
+    endpoints: []
+    # A Secret with ca.crt, tls.crt and tls.key, as cert-manager writes them.
+    tlsSecret: ""
+  config: {}
+  # Fields of the Service's spec.
+  service:
+    type: LoadBalancer
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+  nodeSelector: {}
+  tolerations: []
+
+region:
+  enabled: false
+  # The first start uses the next six values to join. Later changes of them have no effect.
+  # host:port of the federation's join port.
+  endpoint: ""
+  # A Secret with `token`: a join token for a region.
+  tokenSecret: ""
+  jurisdiction: ""
+  # The name or address at which hosts outside the cluster reach the Service. It opens the gateway.
+  host: ""
+  # The lending policy (docs/operators.md), such as {share: 0.5}.
+  lending: {}
+  # The tariff (docs/tariffs.md), or `free`.
+  tariff: ""
+  storage:
+    size: 100Gi
+    className: ""
+  envSecret: ""
+  config: {}
+  service:
+    type: ClusterIP
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+  nodeSelector: {}
+  tolerations: []
+
+# The region starts pilots as Jobs when tasks wait, and stops them when they are idle.
+pilots:
+  enabled: false
+  # An existing namespace. Default: that of the release.
+  namespace: ""
+  # The value of the chart's PriorityClass. Pods of a higher priority preempt pilots.
+  # The cluster autoscaler adds no nodes for pods below -10.
+  priority: -5
+  # Advertise only the pilots that fit on today's nodes. Set false if an autoscaler adds nodes.
+  readNodes: true
+  # The settings of a provider (docs/providers.md). `cpu` and `memory` are required.
+  config: {}
+
+# A permanent, privileged agent on each selected node. Kubernetes does not see what its tasks use,
+# so select nodes that run nothing else.
+agents:
+  enabled: false
+  # host:port of the region's join port. Default: the region of this release.
+  endpoint: ""
+  # A Secret with `token`: a join token for nodes.
+  tokenSecret: ""
+  hostPath: /var/lib/intertie-agent
+  envSecret: ""
+  config: {}
+  resources: {}
+  nodeSelector:
+    intertie.io/agent: "true"
+  tolerations: []

@@ -1,0 +1,101 @@
+"""`intertie federation init`: create a federation with one command."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from intertie.cli.printing import print_lines
+from intertie.cli.setup.extras import require_server_extra
+from intertie.errors import invalid
+from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN
+
+Systemd = Annotated[
+    bool,
+    typer.Option("--systemd", help="Install and start a systemd unit; a user unit unless root."),
+]
+
+
+def init(
+    directory: Annotated[
+        Path, typer.Option("--dir", metavar="DIR", help="New directory for keys and configuration.")
+    ],
+    hosts: Annotated[
+        list[str],
+        typer.Option("--host", help="Host name at which members reach it. Repeatable."),
+    ],
+    jurisdiction: Annotated[
+        str, typer.Option("--jurisdiction", help="Where it runs, such as DE/DE-HE.")
+    ],
+    currency: Annotated[
+        str, typer.Option("--currency", help="The currency of all prices, such as EUR.")
+    ],
+    trust_domain: Annotated[
+        str,
+        typer.Option("--trust-domain", help="The domain in all identities. It needs no DNS entry."),
+    ] = DEFAULT_TRUST_DOMAIN,
+    listen: Annotated[
+        str, typer.Option("--listen", metavar="HOST:PORT", help="Listen address for members.")
+    ] = "0.0.0.0:7443",
+    join_listen: Annotated[
+        str, typer.Option("--join-listen", metavar="HOST:PORT", help="Listen address for joining.")
+    ] = "0.0.0.0:7444",
+    context: Annotated[
+        str, typer.Option("--context", help="Name of the administrator's context.")
+    ] = "root",
+    systemd: Systemd = False,
+) -> None:
+    """Create a federation: its CAs, keys, configuration and first administrator.
+
+    Example: intertie federation init --dir /var/lib/intertie --host fed.example.net
+    --jurisdiction DE --currency EUR --systemd
+    """
+    # The other commands of this group exec a service, and must not wait for these imports.
+    from intertie.sdk.membership import federation_setup
+    from intertie.sdk.membership import systemd as units
+    from intertie.sdk.membership.identity_files import write_context
+    from intertie.sdk.membership.values import FederationAccess
+
+    _check(hosts, jurisdiction, currency, {"--listen": listen, "--join-listen": join_listen})
+    if systemd:
+        require_server_extra()
+        units.require_systemd()
+    settings = federation_setup.FederationSettings(
+        directory=directory,
+        trust_domain=trust_domain,
+        hosts=hosts,
+        jurisdiction=jurisdiction,
+        currency=currency,
+        listen=listen,
+        join_listen=join_listen,
+    )
+    config = federation_setup.create_federation(settings)
+    access = FederationAccess(trust_domain=trust_domain, endpoints=(settings.advertised(listen),))
+    print_lines(
+        [
+            f"created the federation {trust_domain} in {directory}",
+            f"move {directory / 'root'} off this machine, and back up {directory / 'keys'}",
+            *write_context(context, directory / "admin", access),
+        ]
+    )
+    if systemd:
+        print_lines(units.install_unit("federation", federation_setup.REPLICA, config))
+    else:
+        print_lines(units.start_hint("federation", config))
+
+
+def _check(hosts: list[str], jurisdiction: str, currency: str, listeners: dict[str, str]) -> None:
+    import pycountry
+
+    from intertie.enrollment.hosts import check_host_syntax
+    from intertie.model.jurisdiction import Jurisdiction
+
+    Jurisdiction.parse(jurisdiction, "--jurisdiction")
+    for host in hosts:
+        check_host_syntax(host, "--host")
+    if currency != currency.upper() or pycountry.currencies.get(alpha_3=currency) is None:
+        raise invalid("--currency", f"{currency[:20]!r} is not an ISO 4217 code, such as EUR.")
+    for option, address in listeners.items():
+        host, _, port = address.rpartition(":")
+        if not (host and port.isdecimal() and 0 < int(port) < 1 << 16):
+            raise invalid(option, f"{address[:80]!r} is not HOST:PORT, such as 0.0.0.0:7443.")

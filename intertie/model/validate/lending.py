@@ -1,0 +1,61 @@
+"""Validate a lending policy."""
+
+from intertie.errors import invalid
+from intertie.model.lending import FULL_SHARE, MINUTES_PER_DAY, Hours, Lending, ProjectCap, Quantity
+from intertie.model.names import PROJECT
+from intertie.model.spec import Kind
+
+MAX_DURATION_MS = 366 * 86_400_000
+_MAX_LIST = 1_000
+_MAX_NAME = 128
+_DAYS_PER_WEEK = 7
+
+
+def check_policy(policy: Lending) -> None:
+    """Validate a lending policy. Raises INVALID_FIELD naming the field."""
+    if not 0 <= policy.share <= FULL_SHARE:
+        raise invalid(
+            "policy.share", f"{policy.share} is not between 0 and {FULL_SHARE} thousandths"
+        )
+    check_quantity("policy.floor", policy.floor)
+    for name in ("models", "projects", "kinds", "data_classes"):
+        names: tuple[str, ...] = getattr(policy, name)
+        if len(names) > _MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
+            raise invalid(f"policy.{name}", f"is not a list of up to {_MAX_LIST} names")
+    for kind in policy.kinds:
+        if kind not in tuple(Kind):
+            raise invalid("policy.kinds", f"{kind!r} is not one of {', '.join(Kind)}")
+    if policy.network not in ("", "none", "internet"):
+        raise invalid("policy.network", f"{policy.network[:40]!r} is not none or internet")
+    _check_caps(policy.caps)
+    for i, hours in enumerate(policy.hours):
+        _check_hours(f"policy.hours[{i}]", hours)
+    for name, value in (("longest_run", policy.longest_run), ("notice", policy.notice)):
+        if not 0 <= value <= MAX_DURATION_MS:
+            raise invalid(f"policy.{name}", "is not between 0 and 366 days")
+
+
+def _check_caps(caps: tuple[ProjectCap, ...]) -> None:
+    seen: set[str] = set()
+    for i, cap in enumerate(caps):
+        if not PROJECT.fullmatch(cap.project):
+            raise invalid(f"policy.caps[{i}].project", f"{cap.project[:80]!r} is not a project ID")
+        if cap.project in seen:
+            raise invalid(f"policy.caps[{i}].project", f"{cap.project} already has a cap")
+        seen.add(cap.project)
+        check_quantity(f"policy.caps[{i}].limit", cap.limit)
+
+
+def check_quantity(field: str, quantity: Quantity) -> None:
+    """Raise INVALID_FIELD if an amount is negative."""
+    for name in ("cpu", "memory", "devices"):
+        if getattr(quantity, name) < 0:
+            raise invalid(f"{field}.{name}", "must not be negative")
+
+
+def _check_hours(field: str, hours: Hours) -> None:
+    if not hours.days or any(not 0 <= day < _DAYS_PER_WEEK for day in hours.days):
+        raise invalid(f"{field}.days", "must have days from 0 (Monday) to 6")
+    for name in ("start_minute", "end_minute"):
+        if not 0 <= getattr(hours, name) <= MINUTES_PER_DAY:
+            raise invalid(f"{field}.{name}", f"is not between 0 and {MINUTES_PER_DAY}")

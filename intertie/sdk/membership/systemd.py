@@ -1,0 +1,113 @@
+"""Install and start the systemd unit of a federation replica, a region or an agent.
+
+root gets a system unit, and any other user gets a user unit. See systemd.service(5).
+"""
+
+import getpass
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Literal
+
+from intertie.errors import Reason, error
+
+Service = Literal["federation", "regional", "agent"]
+
+_SERVER_SETTINGS = ("LimitNOFILE=65536", "UMask=0077")
+_AGENT_SETTINGS = (
+    "LimitNOFILE=65536",
+    "# The supervisor and the tasks keep running while the agent restarts.",
+    "KillMode=process",
+    "# The supervisor creates a cgroup for each run, and a run may exceed its memory limit.",
+    "Delegate=yes",
+    "OOMPolicy=continue",
+    "TasksMax=infinity",
+)
+
+
+def unit_text(service: Service, config: Path, *, is_system: bool) -> str:
+    """Return a unit that runs the service with this Python and restarts it when it exits."""
+    command = (
+        sys.executable,
+        "-m",
+        "intertie.cli",
+        service,
+        "serve",
+        "--config",
+        config.absolute(),
+    )
+    lines = (
+        "[Unit]",
+        f"Description=Intertie {service}",
+        "Wants=network-online.target",
+        "After=network-online.target time-sync.target",
+        "StartLimitIntervalSec=0",
+        "",
+        "[Service]",
+        "Type=exec",
+        f"ExecStart={' '.join(_quote(str(word)) for word in command)}",
+        "Restart=always",
+        "RestartSec=2",
+        *(_AGENT_SETTINGS if service == "agent" else _SERVER_SETTINGS),
+        "",
+        "[Install]",
+        f"WantedBy={'multi-user' if is_system else 'default'}.target",
+    )
+    return "\n".join(lines) + "\n"
+
+
+def require_systemd() -> None:
+    """Raise CONFIG_INVALID unless this user can manage units. Call it before any change."""
+    _systemctl("show", "--property=Version")
+
+
+def start_hint(service: Service, config: Path) -> list[str]:
+    """Return the line that shows the user how to start the service without systemd."""
+    return [f"next: intertie {service} serve --config {config}"]
+
+
+def install_unit(service: Service, name: str, config: Path) -> list[str]:
+    """Write, enable and start the unit `intertie-SERVICE-NAME`, and return lines for the user.
+
+    An existing unit is replaced. Local changes belong in a drop-in file (`systemctl edit`).
+    """
+    is_system = os.geteuid() == 0
+    home = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
+    directory = Path("/etc/systemd/system") if is_system else home / "systemd" / "user"
+    unit = directory / f"intertie-{service}-{name}.service"
+    directory.mkdir(parents=True, exist_ok=True)
+    unit.write_text(unit_text(service, config, is_system=is_system), encoding="utf-8")
+    _systemctl("daemon-reload")
+    _systemctl("enable", unit.name)
+    _systemctl("restart", unit.name)
+    lines = [
+        f"installed and started {unit}",
+        f"its log: journalctl {'--unit' if is_system else '--user-unit'} {unit.name}",
+    ]
+    if not is_system:
+        lines.append(f"to run it without a login: sudo loginctl enable-linger {getpass.getuser()}")
+    return lines
+
+
+def _quote(word: str) -> str:
+    """Quote a word of a command line (systemd.syntax(7)), so that nothing in it is expanded."""
+    for special, escaped in (("\\", "\\\\"), ('"', '\\"'), ("\n", "\\n"), ("%", "%%"), ("$", "$$")):
+        word = word.replace(special, escaped)
+    return f'"{word}"'
+
+
+def _systemctl(*arguments: str) -> None:
+    command = ["systemctl", *(() if os.geteuid() == 0 else ("--user",)), *arguments]
+    problem = "systemctl is not installed"
+    if shutil.which("systemctl"):
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        if done.returncode == 0:
+            return
+        problem = f"`{' '.join(command)}` failed: {' '.join(done.stderr.split())}"
+    raise error(
+        Reason.CONFIG_INVALID,
+        f"--systemd: {problem}",
+        remedy="Omit --systemd, and start the service with the command that is then printed.",
+    )

@@ -1,0 +1,62 @@
+"""The Kubernetes provider's decisions. The contract tests run it against a real cluster."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from regional.adapters.providers.kubernetes import job_manifest, pilot_job, pilots_per_node
+from regional.domain.provisioning.observation import JobState
+from regional.provider_config import KubernetesSection
+from tests.support.providers import TOKEN, request
+
+GPU_TAINT = {"key": "nvidia.com/gpu", "value": "present", "effect": "NoSchedule"}
+ALLOCATABLE = {"cpu": "63500m", "memory": "1Ti", "ephemeral-storage": "2T", "nvidia.com/gpu": "8"}
+
+
+def section(**changes: Any) -> KubernetesSection:
+    required: dict[str, Any] = {"kind": "kubernetes", "image": "i", "cpu": 8, "memory": "64GiB"}
+    return KubernetesSection(**required | changes)
+
+
+def test_the_job_has_the_queue_the_devices_and_the_operators_fields_but_no_token() -> None:
+    settings = section(
+        queue="idle",
+        device_resource="amd.com/gpu",
+        pod={"runtimeClassName": "gpu", "volumes": [{"name": "data"}]},
+        container={"securityContext": {"runAsUser": 1234}},
+    )
+    job = job_manifest(settings, "scope", replace(request(), devices=2))
+    pod = job["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    assert job["metadata"]["labels"]["kueue.x-k8s.io/queue-name"] == "idle"
+    assert container["resources"]["limits"]["amd.com/gpu"] == "2"
+    assert [volume["name"] for volume in pod["volumes"]] == ["scratch", "data"]
+    assert container["securityContext"].items() >= {("runAsUser", 1234), ("runAsNonRoot", True)}
+    assert TOKEN not in str(job)
+
+
+@pytest.mark.parametrize(
+    ("changes", "taints", "expected"),
+    [
+        ({}, [], 7),
+        ({"accelerators": "H100:4"}, [], 2),
+        ({"accelerators": "H100:1", "device_resource": "amd.com/gpu"}, [], 0),
+        ({}, [GPU_TAINT], 0),
+        ({}, [GPU_TAINT | {"effect": "PreferNoSchedule"}], 7),
+        ({"tolerations": [{"key": "nvidia.com/gpu", "operator": "Exists"}]}, [GPU_TAINT], 7),
+        ({"tolerations": [{"key": "nvidia.com/gpu", "value": "other"}]}, [GPU_TAINT], 0),
+        ({"tolerations": [{"operator": "Exists", "effect": "NoExecute"}]}, [GPU_TAINT], 0),
+    ],
+)
+def test_pilots_per_node(changes: dict[str, Any], taints: list[object], expected: int) -> None:
+    node = {"spec": {"taints": taints}, "status": {"allocatable": ALLOCATABLE}}
+    assert pilots_per_node(section(**changes), node) == expected
+
+
+def test_a_pending_pilot_says_why() -> None:
+    job = {"metadata": {"name": "pilot-1"}, "spec": {"suspend": True}}
+    assert "Kueue" in pilot_job(job, None).detail
+    waiting = {"waiting": {"reason": "ErrImagePull", "message": "not found"}}
+    pilot = pilot_job(job, {"status": {"containerStatuses": [{"state": waiting}]}})
+    assert (pilot.state, pilot.detail) == (JobState.PENDING, "ErrImagePull: not found")
