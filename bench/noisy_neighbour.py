@@ -32,14 +32,15 @@ from intertie.wire.canonical import encode_spec
 
 QUOTA_PER_S = 50
 FLOOD_FACTOR = 10
-ROUNDS, SAMPLES, PAUSE_S = 4, 200, 0.01
+ROUNDS, PHASE_S, PAUSE_S = 4, 3.0, 0.005
 IDS = SystemIds()
 
 
-def _spec(timeout_s: int = 0, text_bytes: int = 0) -> bytes:
+def _spec(timeout_s: int = 0, *, is_large: bool = False) -> bytes:
     """Return a spec that no region can run."""
-    env = {f"TEXT{n}": "x" * 30_000 for n in range(text_bytes // 30_000)}
-    run = RunSpec(command=("true",), timeout=timeout_s * 1000, env=env)
+    text = "x" * (120_000 if is_large else 0)
+    env = {"FIRST": text, "SECOND": text}
+    run = RunSpec(command=("echo", text + "."), timeout=timeout_s * 1000, env=env)
     return encode_spec(TaskSpec(run=run, resources=Resources(cpu=1_000_000)))
 
 
@@ -55,9 +56,10 @@ async def _submit(tasks: TaskServiceStub, project: str, spec: bytes) -> str:
     return "OK"
 
 
-async def _latencies(tasks: TaskServiceStub, count: int = SAMPLES) -> list[float]:
+async def _latencies(tasks: TaskServiceStub, duration_s: float = PHASE_S) -> list[float]:
     clock, spec, took = asyncio.get_running_loop().time, _spec(), []
-    for _ in range(count):
+    until = clock() + duration_s
+    while clock() < until:
         started = clock()
         code = await _submit(tasks, "quiet", spec)
         assert code == "OK", f"the quiet tenant was refused: {code}"
@@ -140,7 +142,8 @@ async def full_queue(out: Report) -> None:
     async with replica(["quotas.requests_per_second=1000"]) as server:
         tasks = TaskServiceStub(server.channel("project/quiet/quinn"))
         noisy = TaskServiceStub(server.channel("project/noisy/nina"))
-        quiet = (await _latencies(tasks, 3 * SAMPLES))[SAMPLES:]
+        await _latencies(tasks, 1)
+        quiet = await _latencies(tasks, 2 * PHASE_S)
         for start in range(1, 10_001, 1_000):
             items = [
                 pb.BatchCreateTasksItem(canonical_spec=_spec(n), request_id=str(IDS.uuid7()))
@@ -148,9 +151,9 @@ async def full_queue(out: Report) -> None:
             ]
             request = pb.BatchCreateTasksRequest(parent="projects/noisy", requests=items)
             assert all(result.task for result in (await noisy.BatchCreateTasks(request)).results)
-        during = await _latencies(tasks, 2 * SAMPLES)
+        during = await _latencies(tasks, 2 * PHASE_S)
         out.add(_ratio("distinct_tasks_ratio", quiet, during, "10,000 distinct tasks queued"))
-        before_mib, large = _resident_mib(server), _spec(text_bytes=360_000)
+        before_mib, large = _resident_mib(server), _spec(is_large=True)
         codes = Counter([await _submit(noisy, "noisy", large) for _ in range(300)])
         note = f"{codes['OK']} of 300 specs of 360 kB accepted"
         out.add(Figure("large_specs_memory", _resident_mib(server) - before_mib, "MiB", note))

@@ -63,6 +63,7 @@ class Call:
     `peer` is the identity on the connection. `identity` is the original caller, which differs from
     `peer` only when a replica forwards the call. `request` is None for client streams.
     `abort_error` is set when the server ends the call from outside its handler.
+    `refusal_delay_s` is set by a layer that wants its refusal to be sent late.
     """
 
     method: str
@@ -73,4 +74,5 @@ class Call:
     peer: Identity = ANONYMOUS
     identity: Identity = ANONYMOUS
     abort_error: IntertieError | None = None
+    refusal_delay_s: float = 0.0
     task: "asyncio.Task[Any] | None" = field(default=None, repr=False)

@@ -125,6 +125,8 @@ class Chain:
         except Exception as exc:  # noqa: BLE001 - every error becomes a status
             reported = self._errors.to_error(call, exc, in_handler=entered == len(self._layers))
             code = reported.entry.code
+            if call.refusal_delay_s:
+                await asyncio.sleep(call.refusal_delay_s)
             await self._errors.abort(call, reported)
         else:
             return response

@@ -61,6 +61,8 @@ class ErrorMapper:
 
     def _log_rejection(self, call: Call, exc: IntertieError) -> None:
         self._metrics.counter(RPC_REFUSED, exc.reason.value).inc()
+        if exc.reason is Reason.RATE_LIMITED:
+            return  # A flood must not fill the log. The metric counts these calls.
         _log.info(
             "call refused",
             reason=exc.reason.value,

@@ -18,6 +18,8 @@ from intertie.transport.call import Call
 
 MAX_BUCKETS = 10_000
 PROJECT_BURST_S = 2
+FLOOD_DELAY_S = 1.0
+"""Refusals beyond a project's rate are sent this late, which slows clients that retry at once."""
 BATCH_ITEMS_PER_CALL = 10
 """This many tasks of a batch count as one call of their project."""
 
@@ -86,6 +88,10 @@ class RateLimitLayer:
             burst = rate * PROJECT_BURST_S
         bucket = self._bucket(f"projects/{project}", call.arrived.boot_ns, rate, burst)
         if bucket.tokens < 1.0:
+            refusals = self._bucket(f"refusals/{project}", call.arrived.boot_ns, rate, burst)
+            if refusals.tokens < 1.0:
+                call.refusal_delay_s = FLOOD_DELAY_S
+            refusals.tokens = max(0.0, refusals.tokens - 1.0)
             raise error(
                 Reason.RATE_LIMITED,
                 f"The project {project} exceeded its quota of {rate:g} calls per second.",

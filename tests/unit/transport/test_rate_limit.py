@@ -6,6 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from intertie.api.federation.v1.task_service_pb2 import (
+    BatchCreateTasksItem,
+    BatchCreateTasksRequest,
+)
 from intertie.errors import IntertieError, Reason
 from intertie.pki.identity import ANONYMOUS, Identity
 from intertie.pki.spiffe import parse
@@ -113,3 +117,20 @@ def test_anonymous_peers_are_limited_by_address() -> None:
     layer.enter(unnamed("ipv4:10.0.0.2:5000"))
     with pytest.raises(IntertieError):
         layer.enter(unnamed("ipv4:10.0.0.1:5001"))
+
+
+def test_the_users_of_a_project_share_its_rate_and_a_batch_counts_by_size() -> None:
+    layer = RateLimitLayer(Limits(project_rate=lambda _: 10))
+
+    def enter(at_ms: int, user: str, items: int = 0) -> None:
+        spiffe = parse(f"spiffe://intertie.example/project/{user}", "intertie.example")
+        request = call(at_ms)
+        request.identity = Identity.of(spiffe, serial="1", not_before_ms=0, not_after_ms=1)
+        request.request = BatchCreateTasksRequest(requests=[BatchCreateTasksItem()] * items)
+        layer.enter(request)
+
+    enter(0, "vision/ann", items=1_000)
+    with pytest.raises(IntertieError, match="project vision exceeded"):
+        enter(8_000, "vision/bob")
+    enter(8_000, "speech/eve")
+    enter(8_200, "vision/bob")

@@ -24,7 +24,7 @@ class Region:
     def __init__(self, path: Path) -> None:
         self.config = Config.model_validate(
             {"region": "eu", "jurisdiction": "DE", "trust_domain": "x.example", "state_dir": path}
-            | {"gateway": {"max_unclaimed": "1MiB"}}
+            | {"gateway": {"max_unclaimed": "1MiB", "max_stored": 5 * SIZE}}
         )
         self.blobs = BlobStore(str(path / "blobs"))
         self.utc_ms = path.stat().st_mtime_ns // 1_000_000
@@ -96,3 +96,13 @@ async def test_unclaimed_uploads_expire_only_if_the_federation_confirms_it(regio
     await region.store.expire()
     assert not region.store.has_file(kept_file)
     assert await region.store.get("a", kept) is not None
+
+
+async def test_uploads_that_tasks_use_are_limited_too(region: Region) -> None:
+    for fill in range(4):
+        _, digest = await region.submit(fill)
+        await region.store.claim("a", digest)
+    await region.restart()
+    with pytest.raises(IntertieError, match=r"gateway\.max_stored"):
+        await region.submit(4)
+    await region.submit(4, project="b")
