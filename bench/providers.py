@@ -3,7 +3,8 @@
     python -m bench.providers [-o json]
 
 Each figure is measured from the submission to the moment at which the client sees the result. The
-cluster, the federation and the region share this machine.
+cluster, the federation and the region share this machine. Slurm has its default scheduler settings,
+with which it starts a batch of jobs every one to three seconds, so its sweep takes about 5 minutes.
 """
 
 import asyncio
@@ -114,7 +115,10 @@ async def sweep(results: Report, cluster: RealCluster, user: User, slurm: Slurm)
     await scale_to_zero(cluster, slurm_owner(slurm))
     slurm.sbatch("true", f"--array=1-{SWEEP}")
     theirs_s = await timed(eventually(lambda: not slurm.jobs(), 1_800, 0.5))
-    against = f"{SWEEP} tasks in {ours_s:.1f} s, as jobs in {theirs_s:.1f} s; target: at least 3"
+    against = (
+        f"{SWEEP} tasks in {ours_s:.1f} s, as jobs in {theirs_s:.1f} s with Slurm's default "
+        "scheduler settings; target: at least 3"
+    )
     results.add(Figure("sweep_vs_sbatch", theirs_s / ours_s, "x", against))
 
 

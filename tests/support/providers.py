@@ -9,7 +9,7 @@ from typing import Any
 from regional.adapters.providers.base import PilotRequest, Provider
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "providers" / "local.sh"
-TOKEN = "intertie1.not-a-real-token"  # noqa: S105 - it admits nothing
+TOKEN = "intertie1.not-a-real-token"
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -26,7 +26,7 @@ async def run_program(
     # With pipes, a process that the program leaves in the background would block the call.
     with tempfile.TemporaryFile() as stdout, tempfile.TemporaryFile() as stderr:
         try:
-            process = subprocess.Popen(  # noqa: ASYNC220, S603 - uvloop leaks descriptors to children
+            process = subprocess.Popen(  # noqa: ASYNC220 - uvloop leaks descriptors to children
                 command,
                 env=environment,
                 stdin=subprocess.PIPE,

@@ -1,6 +1,6 @@
 """Runs the provider tests on each kind of cluster. Fixture `KIND_backend` gives the `Backend`."""
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -42,7 +42,7 @@ async def provider(backend: Backend, scope: str) -> AsyncIterator[Provider]:
 
 @pytest.fixture
 def command_backend(tmp_path: Path) -> Backend:
-    def opener(directory: Path, **changes: object) -> partial[Provider]:
+    def opener(directory: Path, **changes: object) -> Callable[[str], Provider]:
         return partial(CommandProvider, CommandSection(**command_provider(directory, **changes)))
 
     return Backend(
@@ -60,7 +60,7 @@ def slurm() -> Iterator[Slurm]:
 
 @pytest.fixture
 def slurm_backend(slurm: Slurm) -> Backend:
-    def opener(**changes: object) -> partial[Provider]:
+    def opener(**changes: object) -> Callable[[str], Provider]:
         return partial(SlurmProvider, SlurmSection(**slurm.provider(**changes)))
 
     closed_port = slurm.root / "unreachable.conf"

@@ -84,7 +84,7 @@ async def test_a_pilot_is_listed_in_its_scope_until_it_is_cancelled(
 
 async def test_a_crash_is_reported_with_the_output(provider: Provider) -> None:
     pilot = request('echo "$GREETING with $INTERTIE_PILOT_TOKEN" >&2; exit 3')
-    await provider.submit(replace(pilot, token="a-token"))  # noqa: S106 - it admits nothing
+    await provider.submit(replace(pilot, token="a-token"))
     job = await reaches(provider, pilot.name, JobState.ENDED)
     assert "it's $two words with a-token" in job.detail
     await provider.cancel(pilot.name)
