@@ -135,6 +135,9 @@ async def test_published_tariff_prices_and_credits_a_run(
         assert 4 * MIB < totals[EGRESS_METER] < 5 * MIB
         assert totals[STORAGE_METER] > 0
         assert 0 < totals[ENERGY_METER] <= SIMULATED_WATTS * totals[DEVICE_METER]
+    cluster.crash("federation")
+    cluster.heal()
+    assert "own-1" in cluster.cli("tariff", "show", "-o", "name").stdout
     lines = cluster.cli("bill", "statement").stdout.splitlines()
     assert any("credit" in line and "model=A100/period=peak" in line for line in lines), lines
     verified = cluster.cli(
