@@ -73,7 +73,7 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
             yield pb.ReadReportResponse(
                 columns=[pb.ReportColumn(name=n, type=t) for n, t in page.columns.items()],
                 rows=[pb.ReportRow(cells=row) for row in page.rows],
-                notice=" ".join(filter(None, (notice, page.notice))),
+                notice="\n".join(filter(None, (notice, page.notice))),
             )
             notice = ""
 
@@ -101,8 +101,9 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
 
     async def _focus(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
         scope, terms = self._scope(request.payer, month), await self._store.terms(month)
-        names: dict[str, str] = {}
-        exporter = focus.Exporter(month, self._origins.trust_domain, terms, names)
+        exporter = focus.Exporter(
+            month, self._origins.trust_domain, terms, self._tasks.core.accounts.get
+        )
         async for page in _pages(focus.COLUMNS, focus_rows(self._store, scope, exporter)):
             yield page
 

@@ -6,13 +6,14 @@ that BilledCost sums to the amount due, and EffectiveCost to the total before pa
 
 import json
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from decimal import Decimal
 
 from intertie.billing.charges import Charge, Kind
 from intertie.billing.invoice import Invoice
 from intertie.billing.reports.settlement import Terms
 from intertie.billing.reports.table import Row, columns_of, month_after, number
+from intertie.model.account import BillingAccount
 from intertie.model.days import day_of
 from intertie.model.meters import HOUR_MS, METERS
 
@@ -58,11 +59,13 @@ class Exporter:
         period: The month, `YYYY-MM`.
         issuer: The federation's trust domain.
         terms: Names the operator of each region.
-        names: The display name of each payer that has one.
+        account_of: Returns a payer's account.
     """
 
-    def __init__(self, period: str, issuer: str, terms: Terms, names: Mapping[str, str]) -> None:
-        self._issuer, self._terms, self._names = issuer, terms, names
+    def __init__(
+        self, period: str, issuer: str, terms: Terms, account_of: Callable[[str], BillingAccount]
+    ) -> None:
+        self._issuer, self._terms, self._account_of = issuer, terms, account_of
         self._start, self._end = (f"{m}-01T00:00:00Z" for m in (period, month_after(period)))
 
     def charge_row(self, charge: Charge, invoice: str) -> Row:
@@ -131,7 +134,7 @@ class Exporter:
             "ChargePeriodEnd": self._end,
             "ChargeFrequency": "One-Time",
             "BillingAccountId": payer,
-            "BillingAccountName": self._names.get(payer) or payer,
+            "BillingAccountName": self._account_of(payer).display_name or payer,
             "BillingAccountType": "Billing Account",
             "BillingCurrency": currency,
             "PricingCurrency": currency,

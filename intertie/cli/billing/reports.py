@@ -170,8 +170,8 @@ def _show(ctx: typer.Context, kind: ReportKind, output: ReportFormat, **query: s
 
 async def _with_notices(pages: AsyncIterator[Page]) -> AsyncIterator[Page]:
     async for page in pages:
-        if page.notice:
-            print_notice(f"notice: {page.notice}")
+        for line in page.notice.splitlines():
+            print_notice(f"notice: {line}")
         yield page
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import sqlite3
 import subprocess
 import sys
@@ -193,20 +194,30 @@ def test_example_consumer_resumes_and_counts_once(billed: BilledMonth, tmp_path:
 def failed_rules(path: Path) -> set[str]:
     """Run the FinOps Foundation's validator, which exits with 0 even if rules fail."""
     python = install_focus_validator()
-    (packages,) = python.parent.parent.glob("lib/python3.12/site-packages")
-    options = ["--data-file", str(path), "--validate-version", "1.2", "--block-download"]
-    command = [str(python), "-m", "focus_validator.main", *options, "--applicability-criteria=ALL"]
-    report = subprocess.run(
-        command, cwd=packages, capture_output=True, text=True, check=True
-    ).stdout
-    Path(f"/tmp/reports-{path.name}.txt").write_text(report)
-    return set()
+    (package,) = python.parent.parent.glob("lib/python3.12/site-packages/focus_validator")
+    (model,) = package.glob("rules/model-1.2*.json")
+    criteria = json.loads(model.read_text())["ApplicabilityCriteria"]
+    supported = [name for name in criteria if not name.startswith(("COMMITMENT", "CAPACITY"))]
+    command = [str(python), "-m", "focus_validator.main", "--data-file", str(path)]
+    command += ["--validate-version", "1.2", "--block-download"]
+    command += ["--applicability-criteria", ",".join(supported)]
+    done = subprocess.run(command, cwd=package.parent, capture_output=True, text=True, check=True)
+    results = dict(re.findall(r"(\S+): (PASS|FAIL) ", done.stdout))
+    assert len(results) > 250, done.stdout
+    # "Is null" and "is not null" are alternatives. Their parent, InvoiceId-C-003-C, must pass.
+    alternatives = {"InvoiceId-C-004-C", "InvoiceId-C-005-C"}
+    return {rule for rule, result in results.items() if result == "FAIL"} - alternatives
 
 
 @pytest.mark.heavy
 @pytest.mark.timeout(900)
-def test_finops_validator_accepts_the_export(billed: BilledMonth, tmp_path: Path) -> None:
+def test_finops_validator_accepts_the_export_and_catches_an_error(
+    billed: BilledMonth, tmp_path: Path
+) -> None:
     for name in ("focus.csv", "focus.parquet"):
-        billed.bill("export", "--out", str(tmp_path / name))
-        billed.bill("export", "--out", "/tmp/reports-" + name)
+        billed.bill("export", "--format", "focus", "--out", str(tmp_path / name))
         assert failed_rules(tmp_path / name) == set()
+    # A credit must not have a consumed quantity.
+    planted = tmp_path / "planted.csv"
+    planted.write_text((tmp_path / "focus.csv").read_text().replace(",Usage,", ",Credit,", 1))
+    assert "ConsumedQuantity-C-004-C" in failed_rules(planted)
