@@ -33,16 +33,18 @@ from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.prices import Prices
-from federation.domain.rows import DONE, GRANT, LIVE, REGION
+from federation.domain.rows import DONE, GRANT, REGION
 from federation.domain.tasks.blobs import BLOB
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.server.blob_access import BlobAccess
 from federation.server.enrollment.context import EnrollmentContext, FederationAccess
+from federation.server.enrollment.credentials import Credentials
 from federation.server.enrollment.issuer import CertificateIssuer
 from federation.server.metering.archiver import Archiver
 from federation.server.metering.billing import RATING_INTERVAL_S, Billing
 from federation.server.metering.grants import Grants
 from federation.server.metering.logs import LogDirectory
+from federation.server.metrics import CREDENTIALS_INTERVAL_S, FederationMetrics
 from federation.server.policy.egress import Egress
 from federation.server.policy.ingress import Ingress
 from federation.server.policy.store import PolicyStore
@@ -90,7 +92,7 @@ from intertie.store.open import open_store, scrub
 from intertie.store.sweeper import Sweeper
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import ATTACHED_REGIONS, BUILD, LIVE_TASKS
+from intertie.telemetry.metrics import BUILD
 from intertie.transport.conditions.etcd import session
 from intertie.transport.conditions.service import Source
 from intertie.transport.server import Server
@@ -141,6 +143,7 @@ class Application(BaseApplication):
         self._ban_publisher: BanPublisher | None = None
         self._etcd_monitor = EtcdMonitor(config.replica)
         self._sessions = RegionSessions(self._alarm)
+        self._exporter = FederationMetrics(self.metrics, self._clock, self._sessions)
         self._prices = Prices()
         self._latencies = LatencyTracker(self._clock, UNMEASURED, config.timing.rtt_max_age)
         self._specs = SpecCache()
@@ -298,6 +301,7 @@ class Application(BaseApplication):
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
             Sweeper("rating", deps.billing.sweep, RATING_INTERVAL_S),
             Sweeper("spending", deps.spending.sweep, SPENDING_INTERVAL_S),
+            Sweeper("credential metrics", self._exporter.read_credentials, CREDENTIALS_INTERVAL_S),
             auditing,
         )
         if self._archive is not None:
@@ -316,9 +320,7 @@ class Application(BaseApplication):
 
     def _register_metrics(self, commit_loop: CommitLoop) -> None:
         self.metrics.gauge(BUILD, software(), "federation").set(1)
-        tasks, regions = self.metrics.gauge(LIVE_TASKS), self.metrics.gauge(ATTACHED_REGIONS)
-        tasks.set_function(lambda: commit_loop.runtime.view.count(LIVE))
-        regions.set_function(lambda: len(self._sessions))
+        self.metrics.on_scrape(partial(self._exporter.samples, commit_loop))
 
     async def _add_enrollment(
         self, commit_loop: CommitLoop, keys: Keys, join_listener: JoinListener, trail: AuditTrail
@@ -349,6 +351,8 @@ class Application(BaseApplication):
             audit=trail.append_later,
             ca=signer,
         )
+
+        self._exporter.credentials = Credentials(enrollment)
 
         async def admit(request: JoinRequest, actor: str) -> None:
             def make_event(correlation_id: int) -> AdmitRegion:
@@ -459,7 +463,7 @@ class Application(BaseApplication):
 
     def _make_core(self, key: bytes, loaded: Iterable[LoadedRow], now: Now) -> FederationCore:
         assert self._commit_loop is not None, "not started"
-        return FederationCore(
+        core = FederationCore(
             loaded,
             now,
             rng=random.Random(self._ids.token_hex(16)),
@@ -479,6 +483,8 @@ class Application(BaseApplication):
             default_max_priority=self.config.queue.default_max_priority,
             is_clock_confirmed=self._is_clock_trusted,
         )
+        core.tasks.watch(self._exporter.on_task_change)
+        return core
 
     def _regions(self) -> Iterator[RegionRecord]:
         assert self._commit_loop is not None, "not started"

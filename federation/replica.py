@@ -54,7 +54,7 @@ from intertie.store.lock import StateDirLock
 from intertie.store.open import open_store
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import ALARMS, BUILD
+from intertie.telemetry.metrics import ALARMS, BUILD, LEADER
 from intertie.telemetry.registry import Metrics
 from intertie.transport.channels import Channels
 from intertie.transport.conditions.etcd import session
@@ -270,6 +270,7 @@ class _Standby:
         self._config = config
         self.metrics = Metrics(process=True)
         self.metrics.gauge(BUILD, software(), "federation").set(1)
+        self.metrics.gauge(LEADER).set(0)
         identity = IdentityDirectory(config.identity_path, config.trust_domain)
         self._channels = Channels(identity, clock, self.metrics)
         self._trail = AuditTrail(AuditLog(store), clock, forwards=True)

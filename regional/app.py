@@ -38,7 +38,7 @@ from intertie.store.sweeper import Sweeper
 from intertie.telemetry.alarms import report_circuit_breaker
 from intertie.telemetry.http import TelemetryServer
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import BUILD, LOG_SIZE, REGION_NODES, REGION_RUNS
+from intertie.telemetry.metrics import BUILD, LOG_SIZE
 from intertie.transport.channels import Channels
 from intertie.transport.server import Server
 from intertie.transport.versions import software
@@ -53,9 +53,10 @@ from regional.adapters.coalesce import coalesce_run_updates
 from regional.adapters.enrollment import SHARD as ENROLLMENT_SHARD
 from regional.adapters.enrollment import open_authority
 from regional.adapters.federation_client import ClientDeps, FederationClient
-from regional.adapters.health import health_audit_entry, register_health_gauges
+from regional.adapters.health import health_audit_entry
 from regional.adapters.hello import region_hello
 from regional.adapters.keys import Keys, load_keys
+from regional.adapters.metrics import RegionMetrics
 from regional.adapters.providers.runner import ProviderRunner
 from regional.adapters.retention import make_sweepers, prune_log
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
@@ -140,6 +141,7 @@ class Application(BaseApplication):
             max_nodes=config.max_nodes,
             alarm=self._alarm,
         )
+        self._exporter = RegionMetrics(self.metrics, self._clock, self.nodes, lambda: self._clients)
         self._services = ServiceGateway(
             config,
             self.bans,
@@ -217,7 +219,7 @@ class Application(BaseApplication):
         data = await self._make_data_plane(commit_loop, blobs, channels, stubs)
         shared = SharedBlobs(blobs, self._clock)
         self._trail = auditing.trail
-        register_health_gauges(self.metrics, commit_loop)
+        self.metrics.on_scrape(partial(self._exporter.samples, commit_loop))
         access = PilotBlobs(shared, commit_loop)
         self._serve(commit_loop, store, log, keys, access, identity, auditing, data)
         assert self._server is not None, "server is not created"
@@ -283,7 +285,9 @@ class Application(BaseApplication):
     def _make_core(self, loaded: Iterable[LoadedRow], now: Now) -> RegionCore:
         config = self.config
         site = config.as_site(self.incarnation, software())
-        return RegionCore(loaded, now, site=site, timing=config.as_timing())
+        core = RegionCore(loaded, now, site=site, timing=config.as_timing())
+        self._exporter.watch(core)
+        return core
 
     def _make_log(
         self, commit_loop: CommitLoop, log: LogStore, keys: Keys, stubs: FederationStubs
@@ -529,7 +533,6 @@ class Application(BaseApplication):
                     self._alarm(kind)
                 case _:
                     assert_never(effect)
-        self._update_gauges()
 
     def _dispatch_to_node(self, effect: ToNode) -> None:
         if not self._services.holds(effect):
@@ -541,13 +544,6 @@ class Application(BaseApplication):
     def _report_load(self, report: ServiceLoadReport) -> None:
         for client in self._clients:
             client.send(client.number, report)
-
-    def _update_gauges(self) -> None:
-        core = self._commit_loop.runtime.core if self._commit_loop is not None else None
-        if isinstance(core, RegionCore):
-            self.metrics.gauge(REGION_NODES).set(len(self.nodes))
-            self.metrics.gauge(REGION_RUNS, "queued").set(len(core.queue))
-            self.metrics.gauge(REGION_RUNS, "placed").set(core.pool.placed_runs)
 
     def _on_append(self, state: LogState) -> None:
         self.metrics.gauge(LOG_SIZE, "sequenced").set(state.size)

@@ -49,6 +49,7 @@ TEST_PROGRAMS = {
     "go": ("golang-go",),
     "make": ("make",),
     "openssl": ("openssl",),
+    "promtool": ("prometheus",),
     "skopeo": ("skopeo",),
     "umoci": ("umoci",),
     "postgres": ("postgresql",),
@@ -97,7 +98,7 @@ for package in "$@"; do
     case "$package" in
         etcd-server) systemctl disable --quiet --now etcd || true ;;
         containerd | munge | slurmctld | slurmd) systemctl disable --quiet --now "$package" || true ;;
-        postgresql) systemctl disable --quiet --now postgresql || true ;;
+        postgresql | prometheus) systemctl disable --quiet --now "$package" || true ;;
     esac
 done
 """

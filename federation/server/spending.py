@@ -73,14 +73,15 @@ class SpendingReader:
         """The exact cost in 1e-18 of the currency, by the keys of `Spending.by_project`."""
         self._by_payer: dict[str, _PackageUse] = {}
         self._fresh_until_ns = 0
+        self._has_new_charges = False
         billing.store.watchers.append(self._on_added)
 
     async def sweep(self) -> int:
-        """Refresh the sums if any balance or budget depends on them."""
+        """Refresh the sums if they have changed, or if any balance or budget depends on them."""
         core = self._tasks.core
         projects, accounts = core.projects.records.values(), core.accounts.records.values()
         has_limits = any(p.monthly_budget for p in projects) or any(a.packages for a in accounts)
-        if has_limits or core.funds.holds:
+        if has_limits or core.funds.holds or self._has_new_charges:
             await self.refresh(force=True)
         return 0
 
@@ -96,8 +97,10 @@ class SpendingReader:
             await self._commit_loop.call(
                 lambda n: UsageRated(correlation_id=n, spending=spending, rated_ms=rated_ms)
             )
+            self._has_new_charges = False
 
     def _on_added(self, version: int, charges: Sequence[Charge]) -> None:
+        self._has_new_charges |= any(charge.kind in BILLED for charge in charges)
         if version != self._version:
             return  # A commit was missed, so the next refresh reads everything again.
         self._version += 1

@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from intertie.clock import SystemClock, SystemIds
 from intertie.pki.bans import Bans
 from intertie.ports import Clock, IdSource
-from intertie.telemetry.metrics import ALARMS
+from intertie.telemetry.metrics import ALARMS, RESCHEDULING_PAUSED
 from intertie.telemetry.registry import Metrics
 
 
@@ -26,6 +26,7 @@ class BaseApplication(ABC):
         self.port = 0
         self.metrics_port = 0
         self.metrics = Metrics(process=True)
+        self.metrics.gauge(RESCHEDULING_PAUSED).set(0)
         self._host = listen.rpartition(":")[0]
         self._clock = clock or SystemClock()
         self._ids = ids or SystemIds()

@@ -1,13 +1,29 @@
 """Definitions of all metrics. docs/metrics.md is generated from this file.
 
 Names follow the Prometheus conventions (base units, `_total`, `_seconds`). Labels must have few
-values, so never use a task, request or peer as a label.
+values, so never use a task, request, node or user as a label. Regions, projects and accounts are
+allowed, because only administrators create them.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 LATENCY_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
+WAIT_SECONDS = (
+    0.25,
+    1.0,
+    2.5,
+    5.0,
+    15.0,
+    30.0,
+    60.0,
+    120.0,
+    300.0,
+    900.0,
+    3600.0,
+    14400.0,
+    86400.0,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +76,14 @@ RPC_STREAMS_ABORTED = CounterMetric(
 CERTIFICATE_EXPIRY = GaugeMetric(
     "intertie_certificate_not_after_seconds", "Expiry of this process's certificate (Unix time)."
 )
+CERTIFICATE_START = GaugeMetric(
+    "intertie_certificate_not_before_seconds", "Start of that certificate's validity (Unix time)."
+)
+CA_EXPIRY = GaugeMetric(
+    "intertie_ca_not_after_seconds",
+    "Expiry of the `root` CA, and of the first `issuer` of this process to expire (Unix time).",
+    ("ca",),
+)
 CERTIFICATE_ROTATIONS = CounterMetric(
     "intertie_certificate_rotations_total",
     "Attempts to load a rotated server certificate.",
@@ -78,6 +102,105 @@ RESCHEDULING_PAUSED = GaugeMetric(
 LIVE_TASKS = GaugeMetric("intertie_federation_live_tasks", "Tasks that are not in a final state.")
 ATTACHED_REGIONS = GaugeMetric(
     "intertie_federation_attached_regions", "Regions with an open federation session."
+)
+STORE_AVAILABLE = GaugeMetric("intertie_store_available", "1 while the store accepts commits.")
+
+LEADER = GaugeMetric("intertie_federation_leader", "1 on the leader, 0 on a standby.")
+REGION_CONNECTED = GaugeMetric(
+    "intertie_federation_region_connected", "1 if a member region has a session.", ("region",)
+)
+TASKS = GaugeMetric(
+    "intertie_federation_tasks", "Live tasks, without arrays, by state.", ("state",)
+)
+TASKS_ENDED = CounterMetric(
+    "intertie_federation_tasks_ended_total",
+    "Tasks that reached a final state. Only failed tasks have a class.",
+    ("state", "failure_class"),
+)
+TASK_WAIT = HistogramMetric(
+    "intertie_federation_task_wait_seconds",
+    "Time from the submission of a task, or the end of its dependencies, to its first start.",
+    ("priority",),
+    WAIT_SECONDS,
+)
+_PROJECT, _ACCOUNT = ("project", "currency"), ("account", "unit")
+PROJECT_SPENT = GaugeMetric("intertie_project_spent", "Rated charges in this UTC month.", _PROJECT)
+PROJECT_BUDGET = GaugeMetric("intertie_project_budget", "The monthly budget, if any.", _PROJECT)
+ACCOUNT_BALANCE = GaugeMetric(
+    "intertie_account_balance", "What is left of the valid prepaid packages.", _ACCOUNT
+)
+ACCOUNT_LOW = GaugeMetric(
+    "intertie_account_balance_low", "1 if a balance that limits runs is low.", _ACCOUNT
+)
+PACKAGE_EXPIRY = GaugeMetric(
+    "intertie_account_package_not_after_seconds",
+    "The next expiry of a package that is not used up (Unix time).",
+    _ACCOUNT,
+)
+CREDENTIALS = GaugeMetric("intertie_credentials", "Stored credentials.", ("kind", "state"))
+CREDENTIAL_EXPIRY = GaugeMetric(
+    "intertie_credential_not_after_seconds",
+    "Expiry of a service account's secret that is not revoked (Unix time).",
+    ("credential", "subject"),
+)
+
+REGION_ATTACHED = GaugeMetric(
+    "intertie_region_attached", "1 while the session with the federation is open."
+)
+REGION_UNREACHABLE = GaugeMetric(
+    "intertie_region_unreachable_nodes", "Nodes of the pool without a session."
+)
+RUNS_ENDED = CounterMetric(
+    "intertie_region_runs_ended_total",
+    "Ended `guest` and `native` runs. Each rank of a gang counts.",
+    ("origin", "outcome"),
+)
+QUEUE_WAIT = HistogramMetric(
+    "intertie_region_queue_wait_seconds",
+    "Time from the arrival of a run to its first placement.",
+    ("origin",),
+    WAIT_SECONDS,
+)
+QUEUE_AGE = GaugeMetric(
+    "intertie_region_oldest_queued_seconds", "Time since the oldest queued run arrived, or 0."
+)
+CAPACITY = GaugeMetric(
+    "intertie_region_capacity",
+    "Size of the pool: `cpu` in cores, `memory` in bytes, and `devices`.",
+    ("resource",),
+)
+LENT = GaugeMetric("intertie_region_lent", "What guests may use now.", ("resource",))
+ALLOCATED = GaugeMetric(
+    "intertie_region_allocated", "What placed runs hold.", ("resource", "origin")
+)
+MAX_FREE = GaugeMetric(
+    "intertie_region_max_free", "The most that is free on any one node.", ("resource",)
+)
+FREE_DEVICES = GaugeMetric(
+    "intertie_region_free_devices", "Free devices of schedulable nodes, with fractions.", ("model",)
+)
+FRAGMENTED_DEVICES = GaugeMetric(
+    "intertie_region_fragmented_devices",
+    "The free devices that a typical recent task cannot use (docs/monitoring.md).",
+    ("model",),
+)
+RECLAIM_SECONDS = HistogramMetric(
+    "intertie_region_reclaim_seconds",
+    "Time until a reclaim had freed its resources, `on_time` or `late`.",
+    ("result",),
+    WAIT_SECONDS,
+)
+RECLAIMS_OVERDUE = GaugeMetric(
+    "intertie_region_overdue_reclaims", "Reclaims that still wait for guests after their deadline."
+)
+_PROVIDER = ("provider",)
+PILOTS = GaugeMetric("intertie_provider_pilots", "Pilots by state.", (*_PROVIDER, "state"))
+PILOT_LIMIT = GaugeMetric("intertie_provider_max_pilots", "How many pilots it may have.", _PROVIDER)
+PILOT_FAILURES = CounterMetric(
+    "intertie_provider_failures_total", "Pilots that were refused or never joined.", _PROVIDER
+)
+PROVIDER_HEALTHY = GaugeMetric(
+    "intertie_provider_healthy", "0 while `intertie pool pilots` reports a problem.", _PROVIDER
 )
 REGION_NODES = GaugeMetric("intertie_region_nodes", "Nodes with an open agent session.")
 REGION_RUNS = GaugeMetric(

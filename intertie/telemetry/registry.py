@@ -4,7 +4,8 @@ Labelled children are cached, because `labels()` takes 4 microseconds per call. 
 registered on first use, so a process exports only the metrics that it uses.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import TypeVar
 
 from prometheus_client import (
@@ -15,10 +16,14 @@ from prometheus_client import (
     PlatformCollector,
     ProcessCollector,
 )
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.registry import Collector
 
 from intertie.telemetry.metrics import CounterMetric, GaugeMetric, HistogramMetric, Metric
 
 Instrument = TypeVar("Instrument", Counter, Gauge, Histogram)
+Sample = tuple[CounterMetric | GaugeMetric, tuple[str, ...], float]
+"""A metric, its label values, and the value of that series."""
 
 
 class Metrics:
@@ -37,6 +42,10 @@ class Metrics:
         if process:
             ProcessCollector(registry=self.registry)
             PlatformCollector(registry=self.registry)
+
+    def on_scrape(self, read: Callable[[], Iterable[Sample]]) -> None:
+        """Export the samples that `read` returns at each scrape. Other series disappear."""
+        self.registry.register(_Reader(read))
 
     def counter(self, metric: CounterMetric, *labels: str) -> Counter:
         """Return the counter with these label values, in the order of `metric.labels`."""
@@ -73,6 +82,20 @@ class Metrics:
                 registry=self.registry,
             ),
         )
+
+
+@dataclass(eq=False)
+class _Reader(Collector):
+    read: Callable[[], Iterable[Sample]]
+
+    def collect(self) -> Iterable[CounterMetricFamily | GaugeMetricFamily]:
+        families: dict[str, CounterMetricFamily | GaugeMetricFamily] = {}
+        for metric, labels, value in self.read():
+            if metric.name not in families:
+                kind = GaugeMetricFamily if isinstance(metric, GaugeMetric) else CounterMetricFamily
+                families[metric.name] = kind(metric.name, metric.help, labels=metric.labels)
+            families[metric.name].add_metric(labels, value)
+        return families.values()
 
 
 def _child(

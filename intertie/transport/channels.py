@@ -21,9 +21,10 @@ from intertie.pki.profile import MAX_SKEW_MS
 from intertie.ports import Clock
 from intertie.runtime.background import cancel_and_wait
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import CERTIFICATE_EXPIRY, CHANNELS_REBUILT
+from intertie.telemetry.metrics import CHANNELS_REBUILT
 from intertie.transport.channel import ChannelOptions, open_channel
 from intertie.transport.credentials import channel_credentials
+from intertie.transport.expiry import export_expiry
 from intertie.transport.rpc_errors import error_from_rpc
 
 if TYPE_CHECKING:  # clients do not load prometheus_client
@@ -66,7 +67,8 @@ class Channels:
         self._metrics = metrics
         self._options = options
         self._credentials = identity.current
-        self._export_expiry()
+        if metrics is not None:
+            export_expiry(metrics, identity)
         self._open: dict[tuple[str, str, bytes], _Open] = {}
         self._replaced: dict[grpc.aio.Channel, int] = {}
         """When to close each replaced channel, in UTC milliseconds."""
@@ -115,7 +117,6 @@ class Channels:
         # The server's clock may be behind this one.
         close_ms = self._credentials.identity.not_after_ms + MAX_SKEW_MS
         self._credentials = self._identity.current
-        self._export_expiry()
         replaced, self._open = self._open, {}
         for entry in replaced.values():
             if self._metrics is not None:
@@ -130,11 +131,6 @@ class Channels:
         self._replaced.clear()
         self._open.clear()
         await asyncio.gather(*(channel.close() for channel in channels))
-
-    def _export_expiry(self) -> None:
-        end_s = self._credentials.identity.not_after_ms / 1000
-        if self._metrics is not None:
-            self._metrics.gauge(CERTIFICATE_EXPIRY).set(end_s)
 
     def _refresh_if_expired(self) -> None:
         """Pick up a renewal that happened since the last periodic check."""

@@ -12,7 +12,8 @@ import grpc
 from intertie.errors import IntertieError
 from intertie.pki.load import Credentials, IdentityDirectory
 from intertie.telemetry.logs import logger
-from intertie.telemetry.metrics import CERTIFICATE_EXPIRY, CERTIFICATE_ROTATIONS
+from intertie.telemetry.metrics import CERTIFICATE_ROTATIONS
+from intertie.transport.expiry import export_expiry
 
 if TYPE_CHECKING:  # clients do not load prometheus_client
     from intertie.telemetry.registry import Metrics
@@ -36,7 +37,7 @@ def server_credentials(
         client_roots: Returns further trust anchors for client certificates, as PEM.
     """
     offered, roots = identity.current, client_roots()
-    metrics.gauge(CERTIFICATE_EXPIRY).set(offered.identity.not_after_ms / 1000)
+    export_expiry(metrics, identity)
 
     def fetch() -> grpc.ServerCertificateConfiguration | None:
         # gRPC calls this from its own thread at each handshake. None means unchanged.
@@ -51,7 +52,6 @@ def server_credentials(
         elif client_roots() == roots:
             return None
         offered, roots = identity.current, client_roots()
-        metrics.gauge(CERTIFICATE_EXPIRY).set(offered.identity.not_after_ms / 1000)
         return _configuration(offered, roots, anonymous=anonymous)
 
     return grpc.dynamic_ssl_server_credentials(

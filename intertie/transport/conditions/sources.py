@@ -135,8 +135,7 @@ def alarms(id_: str, metrics: Metrics) -> Source:
     async def check(_: Now) -> Iterable[Condition]:
         counts = [
             (sample.labels["kind"], int(sample.value))
-            for family in metrics.registry.collect()
-            if family.name == ALARMS.name.removesuffix("_total")
+            for family in metrics.registry.restricted_registry([ALARMS.name]).collect()
             for sample in family.samples
             if sample.name == ALARMS.name and sample.value
         ]

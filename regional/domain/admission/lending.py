@@ -6,7 +6,7 @@ lending hours and a reclaim therefore all work the same way. Native runs are nev
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import reduce
 
@@ -52,6 +52,8 @@ class Lender:
     def __post_init__(self) -> None:
         self.policy = self.initial_policy
         self.reclaims: dict[str, Reclaim] = {}
+        self.reclaim_watchers: list[Callable[[Reclaim], None]] = []
+        """Called when a reclaim has freed its resources."""
         self._reclaim_expiries_ns: dict[str, int] = {}
         self._stored_pool_size = Quantity()
         self._warmup_end_ns = self.pool.started_ns + self.timing.agent_lease_over_ms * NS_PER_MS
@@ -207,6 +209,8 @@ class Lender:
             if not excess:
                 now_ms = self.effects.now.utc_ms
                 after = changed(after, state=ReclaimState.RECLAIMED, reclaimed_ms=now_ms)
+                for watcher in self.reclaim_watchers:
+                    watcher(after)
             if after != reclaim:
                 self._save_reclaim(after)
 

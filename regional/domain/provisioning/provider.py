@@ -52,6 +52,7 @@ class ProviderState:
         """Why the provider cannot be used. The next successful query clears it."""
         self.failure = ""
         """Why the last pilot failed. The next pilot that joins clears it."""
+        self.failures = 0
         self.retry_ns = 0
         self._backoff_ms = 0
         self._active_ns = 0
@@ -159,6 +160,7 @@ class ProviderState:
     def _fail(self, reason: str, now: Now) -> str:
         """Start a backoff that is twice as long as the last. Failures during it count as one."""
         self.failure = _shorten(reason)
+        self.failures += 1
         if now.boot_ns >= self.retry_ns:
             self._backoff_ms = min(2 * self._backoff_ms or FIRST_BACKOFF_MS, MAX_BACKOFF_MS)
             self.retry_ns = now.boot_ns + self._backoff_ms * NS_PER_MS

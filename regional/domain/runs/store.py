@@ -31,6 +31,8 @@ class RunStore:
 
     def __post_init__(self) -> None:
         self.by_key: dict[str, RegionRun] = {}
+        self.state_watchers: list[Callable[[RegionRun], None]] = []
+        """Called when a rank has changed its state."""
         self._latest_keys: dict[str, str] = {}
 
     def get(self, key: str) -> RegionRun | None:
@@ -91,6 +93,8 @@ class RunStore:
         self.effects.emit(Write(SHARD, RUN, key, after, LISTED, after.ord))
         if before is None or before.state is not after.state:
             self.effects.emit(Record(SHARD, key, after.project, _audit_fact(after)))
+            for watcher in self.state_watchers:
+                watcher(after)
         for body in usage:
             self.effects.add_usage(body)
 

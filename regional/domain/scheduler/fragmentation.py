@@ -109,6 +109,15 @@ class TaskMix:
             usable = self._usable[key] = self._measure(*key)
         return usable
 
+    def fragmented(self, node: NodeResources, kind: NodeType) -> float:
+        """Return how many of a node's free devices a task of the mix cannot use, on average."""
+        free = node.devices[kind]
+        if kind not in self._typical or not free.millis:
+            return 0.0
+        shared = [device.free for device in free.shared]
+        usable = self.usable(kind, node.cpu, node.memory, len(free.whole), shared)
+        return max(0.0, free.millis / WHOLE - max(0.0, usable))
+
     def _measure(
         self, kind: NodeType, cpu: int, memory: int, whole: int, shared: Sequence[int]
     ) -> float:

@@ -144,7 +144,7 @@ async def test_channels_are_rebuilt_after_rotation_and_old_calls_finish(
     )
     channels.start(poll_s=0.02)
     try:
-        assert harness.metrics.gauge(CERTIFICATE_EXPIRY)._value.get() > 0
+        assert harness.metrics.registry.get_sample_value(CERTIFICATE_EXPIRY.name)
         first: Any = channels.get(target, SERVER_NAME)
         assert channels.get(target, SERVER_NAME) is first
         slow = first.unary_unary("/test.Echo/Say")(b"slow")
