@@ -1,4 +1,4 @@
-"""Compare tasks on pilots with native jobs of the same cluster. Needs root.
+"""Compare tasks on pilots with native jobs of the same cluster. Needs root and `make test-all`.
 
     python -m bench.providers [-o json]
 
@@ -15,8 +15,11 @@ from dataclasses import dataclass
 
 from bench.harness import Figure, Report, report
 from intertie.model.states import TaskState
+from intertie.sdk.client import Client
 from intertie.values import changed
 from tests.support.cluster import SMALL, RealCluster, User, connect
+from tests.support.kubernetes.deployment import Deployment, deployed_federation
+from tests.support.kubernetes.image import PAUSE_IMAGE
 from tests.support.pilot_cluster import list_pilots, pilot_cluster
 from tests.support.slurm import NODES, Slurm, running_slurm
 from tests.support.waiting import eventually
@@ -38,13 +41,13 @@ class Native:
         name: The prefix of the metrics.
         run_job: Runs a job that does nothing.
         run_owner_job: Runs one that needs the whole cluster, and preempts the pilots.
-        is_empty: Whether the cluster has no jobs.
+        is_empty: Whether the cluster has no jobs, and the region has no pilots.
     """
 
     name: str
     run_job: Callable[[], Awaitable[None]]
     run_owner_job: Callable[[], Awaitable[None]]
-    is_empty: Callable[[], bool]
+    is_empty: Callable[[], Awaitable[bool]]
 
 
 async def timed(operation: Awaitable[object]) -> float:
@@ -63,31 +66,27 @@ async def run_tasks(user: User, count: int) -> None:
     assert [task.state for task in ended.values()] == [TaskState.SUCCEEDED] * count
 
 
-async def scale_to_zero(cluster: RealCluster, native: Native) -> None:
+async def scale_to_zero(native: Native) -> None:
     """Wait until the region has released its pilots."""
-
-    async def is_empty() -> bool:
-        return native.is_empty() and not await list_pilots(cluster)
-
-    await eventually(is_empty, 120, 0.3, what="an empty cluster")
+    await eventually(native.is_empty, 120, 0.3, what="an empty cluster")
 
 
-async def first_task(results: Report, cluster: RealCluster, user: User, native: Native) -> None:
+async def first_task(results: Report, user: User, native: Native) -> None:
     """Measure how much longer a task takes than a native job, if no pilot exists."""
     ours, theirs = [], []
     for _ in range(ROUNDS):
-        await scale_to_zero(cluster, native)
+        await scale_to_zero(native)
         theirs.append(await timed(native.run_job()))
-        await scale_to_zero(cluster, native)
+        await scale_to_zero(native)
         ours.append(await timed(run_tasks(user, 1)))
     task_s, job_s = statistics.median(ours), statistics.median(theirs)
     against = f"task {task_s:.1f} s, native job {job_s:.1f} s; target: at most 5"
     results.add(Figure(f"{native.name}_first_task_extra", task_s - job_s, "s", against))
 
 
-async def owner_delay(results: Report, cluster: RealCluster, user: User, native: Native) -> None:
+async def owner_delay(results: Report, user: User, native: Native) -> None:
     """Measure how much later the owner's job ends if it must preempt a pilot."""
-    await scale_to_zero(cluster, native)
+    await scale_to_zero(native)
     empty_s = await timed(native.run_owner_job())
     task = await user.submit(STUBBORN)
     await user.wait_for_log(task, b"ready")
@@ -97,22 +96,25 @@ async def owner_delay(results: Report, cluster: RealCluster, user: User, native:
     results.add(Figure(f"{native.name}_owner_delay", delay_s, "s", against))
 
 
-def slurm_owner(slurm: Slurm) -> Native:
+def slurm_owner(slurm: Slurm, cluster: RealCluster) -> Native:
     """Return the operations of a Slurm user."""
 
     async def run(*options: str) -> None:
         job = slurm.sbatch("true", *options)
         await eventually(lambda: job not in slurm.jobs(), 120, 0.1)
 
+    async def is_empty() -> bool:
+        return not slurm.jobs() and not await list_pilots(cluster)
+
     whole = (f"--nodes={NODES}", "--exclusive")
-    return Native("slurm", run, lambda: run(*whole), lambda: not slurm.jobs())
+    return Native("slurm", run, lambda: run(*whole), is_empty)
 
 
-async def sweep(results: Report, cluster: RealCluster, user: User, slurm: Slurm) -> None:
+async def sweep(results: Report, user: User, slurm: Slurm, native: Native) -> None:
     """Compare short tasks, starting from zero pilots, with one Slurm job array."""
-    await scale_to_zero(cluster, slurm_owner(slurm))
+    await scale_to_zero(native)
     ours_s = await timed(run_tasks(user, SWEEP))
-    await scale_to_zero(cluster, slurm_owner(slurm))
+    await scale_to_zero(native)
     slurm.sbatch("true", f"--array=1-{SWEEP}")
     theirs_s = await timed(eventually(lambda: not slurm.jobs(), 1_800, 0.5))
     against = (
@@ -127,16 +129,48 @@ async def bench_slurm(results: Report) -> None:
     with running_slurm() as slurm:
         provider = slurm.provider(idle_timeout="1s", grace=f"{GRACE_S}s")
         with pilot_cluster(slurm=provider) as cluster:
+            native = slurm_owner(slurm, cluster)
             async with connect(cluster) as user:
-                await first_task(results, cluster, user, slurm_owner(slurm))
-                await owner_delay(results, cluster, user, slurm_owner(slurm))
-                await sweep(results, cluster, user, slurm)
+                await first_task(results, user, native)
+                await owner_delay(results, user, native)
+                await sweep(results, user, slurm, native)
+
+
+def kubernetes_owner(deployment: Deployment) -> Native:
+    """Return the operations of a Kubernetes user."""
+    kubernetes = deployment.kubernetes
+
+    async def run(cpu: str) -> None:
+        container = {"name": "own", "image": PAUSE_IMAGE, "command": ["/bin/sleep", "0"]}
+        containers = [container | {"resources": {"requests": {"cpu": cpu}}}]
+        template = {"spec": {"restartPolicy": "Never", "containers": containers}}
+        job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "own"}}
+        kubernetes.apply(job | {"spec": {"template": template}})
+        kubernetes.kubectl("wait", "job/own", "--for=condition=Complete", "--timeout=120s")
+
+    async def is_empty() -> bool:
+        kubernetes.kubectl("delete", "job/own", "--ignore-not-found", "--cascade=foreground")
+        return not deployment.pilot_pods()
+
+    whole = kubernetes.get("nodes")[0]["status"]["allocatable"]["cpu"]
+    return Native("kubernetes", lambda: run("1"), lambda: run(whole), is_empty)
+
+
+async def bench_kubernetes(results: Report) -> None:
+    """Measure the first task and the owner's delay on an installation by the Helm chart."""
+    with deployed_federation() as deployment:
+        size = {"cpu": 1, "memory": "2GiB", "disk": "2GiB"}
+        deployment.install_region(size | {"idle_timeout": "1s", "grace": f"{GRACE_S}s"})
+        async with Client.from_context("ann", config=deployment.contexts) as client:
+            await first_task(results, User(client), kubernetes_owner(deployment))
+            await owner_delay(results, User(client), kubernetes_owner(deployment))
 
 
 async def main() -> None:
     """Run the benchmark on each kind of cluster."""
     results = report("providers", __doc__)
     await bench_slurm(results)
+    await bench_kubernetes(results)
 
 
 if __name__ == "__main__":

@@ -44,11 +44,15 @@ def make_private_directory(path: Path) -> None:
 def read_private(path: Path) -> bytes:
     """Read a secret file.
 
+    As in PostgreSQL, the group may read a file that root provides for another user. Kubernetes
+    mounts Secrets in that way.
+
     Raises:
         IntertieError: CONFIG_INVALID if it is missing, too large, or accessible to group or others.
     """
-    data, mode = _read(path)
-    if mode & 0o077:
+    data, status = _read(path)
+    mode, is_provided = status.st_mode, status.st_uid == 0 and os.geteuid() != 0
+    if mode & (0o037 if is_provided else 0o077):
         description = f"has mode {stat.S_IMODE(mode):04o}, so others can read it"
         raise file_error(path, description, f"Run chmod 600 {path}.")
     return data
@@ -88,10 +92,10 @@ def file_error(path: Path, description: str, remedy: str) -> IntertieError:
     return error(Reason.CONFIG_INVALID, f"{path} {description}.", remedy=remedy)
 
 
-def _read(path: Path) -> tuple[bytes, int]:
+def _read(path: Path) -> tuple[bytes, os.stat_result]:
     try:
         with path.open("rb") as file:
-            mode = os.fstat(file.fileno()).st_mode
+            status = os.fstat(file.fileno())
             data = file.read(MAX_FILE_BYTES + 1)
     except FileNotFoundError as exc:
         raise file_error(
@@ -105,7 +109,7 @@ def _read(path: Path) -> tuple[bytes, int]:
         raise file_error(
             path, f"has over {MAX_FILE_BYTES} bytes", "Check that it is the correct file."
         )
-    return data, mode
+    return data, status
 
 
 def _publish_new(temporary: Path, path: Path) -> None:

@@ -22,6 +22,8 @@ federation:
   envSecret: ""
   # The bucket, such as s3://intertie-blobs.
   blobs: ""
+  # Where the logs of closed billing periods go, such as s3://intertie-archive (docs/retention.md).
+  archive: ""
   etcd:
     endpoints: []
     # A Secret with ca.crt, tls.crt and tls.key, as cert-manager writes them.

@@ -10,6 +10,7 @@ SERVER_MODULES = frozenset(
         "grpc_health",
         "grpc_reflection",
         "huggingface_hub",
+        "jwt",
         "lightkube",
         "numpy",
         "obstore",

@@ -10,7 +10,7 @@ DIR/state/        the replica's state
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from intertie.clock import SystemClock, SystemIds
@@ -61,13 +61,15 @@ def create_federation(settings: FederationSettings) -> Path:
     make_private_directory(base)
     write_authority(base / "root", root)
     write_authority(base / "ca", ca)
+    # The administrator renews an expired certificate at the join port.
+    join_endpoints = (settings.advertised(settings.join_listen),)
     for directory, path, hosts in (
         ("identity", f"federation/{REPLICA}", tuple(settings.hosts)),
         ("admin", f"admin/{ADMIN}", ()),
     ):
         key, subject = new_key(), parse(f"spiffe://{domain}/{path}", domain)
         issued = issue(ca, subject, key.public_key(), now, hosts=hosts)
-        write_identity(base / directory, key, issued)
+        write_identity(base / directory, key, replace(issued, join_endpoints=join_endpoints))
     make_private_directory(base / "keys")
     for name in FEDERATION_KEYS:
         load_or_create_secret(base / "keys" / f"{name}.key", SystemIds())

@@ -69,17 +69,12 @@ def deployment() -> Iterator[Deployment]:
 @pytest.fixture(autouse=True)
 def no_pilot_is_left(deployment: Deployment) -> Iterator[None]:
     yield
-    eventually_sync(lambda: not pilot_pods(deployment), WAIT_S, 1.0, what="idle pilots to end")
+    eventually_sync(lambda: not deployment.pilot_pods(), WAIT_S, 1.0, what="idle pilots to end")
     eventually_sync(lambda: "pilot-" not in objects(deployment, "jobs,secrets"), WAIT_S, 1.0)
 
 
 def objects(deployment: Deployment, kinds: str) -> str:
     return deployment.kubernetes.kubectl("get", kinds, "-n", NAMESPACE, "-o", "name")
-
-
-def pilot_pods(deployment: Deployment) -> list[str]:
-    pods = deployment.kubernetes.get("pods", "-n", NAMESPACE, "-l", "intertie.io/pilot")
-    return [pod["metadata"]["name"] for pod in pods]
 
 
 def submit(deployment: Deployment, command: list[str], *regions: str, **fields: Any) -> str:
@@ -228,7 +223,7 @@ def test_a_force_deleted_pod_never_runs_beside_its_replacement(deployment: Deplo
         found = subprocess.run(["pgrep", "-fx", "sleep 6543"], capture_output=True, check=False)
         return set(found.stdout.split())
 
-    first, (pod,) = eventually_sync(processes), pilot_pods(deployment)
+    first, (pod,) = eventually_sync(processes), deployment.pilot_pods()
     deployment.kubernetes.kubectl(
         "delete", "pod", pod, "-n", NAMESPACE, "--force", "--grace-period=0"
     )
@@ -243,7 +238,7 @@ def test_a_force_deleted_pod_never_runs_beside_its_replacement(deployment: Deplo
 
 def test_restarts_of_all_pods_lose_no_task_and_leak_no_pilot(deployment: Deployment) -> None:
     task = submit(deployment, ["sh", "-c", "echo started; sleep 20"], tolerance={"max_attempts": 3})
-    eventually_sync(lambda: pilot_pods(deployment), WAIT_S, 0.2)
+    eventually_sync(lambda: deployment.pilot_pods(), WAIT_S, 0.2)
     for namespace, part in ((NAMESPACE, "region"), ("federation", "federation")):
         workload = ("-n", namespace, f"statefulset/intertie-{part}")
         deployment.kubernetes.kubectl("rollout", "restart", *workload)

@@ -38,10 +38,15 @@ class Deployment:
         """host:port of the federation's join port."""
         return f"{self.kubernetes.service_address(10)}:7444"
 
+    @property
+    def contexts(self) -> Path:
+        """The client configuration with the contexts of all users and operators."""
+        return self.directory / "contexts.toml"
+
     def cli(self, *arguments: str | Path, context: str = "root") -> str:
         """Run `intertie` outside the cluster, and return its output."""
         command = [sys.executable, "-m", "intertie.cli", "--retry-timeout=60s", *arguments]
-        contexts = {"INTERTIE_CONFIG": str(self.directory / "contexts.toml")}
+        contexts = {"INTERTIE_CONFIG": str(self.contexts)}
         done = subprocess.run(
             command,
             env=os.environ | contexts | {"INTERTIE_CONTEXT": context},
@@ -69,7 +74,7 @@ class Deployment:
 
     def install(self, namespace: str, values: dict[str, Any]) -> None:
         """Install the release `intertie`, or change some of its values, and wait for its pods."""
-        options = ("--install", "--reuse-values", "--wait", "--timeout=5m", "--values=-")
+        options = ("--install", "--reuse-values", "--wait", "--timeout=3m", "--values=-")
         text = json.dumps({"image": IMAGE, **values})
         try:
             self.kubernetes.helm(
@@ -82,6 +87,11 @@ class Deployment:
     def secret(self, namespace: str, name: str, *sources: str) -> None:
         """Create a Secret from options such as `--from-file`."""
         self.kubernetes.kubectl("create", "secret", "generic", name, "-n", namespace, *sources)
+
+    def pilot_pods(self) -> list[str]:
+        """Return the names of the pods of pilots."""
+        pods = self.kubernetes.get("pods", "-n", NAMESPACE, "-l", "intertie.io/pilot")
+        return [pod["metadata"]["name"] for pod in pods]
 
     def install_region(self, pilots: dict[str, Any]) -> None:
         """Install the region with pilots, in a namespace that enforces the restricted standard."""
@@ -130,6 +140,7 @@ def deployed_federation() -> Iterator[Deployment]:
             "keysSecret": "keys",
             "envSecret": "stores",
             "blobs": f"s3://{BUCKET}/blobs",
+            "archive": f"s3://{BUCKET}/archive",
             "etcd": {"endpoints": [_start_etcd(stack, deployment)], "tlsSecret": "etcd"},
             "service": {"type": "ClusterIP", "clusterIP": host},
             "resources": {"requests": {"cpu": 0}},

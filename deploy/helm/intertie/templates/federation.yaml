@@ -9,6 +9,7 @@
   "jurisdiction" (required "federation.jurisdiction is required" .jurisdiction)
   "currency" (required "federation.currency is required" .currency)
   "blobs" (required "federation.blobs is required" .blobs)
+  "archive" (dict "url" .archive)
   "replicas" (dict "address" "$(POD_IP):7443")
   "etcd" (dict "endpoints" .etcd.endpoints "ca" "/etcd/ca.crt" "cert" "/etcd/tls.crt" "key" "/etcd/tls.key")
   "enrollment" (dict "ca_dir" "/data/ca" "listen" "0.0.0.0:7444"
@@ -60,7 +61,7 @@ spec:
         - name: keys
           secret: {secretName: {{ required "federation.keysSecret is required" .keysSecret | quote }}}
         - name: etcd
-          secret: {secretName: {{ required "federation.etcd.tlsSecret is required" .etcd.tlsSecret | quote }}}
+          secret: {secretName: {{ required "federation.etcd.tlsSecret is required" .etcd.tlsSecret | quote }}, defaultMode: 0440}
       initContainers:
         - name: identity
           image: {{ include "intertie.image" $ }}
