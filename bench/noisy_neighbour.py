@@ -121,7 +121,7 @@ async def noisy_neighbour_ratio(out: Report) -> None:
                 flood.kill()
             await flood.wait()
     sent, accepted, seconds = totals
-    note = f"{sent / seconds:.0f} calls/s at a quota of {QUOTA_PER_S}, {accepted / seconds:.0f} accepted"
+    note = f"{sent / seconds:.0f} calls/s, quota {QUOTA_PER_S}, {accepted / seconds:.0f} accepted"
     out.add(_ratio("noisy_neighbour_ratio", quiet, noisy, note))
 
 

@@ -142,7 +142,7 @@ class SpendingReader:
         return use
 
     async def _rated_ms(self) -> dict[str, int]:
-        holds, rated_ms = dict(self._tasks.core.funds.holds), {}
+        holds, rated_ms = dict(self._tasks.core.funds.holds), dict[str, int]()
         digests = list(holds)
         for start in range(0, len(digests), _GRANTS_AT_ONCE):
             states = await self._store.grant_states(digests[start : start + _GRANTS_AT_ONCE])

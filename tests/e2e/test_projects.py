@@ -1,8 +1,11 @@
 """`intertie project` and priority entitlements, on real processes."""
 
 import json
+import random
 from pathlib import Path
 from typing import Any
+
+import pytest
 
 from intertie.model.states import TaskState
 from tests.support.cluster import RealCluster, User
@@ -60,3 +63,19 @@ async def test_a_prepaid_project_waits_for_money_and_its_balance_matches_its_bil
     assert used_nanos > 0
     assert abs(used_nanos - int(total["nanos"])) <= 501, "a statement rounds to 1e-6"
     assert "may read only" in cluster.cli("account", "show", "acme").stderr
+
+
+@pytest.mark.heavy
+def test_uploads_are_refused_at_the_quota(cluster: RealCluster, tmp_path: Path) -> None:
+    (tmp_path / "data").write_bytes(random.Random(0).randbytes(2 << 20))
+    task = tmp_path / "task.yaml"
+    task.write_text("run: {command: ['true'], workdir: .}\nresources: {cpu: 0.1, memory: 64MiB}\n")
+    update = ("--context", "dev-admin", "project", "update", "demo", "--max-stored-bytes")
+    assert cluster.cli(*update, "1MiB").returncode == 0
+    try:
+        assert "--max-stored-bytes" in cluster.cli("submit", task).stderr
+    finally:
+        assert cluster.cli(*update, "default").returncode == 0
+    assert cluster.cli("submit", task, "--wait").returncode == 0
+    project = json.loads(cluster.cli("project", "show", "demo", "-o", "json").stdout)
+    assert int(project["quota_usage"]["stored_bytes"]) >= 2 << 20

@@ -86,7 +86,8 @@ class Assigner:
         """Assign a queued task under a region's offer and a routing decision's ID.
 
         Returns:
-            False if a quota, a budget or a balance does not allow the run. The task then waits or fails.
+            False if a quota, a budget or a balance does not allow the run. The task then waits
+            or fails.
         """
         assert region not in task.excluded, "the region is excluded (docs/safety.md, I10)"
         assert region not in task.regions, "a duplicate run needs another region"

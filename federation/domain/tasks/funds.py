@@ -11,10 +11,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from fractions import Fraction
 from functools import partial
+from math import ceil
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.accounts import Accounts
-from intertie.billing.prices import PriceList, Terms
+from intertie.billing.prices import PriceList
+from intertie.metering.grant import Terms
 from intertie.model.account import COMPUTE_UNITS, BillingAccount, format_amount
 from intertie.model.meters import CU_METER, HOUR_MS
 from intertie.model.project import Project
@@ -72,11 +74,11 @@ class _Held:
     cu_ms: int = 0
     cu_price: Fraction = Fraction(0)
 
-    def money(self, cu_balance: int, hold: Hold, ms: int) -> Fraction:
+    def money(self, cu_balance: int, hold: Hold, ms: int) -> int:
         """Return the nanos that these holds and `ms` more of a run need beyond `cu_balance`."""
         _, other_nanos, cu_ms = hold.amounts(ms)
         excess = max(0, self.cu_ms + cu_ms - cu_balance)
-        return self.other_nanos + other_nanos + excess * max(self.cu_price, _cu_price(hold))
+        return self.other_nanos + other_nanos + ceil(excess * max(self.cu_price, _cu_price(hold)))
 
 
 class Funds:
@@ -150,7 +152,8 @@ class Funds:
                 needs += " (compute units pay only for what the tariff prices in them)"
             return (
                 f"the prepaid account {account.id} has {balances}; {needs}. A package must be "
-                f"valid for that long. To continue: intertie account add-package {account.id} AMOUNT"
+                "valid for that long. "
+                f"To continue: intertie account add-package {account.id} AMOUNT"
             )
         return ""
 

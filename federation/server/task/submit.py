@@ -48,7 +48,7 @@ T = TypeVar("T")
 MAX_BATCH = 1_000
 MAX_REASON = 1_000
 MAX_IN_PROGRESS = 2_000
-"""Items of one project. Its further batches wait, so that other projects do not queue behind them."""
+"""Items of one project. Its further batches wait, so that others do not queue behind them."""
 CHUNK_SIZE = 20
 """Number of specs to parse before yielding to the event loop, so that the core can commit one batch
 while the next is parsed.

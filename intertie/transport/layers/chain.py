@@ -5,6 +5,7 @@ unchanged, unless the server aborted the stream; the client then receives the re
 """
 
 import asyncio
+import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from typing import Any, TypeAlias
@@ -88,7 +89,16 @@ class Chain:
                 request=None if handler.request_streaming else request,
                 arrived=self._clock.now(),
             )
-            return await self._run(call, body, behaviour, request)
+            try:
+                return await self._run(call, body, behaviour, request)
+            except grpc.aio.AbortError as exc:
+                # gRPC keeps this error in a reference cycle. Without this, each refused request
+                # would stay in memory until the next garbage collection.
+                call.request = request = None
+                for each in filter(None, (exc, exc.__context__)):
+                    traceback.clear_frames(each.__traceback__)
+                    each.__traceback__ = None
+                raise
 
         return _HANDLER_FACTORIES[call_type](
             handle, handler.request_deserializer, handler.response_serializer
