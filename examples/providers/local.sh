@@ -13,14 +13,18 @@ start() {
     (umask 077 && cat >"$directory/$1.sh")
     # The lock is held for as long as the pilot lives.
     exec 9>"$directory/$1.lock" && flock 9
-    env -i PATH="$PATH" setsid bash -c 'rm "$1.sh"; bash /dev/fd/8 9>&- & echo $! >"$1.pid"; wait' \
-        pilot "$directory/$1" 8<"$directory/$1.sh" >"$directory/$1.log" 2>&1 &
+    local run='rm "$1.sh"; bash /dev/fd/8 9>&- & echo $! >"$1.pid"; wait; rm "$1.pid"'
+    env -i PATH="$PATH" setsid bash -c "$run" pilot "$directory/$1" \
+        8<"$directory/$1.sh" >"$directory/$1.log" 2>&1 </dev/null &
 }
 
 is_running() { ! flock --shared --nonblock "$directory/$1.lock" true; }
 
 # Shut a machine down in order, so that its agent gets SIGTERM. Do not wait for it.
-stop() { kill -TERM "$(cat "$directory/$1.pid")"; }
+stop() {
+    # The file is missing for a moment while the pilot starts or exits.
+    until kill -TERM "$(cat "$directory/$1.pid")" || ! is_running "$1"; do sleep 0.1; done 2>/dev/null
+}
 
 list() {
     shopt -s nullglob

@@ -85,7 +85,8 @@ class ProviderRunner:
             except IntertieError as exc:  # The store is unavailable.
                 _log.warning("pilots are not reconciled", provider=self._name, error=exc.message)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._wake.wait(), interval_s)
+                async with asyncio.timeout(interval_s):
+                    await self._wake.wait()
 
     async def _observe(self) -> Observation:
         jobs, capacity, error = None, None, ""
@@ -138,7 +139,8 @@ class ProviderRunner:
 async def _call(operation: Awaitable[T]) -> T:
     """Await a provider's method, and turn every failure into a `ProviderError`."""
     try:
-        return await asyncio.wait_for(operation, CALL_TIMEOUT_S)
+        async with asyncio.timeout(CALL_TIMEOUT_S):
+            return await operation
     except TimeoutError:
         raise ProviderError(f"the cluster did not answer within {CALL_TIMEOUT_S}s") from None
     except ProviderError:
