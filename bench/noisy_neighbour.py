@@ -32,7 +32,7 @@ from intertie.wire.canonical import encode_spec
 
 QUOTA_PER_S = 50
 FLOOD_FACTOR = 10
-ROUNDS, PHASE_S, PAUSE_S = 4, 3.0, 0.005
+ROUNDS, PHASE_S, PAUSE_S = 2, 8.0, 0.005
 IDS = SystemIds()
 
 
@@ -76,8 +76,9 @@ async def _flood(address: str, trust_domain: str, identity: str) -> None:
     while await asyncio.to_thread(sys.stdin.readline):
         stop = asyncio.create_task(asyncio.to_thread(sys.stdin.readline))
         started, calls = clock(), list[asyncio.Task[str]]()
+        # On an overloaded machine a phase can last long. The printed rate then shows the cap.
         while not stop.done():
-            while len(calls) < (clock() - started) * QUOTA_PER_S * FLOOD_FACTOR:
+            while len(calls) < min(clock() - started, 2 * PHASE_S) * QUOTA_PER_S * FLOOD_FACTOR:
                 calls.append(asyncio.create_task(_submit(tasks, "noisy", spec)))
             await asyncio.sleep(0.002)
         elapsed_s, codes = clock() - started, Counter(await asyncio.gather(*calls))
@@ -108,9 +109,10 @@ async def noisy_neighbour_ratio(out: Report) -> None:
         quiet, noisy, totals = list[float](), list[float](), [0.0] * 3
         try:
             for round_ in range(-1, ROUNDS):  # The first round warms up all three processes.
-                before = await _latencies(tasks)
+                duration_s = PHASE_S if round_ >= 0 else 1.0
+                before = await _latencies(tasks, duration_s)
                 flood.stdin.write(b"start\n")
-                during = await _latencies(tasks)
+                during = await _latencies(tasks, duration_s)
                 flood.stdin.write(b"stop\n")
                 counts = map(float, (await flood.stdout.readline()).split())
                 if round_ >= 0:
@@ -143,7 +145,7 @@ async def full_queue(out: Report) -> None:
         tasks = TaskServiceStub(server.channel("project/quiet/quinn"))
         noisy = TaskServiceStub(server.channel("project/noisy/nina"))
         await _latencies(tasks, 1)
-        quiet = await _latencies(tasks, 2 * PHASE_S)
+        quiet = await _latencies(tasks, PHASE_S)
         for start in range(1, 10_001, 1_000):
             items = [
                 pb.BatchCreateTasksItem(canonical_spec=_spec(n), request_id=str(IDS.uuid7()))
@@ -151,7 +153,7 @@ async def full_queue(out: Report) -> None:
             ]
             request = pb.BatchCreateTasksRequest(parent="projects/noisy", requests=items)
             assert all(result.task for result in (await noisy.BatchCreateTasks(request)).results)
-        during = await _latencies(tasks, 2 * PHASE_S)
+        during = await _latencies(tasks, PHASE_S)
         out.add(_ratio("distinct_tasks_ratio", quiet, during, "10,000 distinct tasks queued"))
         before_mib, large = _resident_mib(server), _spec(is_large=True)
         codes = Counter([await _submit(noisy, "noisy", large) for _ in range(300)])
