@@ -239,7 +239,9 @@ class Application(BaseApplication):
         self._charges = await ChargeStore.open(config.store_url)
         await self._charges.set_terms(config.settlement.as_terms())
         tasks = TaskReader(commit_loop, self._clock)
-        blobs = BlobStore(config.blobs_url, limits=config.blob.as_limits())
+        blobs = BlobStore(
+            config.blobs_url, staging=config.uploads_path, limits=config.blob.as_limits()
+        )
         egress = self._egress()
         blob_access = BlobAccess(
             commit_loop, tasks, blobs, self._clock, config.blob.retention, egress.may_send

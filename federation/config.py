@@ -32,7 +32,7 @@ from intertie.store.request_ids import KEEP_MS
 
 _MIN_BLOB_RETENTION_MS = 600_000
 _ANY_HOST = ("0.0.0.0:", "[::]:")
-ROLE_PATTERN = r"^(admin|billing|project/[a-z0-9]([a-z0-9-]*[a-z0-9])?)$"
+ROLE_PATTERN = r"^(admin|billing|project/[a-z][a-z0-9-]{0,61}[a-z0-9])$"
 MAX_PUSH = 10_000
 """Maximum number of log entries in one push. The mirror must be able to accept a full push."""
 RENEWALS = 6

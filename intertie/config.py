@@ -181,7 +181,9 @@ class ServiceSettings(Settings):
     )
     blobs: str = Field(
         default="",
-        description="Directory or fsspec URL of the blob root; <state_dir>/blobs if empty.",
+        pattern=r"^(s3://[^:]+|[^:]*)$",
+        description="The blob root: a directory, or s3://BUCKET/PREFIX with the key in the usual "
+        "AWS_* variables. Default: <state_dir>/blobs.",
     )
     metrics_host: str = Field(
         default="127.0.0.1",
@@ -208,6 +210,11 @@ class ServiceSettings(Settings):
     def store_url(self) -> str:
         """The URL of the store."""
         return self.store or f"sqlite:///{(self.state_dir / 'store.sqlite').absolute()}"
+
+    @property
+    def uploads_path(self) -> Path:
+        """The directory of unfinished uploads, if the blob root is in S3."""
+        return self.state_dir / "uploads"
 
     @property
     def blobs_url(self) -> str:

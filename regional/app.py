@@ -215,7 +215,7 @@ class Application(BaseApplication):
         await commit_loop.start()
         # This must follow the commit loop's start, which acquires the epoch of the log's shard.
         await replayer.start(is_standalone=self.publisher is None)
-        blobs = BlobStore(config.blobs_url)
+        blobs = BlobStore(config.blobs_url, staging=config.uploads_path)
         data = await self._make_data_plane(commit_loop, blobs, channels, stubs)
         shared = SharedBlobs(blobs, self._clock)
         self._trail = auditing.trail

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
-from intertie.blobs.root import BlobRoot, is_digest
+from intertie.blobs.root import BlobRoot, DirectoryRoot, is_digest
 from intertie.blobs.uploads import UploadDirectory, offset_mismatch
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.ports import StoreUnavailableError
@@ -62,7 +62,7 @@ class BlobStore:
     """Asynchronous access to a blob root and its unfinished uploads.
 
     Args:
-        root: A directory or an fsspec URL.
+        root: A directory or `s3://BUCKET/PREFIX`.
         staging: Directory for unfinished uploads. Required for a remote root, otherwise ignored.
         limits: Size and count limits.
     """
@@ -72,10 +72,7 @@ class BlobStore:
     ) -> None:
         self.limits = limits or BlobLimits()
         with _translate_os_errors():
-            self._root = BlobRoot(root)
-            directory = staging if self._root.directory is None else self._root.directory / _UPLOADS
-            if directory is None:
-                raise invalid("staging", "is required if the blob root is not a local directory")
+            self._root, directory = _open_root(root, staging)
             self._uploads = UploadDirectory(directory)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._blob_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -127,7 +124,7 @@ class BlobStore:
     ) -> Sequence[BlobStat]:
         """Return the status of each digest, in order. Blobs not in `visible` appear missing."""
         check_digests(digests)
-        sizes = await _in_thread(self._root.sizes, digests)
+        sizes = await _in_thread(lambda: [_size(self._root, sha256) for sha256 in digests])
         if visible is not None:
             pairs = zip(digests, sizes, strict=True)
             sizes = [size if sha256 in visible else None for sha256, size in pairs]
@@ -198,7 +195,7 @@ class BlobStore:
 
     async def is_older_than(self, sha256: str, before_utc_ms: int) -> bool:
         """Return whether a blob exists and was last modified before the given time."""
-        return await _in_thread(self._root.is_older_than, sha256, before_utc_ms)
+        return await _in_thread(_is_older_than, self._root, sha256, before_utc_ms)
 
     async def list_older_than(self, before_utc_ms: int) -> AsyncIterator[str]:
         """Yield the digests of all blobs last modified before the given time."""
@@ -212,11 +209,11 @@ class BlobStore:
         return await _in_thread(self._uploads.offset, self._uploads.name(sha256, owner)) or 0
 
     def _touch_if_older(self, sha256: str, before_utc_ms: int) -> None:
-        if self._root.is_older_than(sha256, before_utc_ms):
+        if _is_older_than(self._root, sha256, before_utc_ms):
             self._root.touch(sha256)
 
     def _resume(self, name: str, sha256: str, size: int, *, prove: bool) -> int:
-        stored_size = None if prove else self._root.size(sha256)
+        stored_size = None if prove else _size(self._root, sha256)
         if stored_size is not None:
             if stored_size != size:
                 raise invalid(
@@ -315,7 +312,7 @@ class Upload:
 
     def _check(self) -> None:
         self._is_checked = False
-        if not self._prove and self._root.size(self.sha256) is not None:
+        if not self._prove and self._root.stat(self.sha256) is not None:
             return
         received = self._uploads.offset(self._name) or 0
         if received != self.size:
@@ -332,7 +329,7 @@ class Upload:
         self._prove, self._is_checked = False, True
 
     def _publish(self) -> None:
-        if self._root.size(self.sha256) is not None:
+        if self._root.stat(self.sha256) is not None:
             self._uploads.discard(self._name)
             return
         if not self._is_checked:  # the blob existed a moment ago, but was deleted
@@ -340,6 +337,25 @@ class Upload:
             raise offset_mismatch(self.size, received, f"Continue at offset {received}.")
         self._root.adopt(self._uploads.path(self._name), self.sha256)
         self._uploads.untrack(self._name)
+
+
+def _open_root(url: str, staging: Path | None) -> tuple[BlobRoot, Path]:
+    """Return the root, and the directory for its unfinished uploads."""
+    if not url.startswith("s3://"):
+        return DirectoryRoot(Path(url)), Path(url) / _UPLOADS
+    if staging is None:
+        raise invalid("staging", "is required if the blob root is not a local directory")
+    from intertie.blobs.bucket import BucketRoot  # obstore is slow to import
+
+    return BucketRoot(url), staging
+
+
+def _size(root: BlobRoot, sha256: str) -> int | None:
+    return stat[0] if (stat := root.stat(sha256)) else None
+
+
+def _is_older_than(root: BlobRoot, sha256: str, before_utc_ms: int) -> bool:
+    return (stat := root.stat(sha256)) is not None and stat[1] < before_utc_ms
 
 
 async def _in_thread(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:

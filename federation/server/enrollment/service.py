@@ -16,6 +16,7 @@ from intertie.enrollment.key_proof import credential_error
 from intertie.enrollment.listener import peer_address
 from intertie.enrollment.tokens import MAX_TTL_MS, Token
 from intertie.errors import invalid
+from intertie.model.names import PROJECT
 from intertie.pki.serials import credential_of
 from intertie.pki.spiffe import parse, region_trust_domain
 from intertie.telemetry.logs import logger
@@ -167,6 +168,8 @@ def _subject(purpose: Purpose, request: pb.CreateJoinTokenRequest, trust_domain:
         if bool(getattr(request, name)) != (name in fields[purpose]):
             verb = "must be given" if name in fields[purpose] else "must be omitted"
             raise invalid(name, f"{verb} for a {purpose}.")
+    if request.project and not PROJECT.fullmatch(request.project):
+        raise invalid("project", f"{request.project[:80]!r} does not match {PROJECT.pattern}.")
     if purpose is Purpose.REGION:
         return f"spiffe://{region_trust_domain(request.region, trust_domain)}/scheduler"
     path = {

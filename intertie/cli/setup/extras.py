@@ -6,7 +6,6 @@ from intertie.errors import IntertieError, Reason, error
 
 SERVER_MODULES = frozenset(
     {
-        "fsspec",
         "grpc_health",
         "grpc_reflection",
         "huggingface_hub",

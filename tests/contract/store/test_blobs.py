@@ -1,11 +1,12 @@
-"""The blob store, on a local directory and on another fsspec file system."""
+"""The blob store, on a local directory and in a real S3 bucket."""
 
 import asyncio
 import hashlib
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
@@ -14,6 +15,7 @@ from hypothesis import strategies as st
 from intertie.blobs.store import BlobLimits, BlobStat, BlobStore
 from intertie.errors import IntertieError, Reason
 from intertie.ports import StoreUnavailableError
+from tests.support.s3_server import S3Server
 from tests.support.waiting import WAIT_TIMEOUT_S
 
 _DATA = random.Random(300_000).randbytes(300_000)
@@ -26,11 +28,17 @@ _LIMITS = BlobLimits(
 Open = Callable[[], BlobStore]
 
 
-@pytest.fixture(params=["directory", "fsspec"])
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
+    with S3Server(tmp_path_factory.mktemp("s3")) as server, patch.dict(os.environ, server.env):
+        yield server
+
+
+@pytest.fixture(params=["directory", pytest.param("s3", marks=pytest.mark.heavy)])
 def open_blobs(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
     if request.param == "directory":
         return lambda: BlobStore(str(tmp_path / "blobs"), limits=_LIMITS)
-    url = f"memory:/{tmp_path}"
+    url = request.getfixturevalue("s3").uri(tmp_path.name)
     return lambda: BlobStore(url, staging=tmp_path / "staging", limits=_LIMITS)
 
 
@@ -401,7 +409,7 @@ async def test_negative_sizes_and_offsets_name_the_field(tmp_path: Path) -> None
 
 async def test_remote_root_requires_a_staging_directory() -> None:
     with pytest.raises(IntertieError) as caught:
-        BlobStore("memory://somewhere")
+        BlobStore("s3://somewhere")
     assert [violation.field for violation in caught.value.fields] == ["staging"]
 
 

@@ -85,7 +85,9 @@ def test_three_commands_install_units_that_recover_and_keep_tasks_running(host: 
     units = ["intertie-federation-fed-1", "intertie-regional-eu", "intertie-agent-n1"]
     assert host.run("systemctl", "is-enabled", *units).split() == ["enabled"] * 3
 
-    token = host.cli("--context root token create --role client --project p --name ann -o name")
+    token = host.cli(
+        "--context root token create --role client --project vision --name ann -o name"
+    )
     host.cli(f"join {token} --endpoint localhost:7444")
     (host.home / "task.yaml").write_text(TASK)
     task = host.cli("submit task.yaml -o name")
