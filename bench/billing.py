@@ -1,8 +1,8 @@
 """The cost of usage reports, the memory of closing and verifying, and isolation between tenants.
 
 `report_cost_ratio` compares the CPU time of `bill usage` over 5 million and 50,000 records with the
-same projects and month, for the worst of `--by project`, `region` and `label`. By default, the large
-store holds 100 copies of the small one's charges under other task IDs, and verification reads
+same projects and month, for the worst of `--by project`, `region` and `label`. By default, the
+large store holds 100 copies of the small one's charges under other task IDs, and verification reads
 250,000 records. With `--full`, 5 million records are signed, rated and verified, which takes long.
 """
 

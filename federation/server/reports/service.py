@@ -58,7 +58,7 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
             pb.REPORT_KIND_FOCUS: self._focus,
             pb.REPORT_KIND_SETTLEMENT: self._settlement,
             pb.REPORT_KIND_PAYBACK: self._payback,
-            pb.REPORT_KIND_RECONCILE: lambda _, month: self._reconciler.run(month),
+            pb.REPORT_KIND_RECONCILE: self._reconcile,
         }.get(request.kind)
         if report is None:
             raise invalid("kind", "must be given")
@@ -133,6 +133,11 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
             raise invalid("region", "is required with a cost", remedy="Add --region REGION.")
         month = min(month, month_of(self._clock.now().utc_ms))
         yield Page(PAYBACK, await read_payback(self._store, region, costs, month, self._elapsed))
+
+    async def _reconcile(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
+        del request
+        async for page in self._reconciler.run(month):
+            yield page
 
     def _elapsed(self, month: str) -> Decimal:
         start, end = (

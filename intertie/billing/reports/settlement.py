@@ -96,5 +96,5 @@ def by_pair(sales: Iterable[Sale], terms: Terms) -> list[Row]:
 
 def _amounts(*amounts: Decimal) -> list[str]:
     """Format amounts with the same number of decimal places."""
-    zero = sum(amounts) * 0
+    zero = sum(amounts, _ZERO) * 0
     return [format(amount + abs(zero), "f") for amount in amounts]

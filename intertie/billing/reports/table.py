@@ -1,4 +1,4 @@
-"""The table that every report produces. Cells are text, so that no amount passes through a float."""
+"""The table that every report produces. Cells are text, so that no amount becomes a float."""
 
 from collections.abc import Mapping, Sequence
 from decimal import Context, Decimal

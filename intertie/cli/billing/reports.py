@@ -1,4 +1,4 @@
-"""`intertie bill usage|export|settlement|payback|reconcile`: reports that the federation computes."""
+"""`intertie bill usage|export|settlement|payback|reconcile` (docs/reports.md)."""
 
 import csv
 import io

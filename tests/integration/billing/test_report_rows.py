@@ -22,7 +22,7 @@ TERMS = Terms(Decimal("12.5"), payers={"acme": "eu"})
 
 @pytest.fixture
 async def store() -> AsyncIterator[ChargeStore]:
-    """January is partly prepaid. February has only a correction, and region `eu` measures energy."""
+    """January is partly prepaid. February has only a correction. Region `eu` measures energy."""
     month = Month(minutes=20, currencies={"asia": "JPY"})
     first = next(month.bodies(0))
     rid = first["rid"].replace(CPU, "energy.used_mj")
