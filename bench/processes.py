@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from intertie.devcluster.cluster import Cluster, supervisor_pids
+from intertie.devcluster.cluster import Cluster, Store, supervisor_pids
 
 TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -22,13 +22,15 @@ class Usage:
 
 
 @contextmanager
-def federation(agents: int = 2, kind: type[Cluster] = Cluster) -> Iterator[Cluster]:
+def federation(
+    agents: int = 2, kind: type[Cluster] = Cluster, store: Store | None = None
+) -> Iterator[Cluster]:
     """Run a new federation in a temporary directory."""
     directory = Path(tempfile.mkdtemp(prefix="it-bench-"))
     directory.chmod(0o711)
     cluster = kind(directory)
     try:
-        cluster.up(agents)
+        cluster.up(agents, store=store)
         yield cluster
     finally:
         cluster.down()
@@ -51,3 +53,14 @@ def usage(pid: int) -> Usage:
     status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
     resident = next(line for line in status.splitlines() if line.startswith("VmRSS:"))
     return Usage(cpu_s, int(resident.split()[1]) / 1024)
+
+
+def anonymous_bytes(pid: int) -> int:
+    """Return a process's resident memory without mapped files, which the kernel may evict."""
+    status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
+    return int(status.partition("RssAnon:")[2].split()[0]) << 10
+
+
+def descriptors(pid: int) -> int:
+    """Return the number of a process's open file descriptors."""
+    return sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from edge_agent.adapters.dispatcher import EffectDispatcher
 from edge_agent.adapters.health import DeviceHealth
-from edge_agent.adapters.region.connection import Connection
+from edge_agent.adapters.region.connection import CHANNEL_OPTIONS, Connection
 from edge_agent.adapters.region.debug import DebugSessions
 from edge_agent.adapters.region.inputs import list_input_files
 from edge_agent.adapters.region.logs import LogReads
@@ -295,7 +295,9 @@ class Application:
         self, store: JournalStore, capability: NodeCapability, identity: IdentityDirectory
     ) -> None:
         settings, directories = self.settings, self.directories
-        channels = self._channels = Channels(identity, self._clock, self.metrics)
+        channels = self._channels = Channels(
+            identity, self._clock, self.metrics, options=CHANNEL_OPTIONS
+        )
         channels.start()
         commit_loop = self._commit_loop = CommitLoop(
             Runtime(self._make_core, encode),

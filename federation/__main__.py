@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from intertie.runtime.process import command, serving
+from intertie.runtime.process import command, descriptors, serving
 from intertie.runtime.process.exit import exit_process
 
 
@@ -15,6 +15,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     def serve(config: Config) -> int:
         service = Replica(config) if config.is_shared else Application(config)
+        descriptors.raise_limit()
         return serving.run(service, "federation", config.log_level)
 
     return command.main("federation", Config, serve, arguments)

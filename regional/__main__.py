@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
-from intertie.runtime.process import command, serving
+from intertie.runtime.process import command, descriptors, serving
 from intertie.runtime.process.exit import exit_process
 
 
@@ -15,6 +15,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     from regional.config import Config
 
     def serve(config: Config) -> int:
+        descriptors.raise_limit()
         return serving.run(Application(config), "regional", config.log_level)
 
     def check(config: Config) -> int:

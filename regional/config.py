@@ -551,7 +551,7 @@ class Config(ServiceSettings):
         description="Maximum queued runs. A higher class or another project may double it.",
     )
     max_nodes: int = Field(
-        default=1_000, ge=1, le=100_000, description="Maximum number of connected agents."
+        default=2_500, ge=1, le=100_000, description="Maximum connected agents (docs/sizing.md)."
     )
     declared_tags: Annotated[dict[str, str], AfterValidator(_declared)] = Field(
         default_factory=dict,

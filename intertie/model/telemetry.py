@@ -1,5 +1,7 @@
 """The smoothed load of a node, which its agent reports to the region (docs/telemetry.md)."""
 
+from functools import cache
+
 from intertie.values import Value, fields
 
 MAX_READING = {"temperature": 200, "clock": 100_000, "owner_cpu": 1 << 30, "owner_memory": 1 << 60}
@@ -47,14 +49,21 @@ class NodeTelemetry(Value, frozen=True, kw_only=True):
     """Advertised memory, in bytes, that processes outside Intertie use."""
 
 
+@cache
+def _limits(kind: type[Value]) -> list[tuple[str, int]]:
+    """Return the maximum of each reading. Listing the fields costs more than a whole heartbeat."""
+    names = (field.name for field in fields(kind) if field.name not in ("index", "devices"))
+    return [(name, MAX_READING.get(name, 1)) for name in names]
+
+
 def telemetry_error(telemetry: NodeTelemetry, indices: set[int]) -> str:
     """Return why a report is invalid for a node with these device indices, or "" if it is valid."""
     reported = [device.index for device in telemetry.devices]
     if len(indices.intersection(reported)) != len(reported):
         return "devices: an unknown or duplicate index"
     for part in (telemetry, *telemetry.devices):
-        for name in {field.name for field in fields(type(part))} - {"index", "devices"}:
-            value, limit = getattr(part, name), MAX_READING.get(name, 1)
+        for name, limit in _limits(type(part)):
+            value = getattr(part, name)
             if value is not None and not 0 <= value <= limit:
                 return f"{name}: {value} is not between 0 and {limit}"
     return ""

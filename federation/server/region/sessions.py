@@ -21,6 +21,9 @@ from intertie.telemetry.logs import logger
 from intertie.transport.outbox import Outbox
 from intertie.wire.federation_session import federation_message_to_pb
 
+BEACON_DELAY_S = 0.5
+"""How long changes of the beacon list are collected for one broadcast."""
+
 _log = logger(__name__)
 
 
@@ -71,7 +74,7 @@ class RegionSessions:
         self._alarm = alarm
         self._by_region: dict[str, RegionSession] = {}
         self._count = 0
-        self._beacons = Beacons(beacons=())
+        self._beacon_timer: asyncio.TimerHandle | None = None
 
     def get(self, region: str) -> RegionSession | None:
         """Return a region's current session, or None."""
@@ -152,22 +155,31 @@ class RegionSessions:
 
     def broadcast(self, feature: str, message: FromFederation) -> None:
         """Queue a message for every region that supports a feature."""
+        encoded = federation_message_to_pb(message)
         for session in self._by_region.values():
-            if feature in session.hello.features:
-                session.send(message)
+            if session.is_welcomed and feature in session.hello.features:
+                session.outbox.put(encoded)
 
     def send_beacons(self, feature: str, joined: RegionSession | None = None) -> None:
-        """Send the beacon addresses to all regions if they changed, otherwise only to `joined`."""
-        sessions = [session for session in self._by_region.values() if session.is_welcomed]
-        beacons = [Beacon(region=r.region, address=r.beacon) for r in (n.hello for n in sessions)]
-        before, self._beacons = (
-            self._beacons,
-            Beacons(beacons=tuple(b for b in beacons if b.address)),
+        """Send the beacon addresses to `joined` now, and soon to all if they may have changed.
+
+        After a restart all regions connect at once. One broadcast for each would take cubic time.
+        """
+        if joined is not None and feature in joined.hello.features:
+            joined.send(self._list_beacons())
+        if (joined is None or joined.hello.beacon) and self._beacon_timer is None:
+            loop = asyncio.get_running_loop()
+            self._beacon_timer = loop.call_later(BEACON_DELAY_S, self._broadcast_beacons, feature)
+
+    def _broadcast_beacons(self, feature: str) -> None:
+        self._beacon_timer = None
+        self.broadcast(feature, self._list_beacons())
+
+    def _list_beacons(self) -> Beacons:
+        hellos = (session.hello for session in self._by_region.values() if session.is_welcomed)
+        return Beacons(
+            beacons=tuple(Beacon(region=h.region, address=h.beacon) for h in hellos if h.beacon)
         )
-        if set(before.beacons) != set(self._beacons.beacons):
-            self.broadcast(feature, self._beacons)
-        elif joined is not None and feature in joined.hello.features:
-            joined.send(self._beacons)
 
     def close(self, region: str, reason: IntertieError) -> None:
         """Close a region's session, if it has one."""

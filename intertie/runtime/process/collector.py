@@ -2,30 +2,49 @@
 
 A service holds many long-lived objects without cycles. With the default settings, scanning them
 takes a third of the time of a submission (bench/submit.py) and causes pauses long enough for leases
-to expire. Objects that survive one collection are therefore frozen. Reference counting still frees
-them, but a cycle that becomes garbage later is leaked. In a test with 60,000 calls, half of them
-rejected, this did not increase memory use.
+to expire. Surviving objects are therefore frozen once there are many. Reference counting still frees
+them, but a frozen cycle, such as that of a closed session, is freed only by a full collection.
 """
 
+import asyncio
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 YOUNG_OBJECTS = 50_000
 """Allocations between two collections: about 500 submissions."""
+COLLECT_EVERY_S = 10.0
+FULL_EVERY = 360
+"""Periodic collections between two full ones, which is an hour."""
+MAX_FULL_OBJECTS = 2_000_000
+"""A full collection of more objects would pause the service for over a second."""
 
 
 def tune_for_service() -> None:
-    """Freeze all current objects and all later survivors. Call once, after startup."""
+    """Freeze all current objects, and later survivors when they add up. Call once, after startup."""
 
     def freeze_survivors(phase: str, _info: dict[str, int]) -> None:
-        if phase == "stop":
+        if phase == "stop" and len(gc.get_objects()) > YOUNG_OBJECTS // 2:
             gc.freeze()
 
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
     gc.callbacks.append(freeze_survivors)
+
+
+async def collect_periodically() -> None:
+    """Collect garbage until cancelled, however few objects are allocated.
+
+    Each gRPC call leaves a small cycle that holds its messages and native buffers.
+    """
+    while True:
+        for _ in range(FULL_EVERY):
+            await asyncio.sleep(COLLECT_EVERY_S)
+            gc.collect()
+        if gc.get_freeze_count() < MAX_FULL_OBJECTS:
+            gc.unfreeze()
+            gc.collect()
 
 
 @contextmanager

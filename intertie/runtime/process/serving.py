@@ -65,7 +65,7 @@ async def _serve(service: Service) -> int:
     sys.stdout.write(json.dumps(service.ports) + "\n")
     sys.stdout.flush()
     try:
-        await wait_first(stop_requested.wait(), service.ended())
+        await wait_first(stop_requested.wait(), service.ended(), collector.collect_periodically())
     finally:
         await service.stop()
     return 0

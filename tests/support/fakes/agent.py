@@ -134,11 +134,13 @@ class FakeAgent(Peer[FromRegionToAgent]):
             key=lambda run: run.command.token,
         )
 
-    def sample(self, task: str, ran_ms: int = 1_000, *, final: bool = False) -> None:
-        """Report one usage interval of a run."""
+    def sample(
+        self, task: str, ran_ms: int = 1_000, *, final: bool = False, end_ms: int = 0
+    ) -> None:
+        """Report one usage interval of a run. It ends at `end_ms`, or now."""
         run = self.run_of(task)
         run.intervals += 1
-        now_ms = self._clock.now().utc_ms
+        now_ms = end_ms or self._clock.now().utc_ms
         sample = UsageSample(
             task=task,
             token=run.command.token,

@@ -1,0 +1,276 @@
+"""Mixed work on real processes for a long time: `python -m bench.scale --soak 30m`.
+
+Runs a development federation with two agents. Retention is shortened to a fifteenth of the soak,
+and the billing period is closed and archived as often, so that cleanup runs many times. The first
+half is warm-up. Each trend is the least-squares slope over the second half.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import json
+import os
+import sqlite3
+import statistics
+import sys
+import tempfile
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from bench.harness import Figure, Report
+from bench.processes import anonymous_bytes, descriptors, federation, pids
+from bench.short_retention import MINIMUM
+from intertie.devcluster import configs
+from intertie.devcluster.cluster import Cluster
+from intertie.errors import IntertieError
+from intertie.model.spec import CheckpointSpec, OutputSpec, RunSpec, TaskSpec
+from intertie.model.states import TaskState
+from intertie.sdk.client import Client
+from intertie.values import changed
+from tests.support.cluster import SMALL
+from tests.support.functions import run_script
+
+SAMPLES = 120
+RETENTIONS = 15
+"""How many retention periods fit into the soak."""
+START_EVERY_S = 1.5
+MAX_IN_FLIGHT = 12
+TASK_TIMEOUT_S = 120
+FUNCTION = """
+square = intertie.function(cpu=0.2, memory="256MiB")(lambda x: x * x)
+assert sum(square.map(range(100))) == 328350
+"""
+KEPT_TABLES = ("charge", "closes", "invoices", "settlement")
+"""Prefixes of the tables that have no retention period (docs/retention.md)."""
+FLAT = {
+    "memory": (0.02, 1 << 20),
+    "descriptors": (0.0, 4),
+    "disk": (0.1, 512 << 10),
+}
+"""A trend is flat if the second half adds less than this share, or less than this amount."""
+MAX_JOURNAL = {"agent": 9 << 20, "database": 64 << 20}
+"""Journals grow and are then compacted: an agent's two at 4 MiB each, and SQLite's WAL."""
+
+Sample = dict[tuple[str, str], float]
+"""Bytes or counts, by kind of resource and process."""
+
+
+class ShortRetention(Cluster):
+    """A development federation that deletes finished work after `keep_s` seconds."""
+
+    keep_s = 120.0
+
+    def _argv(self, name: str) -> list[str]:
+        python, flag, *rest = argv = super()._argv(name)
+        if name not in ("federation", "region"):
+            return argv
+        self.processes.environment = {"PYTHONPATH": str(Path(__file__).parents[1])}
+        return [python, flag, "bench.short_retention", str(self.keep_s), *rest]
+
+    def _config(self, name: str) -> dict[str, configs.Table]:
+        tables = super()._config(name)
+        if name in self.description.agents:
+            return tables | {"": {**tables[""], "cache": "512KiB"}}
+        kept: configs.Table = {"runs": MINIMUM, "records": MINIMUM}
+        tables["retention"] = {"tasks": MINIMUM} if name == "federation" else kept
+        tables["blob"] = {"retention": MINIMUM, "upload_timeout": MINIMUM}
+        tables["audit"] = {"changes": MINIMUM, "keep": MINIMUM}
+        # The short leases of a development cluster expire on a busy machine.
+        return {table: values for table, values in tables.items() if table != "timing"}
+
+
+@dataclass
+class Workload:
+    """Starts each kind of work in turn, and checks its result."""
+
+    cluster: Cluster
+    client: Client
+    tasks: int = 0
+    errors: int = 0
+
+    async def run(self, keep_s: float) -> None:
+        """Work until cancelled."""
+        mix = [self.short, self.files, self.short, self.failure]
+        mix += [self.checkpoint, self.short, self.cancellation, self.array]
+        slots = asyncio.Semaphore(MAX_IN_FLIGHT)
+        async with asyncio.TaskGroup() as group:
+            for work in (self.function, self.billing):
+                group.create_task(self._repeat(work, keep_s))
+            for work in itertools.cycle(mix):
+                await slots.acquire()
+                group.create_task(self._attempt(work)).add_done_callback(lambda _: slots.release())
+                await asyncio.sleep(START_EVERY_S)
+
+    async def _repeat(self, work: Callable[[], Awaitable[None]], every_s: float) -> None:
+        while True:
+            await asyncio.gather(self._attempt(work), asyncio.sleep(every_s))
+
+    async def _attempt(self, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except (IntertieError, AssertionError) as exc:
+            self.errors += 1
+            print(f"an operation failed: {exc!r}", file=sys.stderr)
+
+    async def _submit(self, spec: TaskSpec, base: Path | None = None) -> str:
+        self.tasks += spec.array or 1
+        return str((await self.client.create_task(spec, base=base)).name)
+
+    async def _expect(self, name: str, state: TaskState = TaskState.SUCCEEDED) -> None:
+        task = await self.client.wait(name, timeout_s=TASK_TIMEOUT_S)
+        assert task.state is state, (name, task.state, task.message)
+
+    async def short(self) -> None:
+        text = os.urandom(8).hex()
+        name = await self._submit(_spec(f"echo {text}"))
+        await self._expect(name)
+        assert text.encode() in b"".join([chunk async for chunk in self.client.logs(name)])
+
+    async def failure(self) -> None:
+        await self._expect(await self._submit(_spec("echo broken >&2; exit 3")), TaskState.FAILED)
+
+    async def cancellation(self) -> None:
+        name = await self._submit(_spec("echo started; exec sleep 600"))
+        await asyncio.sleep(3)
+        await self.client.cancel_task(name, "the soak cancels it")
+        await self._expect(name, TaskState.CANCELLED)
+
+    async def checkpoint(self) -> None:
+        save = 'head -c 32768 /dev/urandom > "$INTERTIE_CHECKPOINT_DIR/state"'
+        spec = _spec(f"{save}; sleep 3; {save}")
+        name = await self._submit(changed(spec, checkpoint=CheckpointSpec(interval=1_000)))
+        await self._expect(name)
+        await self.client.get_checkpoint(name)
+
+    async def files(self) -> None:
+        data = os.urandom(64 << 10)
+        spec = _spec('cp input "$INTERTIE_OUTPUT_DIR/copy"')
+        spec = changed(spec, run=changed(spec.run, workdir="."), outputs=(OutputSpec(path="copy"),))
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, "input").write_bytes(data)
+            name = await self._submit(spec, Path(directory))
+            await self._expect(name)
+            (copy,) = await self.client.download_outputs(name, Path(directory, "outputs"))
+            assert copy.read_bytes() == data
+
+    async def array(self) -> None:
+        await self._expect(await self._submit(changed(_spec("true"), array=5)))
+
+    async def function(self) -> None:
+        await asyncio.to_thread(run_script, self.cluster, FUNCTION)
+
+    async def billing(self) -> None:
+        if not self.tasks:
+            return
+        config = {"INTERTIE_CONFIG": str(self.cluster.layout.context_file)}
+        for command in ("usage --by task", "statement --payer demo", "close --early"):
+            process = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-m", "intertie.cli", "--context", "dev-billing", "bill"),
+                *command.split(),
+                env=os.environ | config,
+                stdout=asyncio.subprocess.DEVNULL,
+                stderr=asyncio.subprocess.PIPE,
+            )
+            _, err = await process.communicate()
+            assert process.returncode == 0, (command, err)
+
+
+def _spec(script: str) -> TaskSpec:
+    return TaskSpec(run=RunSpec(command=("/bin/sh", "-c", script)), resources=SMALL)
+
+
+def sample(cluster: Cluster, processes: dict[str, int]) -> Sample:
+    """Measure all processes. `kept` is what has no retention period; `log` is standard error."""
+    found: Sample = {("kept", "archive"): _size(cluster.layout.root / "archive")}
+    for name, pid in processes.items():
+        found["memory", name] = anonymous_bytes(pid)
+        found["descriptors", name] = descriptors(pid)
+        if name in cluster.names:
+            directory, log = cluster.layout.process(name), cluster.layout.log(name)
+            found["log", name] = log.stat().st_size
+            found["disk", name] = _size(directory) - _size(log)
+    for name in cluster.description.agents:
+        directory = cluster.layout.process(name)
+        journals = (directory / "journal", directory / "supervisor" / "journal.log")
+        found["journal", name] = sum(map(_size, journals))
+        found["disk", name] -= found["journal", name]
+    for name in ("federation", "region"):
+        # A database file grows in steps and never shrinks, so count the pages that are in use.
+        file = cluster.layout.process(name) / "store.sqlite"
+        tables, found["journal", name] = _table_sizes(file), _size(Path(f"{file}-wal"))
+        kept = sum(size for table, size in tables.items() if table.startswith(KEPT_TABLES))
+        found["disk", name] += sum(tables.values()) - kept - _size(file) - found["journal", name]
+        if kept:
+            found["kept", name] = kept
+    return found
+
+
+def _size(path: Path) -> int:
+    total = 0
+    for file in (path, *(Path(top, name) for top, _, names in os.walk(path) for name in names)):
+        with contextlib.suppress(FileNotFoundError):  # The directory of a run that just ended.
+            total += file.stat().st_size if file.is_file() else 0
+    return total
+
+
+def _table_sizes(file: Path) -> dict[str, int]:
+    """Return the bytes of each SQLite table, with its indexes."""
+    query = "SELECT tbl_name, sum(pgsize) FROM dbstat JOIN sqlite_schema USING (name) GROUP BY 1"
+    with contextlib.closing(sqlite3.connect(f"file:{file}?mode=ro", uri=True)) as database:
+        return dict(database.execute(query).fetchall())
+
+
+def report_trends(out: Report, samples: list[Sample], tasks: int) -> int:
+    """Report the trends of `samples`, which span `tasks` tasks. Return how many are not flat."""
+    growing = 0
+    for kind, name in sorted(samples[0]):
+        values = [each[kind, name] for each in samples]
+        growth = statistics.linear_regression(range(len(values)), values).slope * (len(values) - 1)
+        if kind == "journal":
+            bound = MAX_JOURNAL["agent" if name.startswith("agent") else "database"]
+            growing += max(values) > bound
+            out.add(Figure(f"journal_peak.{name}", max(values) / 2**20, "MiB", f"< {bound >> 20}"))
+            continue
+        if kind not in FLAT:
+            out.add(Figure(f"{kind}_per_task.{name}", growth / tasks, "bytes"))
+            continue
+        level, (share, amount) = statistics.median(values), FLAT[kind]
+        limit = max(share * level, amount)
+        growing += growth > limit
+        scale, unit = (1, "") if kind == "descriptors" else (1 << 20, "MiB")
+        context = f"at {level / scale:.1f}; flat: < {limit / scale:.1f}"
+        out.add(Figure(f"{kind}_growth.{name}", growth / scale, unit, context))
+    return growing
+
+
+async def _watch(out: Report, cluster: ShortRetention, seconds: float) -> bool:
+    processes = pids(cluster)
+    samples: list[tuple[int, Sample]] = []
+    async with Client.from_context("dev", config=cluster.layout.context_file) as client:
+        load = Workload(cluster, client)
+        working = asyncio.create_task(load.run(cluster.keep_s))
+        while len(samples) < SAMPLES and not working.done():
+            await asyncio.sleep(seconds / SAMPLES)
+            samples.append((load.tasks, await asyncio.to_thread(sample, cluster, processes)))
+            line = {".".join(key): round(value) for key, value in samples[-1][1].items()}
+            with (cluster.layout.root / "samples.jsonl").open("a") as file:
+                print(json.dumps({"tasks": load.tasks, **line}), file=file)
+        working.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await working
+    half = samples[SAMPLES // 2 :]
+    growing = report_trends(out, [each for _, each in half], half[-1][0] - half[0][0])
+    out.add(Figure("soak_tasks", load.tasks, "tasks", f"in {seconds / 60:g} minutes"))
+    out.add(Figure("soak_errors", load.errors, "operations", "must be 0"))
+    out.add(Figure("soak_growing", growing, "trends", "must be 0"))
+    return not growing and not load.errors
+
+
+def soak(out: Report, seconds: float) -> bool:
+    """Run the soak. Return whether all work ended as expected and all trends are flat."""
+    ShortRetention.keep_s = max(60.0, seconds / RETENTIONS)
+    with federation(kind=ShortRetention) as cluster:
+        assert isinstance(cluster, ShortRetention)
+        print(f"samples: {cluster.layout.root / 'samples.jsonl'}", file=sys.stderr)
+        return asyncio.run(_watch(out, cluster, seconds))
