@@ -58,16 +58,14 @@ class FederationMetrics:
             self._metrics.counter(m.TASKS_ENDED, after.state, failure_class).inc()
 
     async def read_credentials(self) -> int:
-        """Update the samples of credentials. A scrape must not wait for etcd. Implements `Sweep`."""
+        """Read the credentials ahead of a scrape, which cannot wait for etcd. A `Sweep`."""
         assert self.credentials is not None, "credentials are not set"
-        counts, samples = Counter[tuple[str, str]](), list[Sample]()
-        for each in await self.credentials.all():
-            state = self.credentials.state(each)
-            counts[each.kind, state] += 1
-            if each.kind is CredentialKind.SERVICE and state in ("active", "expired"):
-                labels = (each.id, each.newest.subject)
-                samples.append((m.CREDENTIAL_EXPIRY, labels, each.expires_ms / 1000))
-        self._credential_samples = samples + [(m.CREDENTIALS, *item) for item in counts.items()]
+        self._credential_samples = [
+            (m.CREDENTIAL_EXPIRY, (each.id, each.newest.subject), each.expires_ms / 1000)
+            for each in await self.credentials.all()
+            if each.kind is CredentialKind.SERVICE
+            and self.credentials.state(each) in ("active", "expired")
+        ]
         return 0
 
     def samples(self, commit_loop: CommitLoop) -> Iterator[Sample]:

@@ -137,7 +137,6 @@ PACKAGE_EXPIRY = GaugeMetric(
     "The next expiry of a package that is not used up (Unix time).",
     _ACCOUNT,
 )
-CREDENTIALS = GaugeMetric("intertie_credentials", "Stored credentials.", ("kind", "state"))
 CREDENTIAL_EXPIRY = GaugeMetric(
     "intertie_credential_not_after_seconds",
     "Expiry of a service account's secret that is not revoked (Unix time).",

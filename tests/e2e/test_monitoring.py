@@ -6,7 +6,6 @@ import re
 import shlex
 import shutil
 import tempfile
-import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -22,11 +21,10 @@ from tests.support.prometheus import Prometheus, alert_rules, dashboard_queries,
 from tests.support.providers import command_provider
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.heavy
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(600)]
 
 HOST = "127.0.0.2"
 """An address at which the default `metrics_host` does not answer."""
-DAY_S = 86_400
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +35,7 @@ def cluster() -> Iterator[RealCluster]:
         cluster.describe(2, store=Store(2, "postgres"))
         cluster.simulate_gpus("A100:4")
         for name in cluster.description.servers:
-            cluster.change(name, "", metrics_host="0.0.0.0")  # noqa: S104 - this is under test
+            cluster.change(name, "", metrics_host="0.0.0.0")
         for name in cluster.description.agents:  # One rack in two blocks raises an alarm.
             cluster.change(name, "topology", rack="r1", block=name)
         broken = command_provider(machines, accelerators="H100:8", agent=["false"], max_pilots=1)
@@ -123,7 +121,7 @@ async def test_prometheus_sees_the_work_and_answers_every_query(
     await _expect(server, {"up": 5, "intertie_federation_leader == bool 0": 1})
     async with connect(cluster) as user:
         await _do_work(cluster, user, server)
-    in_days = f"round(({{}} - {time.time()}) / {DAY_S})".format
+    in_days = "round(({} - time()) / 86400)".format
     await _expect(
         server,
         {
