@@ -5,10 +5,12 @@
 - `--soak 30m` runs `bench.soak` instead.
 
 The servers are real processes with the default timeouts. The peers are those of
-`bench.light_peers`, and all connect at once. There is one long `on_disconnect: move` task for every
-two peers, and short tasks flow throughout. The server is measured, killed with SIGKILL, and
-restarted. A false loss is a session that ends while the server is up, or a long task that is
+`bench.light_peers`. There is one long `on_disconnect: move` task for every two peers, and short
+tasks flow throughout. The server is measured, killed with SIGKILL, and restarted, so that all peers
+reconnect at once. A false loss is a session that ends while the server is up, or a long task that is
 stopped or started again. The exit code is 1 if there is one, or if a short task does not succeed.
+
+The agents and their region need more than a core together, so use an otherwise idle machine.
 """
 
 import argparse
@@ -47,6 +49,7 @@ from tests.support.fakes.peer import cancel
 from tests.support.pki import FederationPki
 from tests.support.waiting import eventually
 
+JOINS_PER_S = 200
 TASKS_PER_S = 5
 TIMEOUT_S = 180.0
 AFTER_RESTART_S = 15.0
@@ -95,11 +98,10 @@ class Trial:
         self.add("memory_alone", usage(self.pid).resident_mib, "MiB")
         tune_for_service()  # A full collection in this process would pause all peers at once.
         try:
-            started = time.monotonic()
             for peer in peers:
                 await peer.open()
+                await asyncio.sleep(1 / JOINS_PER_S)
             await self._until(lambda: len(self.seen.leased) == len(peers), "a lease for each peer")
-            self.add("connect_s", time.monotonic() - started, "s", f"{len(peers)} peers at once")
             async with Client.from_context("dev", config=self.cluster.layout.context_file) as user:
                 return await self._work(user, len(peers))
         finally:

@@ -12,6 +12,7 @@ import json
 import os
 import sqlite3
 import statistics
+import subprocess
 import sys
 import tempfile
 from collections.abc import Awaitable, Callable
@@ -36,7 +37,7 @@ RETENTIONS = 15
 """How many retention periods fit into the soak."""
 START_EVERY_S = 1.5
 MAX_IN_FLIGHT = 12
-TASK_TIMEOUT_S = 120
+TASK_TIMEOUT_S = 300
 FUNCTION = """
 square = intertie.function(cpu=0.2, memory="256MiB")(lambda x: x * x)
 assert sum(square.map(range(100))) == 328350
@@ -109,7 +110,7 @@ class Workload:
     async def _attempt(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
-        except (IntertieError, AssertionError) as exc:
+        except (IntertieError, AssertionError, subprocess.TimeoutExpired) as exc:
             self.errors += 1
             print(f"an operation failed: {exc!r}", file=sys.stderr)
 
@@ -158,7 +159,7 @@ class Workload:
         await self._expect(await self._submit(changed(_spec("true"), array=5)))
 
     async def function(self) -> None:
-        await asyncio.to_thread(run_script, self.cluster, FUNCTION)
+        await asyncio.to_thread(run_script, self.cluster, FUNCTION, timeout_s=TASK_TIMEOUT_S)
 
     async def billing(self) -> None:
         if not self.tasks:
@@ -250,8 +251,10 @@ async def _watch(out: Report, cluster: ShortRetention, seconds: float) -> bool:
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
         load = Workload(cluster, client)
         working = asyncio.create_task(load.run(cluster.keep_s))
+        clock = asyncio.get_running_loop().time
+        started = clock()
         while len(samples) < SAMPLES and not working.done():
-            await asyncio.sleep(seconds / SAMPLES)
+            await asyncio.sleep(started + (len(samples) + 1) * seconds / SAMPLES - clock())
             samples.append((load.tasks, await asyncio.to_thread(sample, cluster, processes)))
             line = {".".join(key): round(value) for key, value in samples[-1][1].items()}
             with (cluster.layout.root / "samples.jsonl").open("a") as file:

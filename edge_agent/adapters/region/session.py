@@ -41,7 +41,10 @@ from intertie.transport.versions import negotiate
 from intertie.values import changed
 from intertie.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 
-HELLO_TIMEOUT_S = 10.0
+HELLO_TIMEOUT_S = 60.0
+"""After a restart, all agents queue for the region. Leaving early would waste its work on the call.
+Keepalive detects a dead region sooner.
+"""
 MAX_MISSED_HEARTBEATS = 5
 """Reconnect after this many heartbeats in a row without a message from the region."""
 

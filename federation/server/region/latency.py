@@ -56,6 +56,8 @@ class LatencyTracker:
         self._max_age_ms = max_age_ms
         self._matrix = Matrix()
         self._swept_ns = 0
+        self._expires_ns: dict[str, int] = {}
+        """When the oldest measurement of each origin's last report expires."""
         self._coordinates = NO_COORDINATES
         self._needs_fit = False
         self._fits = 0
@@ -86,7 +88,10 @@ class LatencyTracker:
             for trip in report.round_trips
             if trip.age_ms <= self._max_age_ms
         }
-        self._matrix = self._matrix.with_row(origin, stats, self._clock.now().boot_ns)
+        now_ns = self._clock.now().boot_ns
+        self._matrix = self._matrix.with_row(origin, stats, now_ns)
+        oldest_ms = max((each.age_ms for each in stats.values()), default=0)
+        self._expires_ns[origin] = now_ns + (self._max_age_ms - oldest_ms) * NS_PER_MS
 
     def _on_bandwidth(self, region: str, report: BandwidthReport) -> None:
         """Round to two significant digits, so that noise does not invalidate the router's cache."""
@@ -104,7 +109,9 @@ class LatencyTracker:
         now_ns = self._clock.now().boot_ns
         if now_ns - self._swept_ns >= SWEEP_INTERVAL_NS:
             self._swept_ns = now_ns
-            self._matrix = self._matrix.without_stale(now_ns, self._max_age_ms)
+            # The scan visits every pair of regions, so skip it while all rows are fresh.
+            if any(self._expires_ns[origin] <= now_ns for origin in self._matrix.rows):
+                self._matrix = self._matrix.without_stale(now_ns, self._max_age_ms)
         return self._matrix.revision + self._declared.revision + self._fits + self._changes
 
     def p95(self, origin: str, region: str) -> Measured | Estimated | None:

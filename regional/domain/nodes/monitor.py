@@ -23,6 +23,8 @@ from regional.domain.runs.run import RegionRun
 from regional.domain.settings import Timing
 
 _UNTIL_CONFIRMED = "until the node reconnects or an operator attests that it is dead"
+_NODES_PER_PAUSE_MS = 10
+"""The minimum time between ticks grows by a millisecond for this many unreachable nodes."""
 
 
 @dataclass(eq=False)
@@ -63,6 +65,10 @@ class NodeMonitor:
     def update_timer(self) -> None:
         """Recompute `deadline` from all unreachable nodes."""
         self.deadline = self._next_timer_ns(self.pool.unreachable)
+        if self.deadline is not None:
+            # A tick visits all of these nodes, so one tick for each would take quadratic time.
+            pause_ms = len(self.pool.unreachable) // _NODES_PER_PAUSE_MS
+            self.deadline = max(self.deadline, self.effects.now.boot_ns + pause_ms * NS_PER_MS)
 
     def _next_timer_ns(self, node_ids: Iterable[str]) -> int | None:
         now_ns = self.effects.now.boot_ns

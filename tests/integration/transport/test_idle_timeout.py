@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from intertie.errors import IntertieError, Reason
-from intertie.transport.layers.timeouts import with_idle_timeout
+from intertie.transport.layers.timeouts import MAX_LAG_S, with_idle_timeout
 
 
 async def stream_of(*values: int) -> AsyncIterator[int]:
@@ -29,3 +29,17 @@ async def test_idle_timeout_ends_the_stream_and_names_the_peer() -> None:
     with pytest.raises(IntertieError, match=r"eu sent nothing for 0\.05 s") as caught:
         await anext(stream)
     assert caught.value.reason is Reason.DEADLINE_EXCEEDED
+
+
+async def test_a_server_that_was_blocked_reads_before_it_gives_up() -> None:
+    loop = asyncio.get_running_loop()
+
+    async def late() -> AsyncIterator[int]:
+        until = loop.time() + 1.2 * MAX_LAG_S
+        while loop.time() < until:  # Blocks the loop, as an overload does.
+            pass
+        for _ in range(5):  # gRPC needs several turns of the loop to deliver a message.
+            await asyncio.sleep(0)
+        yield 1
+
+    assert await anext(with_idle_timeout(late(), 0.01, "eu")) == 1

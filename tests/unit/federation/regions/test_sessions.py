@@ -13,6 +13,7 @@ from intertie.model.federation_session import (
     LeaseGrant,
     RegionHello,
 )
+from intertie.values import changed
 from tests.support.federation import CoreHarness, all_of
 
 WELCOME = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
@@ -104,3 +105,19 @@ def test_effect_for_disconnected_region_has_session_zero(harness: CoreHarness) -
     task = harness.run_task()
     harness.disconnect()
     assert list(numbers(harness.cancel(task))) == [0]
+
+
+async def test_regions_that_connect_together_share_one_broadcast_of_beacons(
+    sessions: RegionSessions,
+) -> None:
+    opened = []
+    for name in ("r1", "r2", "r3"):
+        session = sessions.open(changed(hello(), region=name, beacon="b:1", features=("beacons",)))
+        session.send(WELCOME)
+        sessions.send_beacons("beacons", session)
+        opened.append(session)
+    batches = opened[0].outbox.batches()
+    _, at_join = await anext(batches)
+    (broadcast,) = await anext(batches)
+    assert (len(at_join.beacons.beacons), len(broadcast.beacons.beacons)) == (1, 3)
+    assert await sent(opened[0]) == []

@@ -1,0 +1,48 @@
+"""Process-wide settings of a service. Each test changes them in a process of its own."""
+
+import subprocess
+import sys
+
+FROZEN_CYCLE = """
+import asyncio, gc, weakref
+from intertie.runtime.process import collector
+
+class Session:
+    def __init__(self):
+        self.cycle = self
+
+async def is_freed(session, full_every):
+    collector.COLLECT_EVERY_S, collector.FULL_EVERY = 0, full_every
+    task = asyncio.create_task(collector.collect_periodically())
+    for _ in range(10):
+        await asyncio.sleep(0)
+    task.cancel()
+    return session() is None
+
+frozen = Session()
+collector.tune_for_service()
+survivor = Session()
+gc.collect()
+frozen, survivor = weakref.ref(frozen), weakref.ref(survivor)
+print(*(asyncio.run(is_freed(*case)) for case in [(survivor, 99), (frozen, 99), (frozen, 2)]))
+"""
+LOW_LIMIT = """
+import resource
+from intertie.runtime.process.descriptors import raise_limit
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (100, 900))
+raise_limit()
+print(*resource.getrlimit(resource.RLIMIT_NOFILE))
+"""
+
+
+def _run(script: str) -> str:
+    return subprocess.check_output([sys.executable, "-c", script], text=True).strip()
+
+
+def test_cycles_are_freed_soon_and_frozen_ones_by_a_full_collection() -> None:
+    assert _run(FROZEN_CYCLE) == "True False True"
+
+
+def test_the_descriptor_limit_rises_to_the_hard_limit() -> None:
+    assert _run(LOW_LIMIT) == "900 900"
