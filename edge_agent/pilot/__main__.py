@@ -5,6 +5,7 @@
 
 import os
 import signal
+import sys
 
 from intertie.clock import SystemClock
 
@@ -14,6 +15,8 @@ if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     # uvloop starts helpers with fork(2), and gRPC's fork handlers often abort the child.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+    # structlog imports rich if it can, which takes a tenth of the start. Logs here are JSON.
+    sys.modules["rich"] = None  # type: ignore[assignment]
     from edge_agent.pilot.main import main
     from intertie.runtime.process.exit import exit_process
 

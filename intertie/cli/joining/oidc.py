@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 import httpx
+import httpx2
 from authlib.common.errors import AuthlibBaseError
 from authlib.integrations.httpx_client import OAuth2Client
 
@@ -23,6 +24,8 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.sdk.membership.login import LoginSettings
 
 _DEVICE_GRANT = "urn:ietf:params:oauth:grant-type:device_code"
+_RETRY = "Run intertie login again."
+_CLIENT_REMEDY = "Ask an administrator to check oidc.client_id and oidc.client_secret."
 
 
 def get_id_token(settings: LoginSettings, nonce: str, *, browser: bool, port: int) -> str:
@@ -41,10 +44,11 @@ def get_id_token(settings: LoginSettings, nonce: str, *, browser: bool, port: in
             tokens = tokens or _code_flow(client, provider, nonce, browser=browser, port=port)
             return str(tokens["id_token"])
     except AuthlibBaseError as exc:
-        raise _failed(f"{settings.issuer} answered {exc}") from exc
+        remedy = _CLIENT_REMEDY if exc.error == "invalid_client" else _RETRY
+        raise _failed(f"{settings.issuer} answered {exc}", remedy) from exc
     except KeyError as exc:
         raise _failed(f"the response of {settings.issuer} has no {exc}") from exc
-    except (httpx.HTTPError, ValueError) as exc:
+    except (httpx.HTTPError, httpx2.HTTPError, ValueError) as exc:  # depends on Authlib's version
         message = f"Cannot use the provider {settings.issuer}: {exc}."
         raise error(Reason.UNREACHABLE, message, remedy="Check your network and retry.") from exc
 
@@ -130,6 +134,6 @@ def _device_flow(client: OAuth2Client, provider: dict[str, Any]) -> dict[str, An
             return tokens
 
 
-def _failed(why: str) -> IntertieError:
+def _failed(why: str, remedy: str = _RETRY) -> IntertieError:
     message = f"The login failed: {why}."
-    return error(Reason.CREDENTIAL_INVALID, message, remedy="Run intertie login again.")
+    return error(Reason.CREDENTIAL_INVALID, message, remedy=remedy)

@@ -168,10 +168,12 @@ def test_login_over_ssh_with_the_device_flow(harness: JoinHarness, provider: Pro
     provider.device_answers = [
         "authorization_pending",
         "expired_token",
+        "invalid_client",
         "authorization_pending",
         "",
     ]
     assert "expired_token" in login(harness, "--no-browser", expect=DENIED).output
+    assert "oidc.client_secret" in login(harness, "--no-browser", expect=DENIED).output
     assert "enter the code WXYZ" in login(harness, "--no-browser", "--role", "billing").output
     assert harness.json("whoami", config="ann.toml")["role"] == "billing"
 
