@@ -17,6 +17,7 @@ def _federation(description: Description) -> str:
 def write_contexts(layout: Layout, description: Description) -> None:
     """Write the `dev`, `dev-admin` and `dev-billing` contexts. `dev` is current in a new file.
 
+    `REGION-operator` calls the federation as that region's operator.
     Other contexts in the file and its current context are kept.
 
     With several regions, each region also gets an operator context with its name. Its user is
@@ -45,6 +46,12 @@ def write_contexts(layout: Layout, description: Description) -> None:
     contexts = [context(name, identity, first) for name, identity in identities.items()]
     if description.is_delayed:
         contexts += [context(name, f"user-{name}", name) for name in description.present]
+    for process in description.present:
+        # The federation knows an operator only by the operator's identity, for example to publish
+        # a tariff. `intertie join` gives its context the same name.
+        name = f"{description.regions[process].id}-operator"
+        operator = operator_identity(layout, description.regions[process], process)
+        contexts.append(replace(context(name, "user", process), identity=str(operator), project=""))
     existing = load_contexts(layout.context_file, missing_ok=True)
     merged = {**existing.by_name, **{new.name: new for new in contexts}}
     current = existing.current if existing.current in merged else "dev"

@@ -1,1 +1,1 @@
-"""The region's metering log: sequence, sign and publish usage records (docs/billing.md)."""
+"""The region's metering log: sequence, sign and publish usage records (docs/metering.md)."""

@@ -5,7 +5,6 @@ import socketserver
 import threading
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -78,15 +77,10 @@ async def test_published_tariff_prices_and_credits_a_run(
 ) -> None:
     file, config = tmp_path / "tariff.yaml", cluster.layout.context_file
     file.write_text(TARIFF.format(low=(datetime.now(UTC).hour + 3) % 24))  # noqa: TID251 - real processes
-    contexts = load_contexts(config)
-    dev = contexts.by_name["dev"]
-    assert dev.region is not None
-    contexts.with_context(
-        replace(dev, name="operator", identity=dev.region.identity), use=False
-    ).save()
-    published = cluster.cli("--context", "operator", "tariff", "publish", file)
+    (context,) = (name for name in load_contexts(config).by_name if name.endswith("-operator"))
+    published = cluster.cli("--context", context, "tariff", "publish", file)
     assert "own-1 is in force" in published.stdout, published.stderr
-    async with Client.from_context("operator", config=config) as operator:
+    async with Client.from_context(context, config=config) as operator:
         for text, region, reason in (
             (file.read_text().replace("36", "37"), "", Reason.INVALID_FIELD),
             (

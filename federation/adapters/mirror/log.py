@@ -1,4 +1,4 @@
-"""Mirror the regions' metering logs and cosign their checkpoints (docs/billing.md).
+"""Mirror the regions' metering logs and cosign their checkpoints (docs/metering.md).
 
 - Every change is committed before the call returns. Each log has its own lock.
 - Readers see only a cosigned checkpoint whose entries are all present.

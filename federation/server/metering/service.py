@@ -1,4 +1,4 @@
-"""The federation's MeteringService (docs/billing.md)."""
+"""The federation's MeteringService (docs/metering.md)."""
 
 import json
 import re

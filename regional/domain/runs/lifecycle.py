@@ -112,7 +112,7 @@ def end(
     exclude: bool = False,
     caused_by_rank: int = -1,
 ) -> RegionRun:
-    """Return the ended rank, with its run time split into useful and lost (docs/billing.md).
+    """Return the ended rank, with its run time split into useful and lost (docs/metering.md).
 
     With `exclude`, later runs of the task avoid this node too.
     """

@@ -1,4 +1,4 @@
-"""Build metering records from runs and usage samples (docs/billing.md).
+"""Build metering records from runs and usage samples (docs/metering.md).
 
 Billable meters count allocated resources over time, by the boot clock. The "used" meters are
 informational. Intervals are numbered, so a repeated sample is metered only once. Billable
