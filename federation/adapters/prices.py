@@ -16,8 +16,9 @@ from intertie.billing.prices import PAYLOAD_TYPE, PriceList, SignedPrices, sign_
 from intertie.errors import IntertieError, Reason, error
 from intertie.metering import canonical
 from intertie.metering.dsse import StatementSigner, open_envelope
+from intertie.model.money import minor_digits
 from intertie.ports import Put, ShardCommit, Store
-from intertie.sdk.tariff_file import minor_digits_of, parse_tariff
+from intertie.sdk.tariff_file import parse_tariff
 
 PRICES = "prices"
 DEFAULT_SETTING = "prices_file"
@@ -26,7 +27,7 @@ DEFAULT_SETTING = "prices_file"
 def read_prices(file: Path | None, by_region: Mapping[str, Path], currency: str = "") -> Prices:
     """Read the configured lists. Raises CONFIG_INVALID naming the setting and the file."""
     free = (
-        PriceList(f"free-{currency}", currency, minor_digits_of(currency), {})
+        PriceList(f"free-{currency}", currency, minor_digits(currency), {})
         if currency
         else NO_PRICES
     )

@@ -12,14 +12,11 @@ from federation.domain.events import UsageRated
 from federation.domain.tasks.funds import Hold
 from federation.server.metering.billing import Billing
 from federation.server.task.reader import TaskReader
-from intertie.billing import rating
 from intertie.billing.charges import BILLED, Charge
-from intertie.billing.packages import HourlyCost, cover
-from intertie.charges.closing import drawn_after
+from intertie.billing.packages import HourlyCosts, cover, drawn_after
 from intertie.charges.rater import decode_state
 from intertie.metering.intervals import month_of
 from intertie.model.account import BillingAccount, Package, Spending
-from intertie.model.meters import CU_METER
 from intertie.model.money import NANOS
 from intertie.ports import NS_PER_S, Clock
 from intertie.runtime.commit_loop import CommitLoop
@@ -33,25 +30,18 @@ class _PackageUse:
 
     def __init__(self, invoiced: dict[str, Decimal]) -> None:
         self._invoiced = invoiced
-        self._hours: dict[tuple[int, str, bool], HourlyCost] = {}
+        self._hours = HourlyCosts()
         self._cached: tuple[tuple[Package, ...], dict[str, int]] | None = None
 
     def add(self, charge: Charge) -> None:
-        is_cu = charge.meter == CU_METER
-        key = (charge.hour_ms, charge.currency, is_cu)
-        known = self._hours.get(key) or HourlyCost(charge.hour_ms, charge.currency, Decimal(0))
-        cost, cu_ms = rating.total([known.cost, charge.cost]), known.cu_ms + charge.quantity * is_cu
-        self._hours[key] = HourlyCost(charge.hour_ms, charge.currency, cost, cu_ms)
+        self._hours.add(charge)
         self._cached = None
 
     def used(self, account: BillingAccount) -> dict[str, int]:
         """Return the used amount by `account/package`, rounded up."""
         if self._cached is None or self._cached[0] != account.packages:
-            drawn = dict(self._invoiced)
-            for draw in cover(account.packages, self._invoiced, self._hours.values()):
-                drawn[draw.package] = rating.total(
-                    [drawn.get(draw.package, Decimal(0)), draw.amount]
-                )
+            draws = cover(account.packages, self._invoiced, self._hours)
+            drawn = drawn_after(self._invoiced, draws)
             used = {f"{account.id}/{package}": ceil(amount) for package, amount in drawn.items()}
             self._cached = account.packages, used
         return self._cached[1]
@@ -132,7 +122,7 @@ class SpendingReader:
     async def _read_payer(self, payer: str) -> _PackageUse:
         store, use = self._store, _PackageUse({})
         async for invoice, _ in store.invoices(payer=payer):
-            use = _PackageUse(drawn_after(invoice))
+            use = _PackageUse(drawn_after(invoice.drawn_before, invoice.draws))
         first_open = next((close.next_open for close in await store.closes(1)), ("", 1))
         periods = {t.period async for t in store.totals(payer=payer) if t.period >= first_open[0]}
         for period in periods:

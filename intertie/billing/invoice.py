@@ -9,16 +9,11 @@ from intertie.billing import rating
 from intertie.billing.charges import Charge, Kind
 from intertie.billing.packages import Draw
 from intertie.model.account import Package
+from intertie.model.days import month_after
 from intertie.model.meters import METERS
 from intertie.values import Value, field
 
 PAYLOAD_TYPE = "application/vnd.intertie.invoice+json"
-
-_MINOR_DIGITS = {
-    0: "BIF CLP DJF GNF ISK JPY KMF KRW PYG RWF UGX UYI VND VUV XAF XOF XPF",
-    3: "BHD IQD JOD KWD LYD OMR TND",
-    4: "CLF UYW",
-}
 
 
 class LogRoot(Value, frozen=True):
@@ -50,10 +45,7 @@ class Close(Value, frozen=True, kw_only=True, omit_defaults=False):
     @property
     def next_open(self) -> tuple[str, int]:
         """The period and part that take the usage that arrives after this close."""
-        if self.early:
-            return self.period, self.part + 1
-        year, month = map(int, self.period.split("-"))
-        return f"{year + month // 12:04}-{month % 12 + 1:02}", 1
+        return (self.period, self.part + 1) if self.early else (month_after(self.period), 1)
 
 
 class Line(Value, frozen=True, kw_only=True):
@@ -118,11 +110,6 @@ class Invoice(Value, frozen=True, kw_only=True, omit_defaults=False):
 
 
 decode_invoice: Callable[[bytes], Invoice] = Decoder(Invoice).decode
-
-
-def minor_digits(currency: str) -> int:
-    """Return the decimal places of a currency's minor unit (ISO 4217). The default is 2."""
-    return next((digits for digits, codes in _MINOR_DIGITS.items() if currency in codes), 2)
 
 
 def to_lines(sums: Sequence[Charge], digits: int) -> tuple[tuple[Line, ...], str, str]:

@@ -4,11 +4,12 @@ The result depends only on the packages, their use in earlier periods, and hourl
 An invoice that lists the first two can therefore be recomputed offline.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from decimal import Context, Decimal, localcontext
 
+from intertie.billing.charges import Charge
 from intertie.model.account import COMPUTE_UNITS, Package
-from intertie.model.meters import HOUR_MS
+from intertie.model.meters import CU_METER, HOUR_MS
 from intertie.values import Value
 
 _EXACT = Context(prec=80)
@@ -27,6 +28,24 @@ class HourlyCost(Value, frozen=True, order=True):
     cu_ms: int = 0
 
 
+class HourlyCosts:
+    """Sums charges by hour, currency and whether they are for compute units."""
+
+    def __init__(self) -> None:
+        self._sums: dict[tuple[int, str, bool], HourlyCost] = {}
+
+    def __iter__(self) -> Iterator[HourlyCost]:
+        return iter(self._sums.values())
+
+    def add(self, charge: Charge) -> None:
+        """Add a billed charge."""
+        is_cu = charge.meter == CU_METER
+        key = (charge.hour_ms, charge.currency, is_cu)
+        known = self._sums.get(key) or HourlyCost(charge.hour_ms, charge.currency, Decimal(0))
+        cost, cu_ms = _EXACT.add(known.cost, charge.cost), known.cu_ms + charge.quantity * is_cu
+        self._sums[key] = HourlyCost(charge.hour_ms, charge.currency, cost, cu_ms)
+
+
 class Draw(Value, frozen=True):
     """What one package pays in a period.
 
@@ -41,6 +60,14 @@ class Draw(Value, frozen=True):
     currency: str
     amount: Decimal
     cost: Decimal
+
+
+def drawn_after(before: Mapping[str, Decimal], draws: Iterable[Draw]) -> dict[str, Decimal]:
+    """Return the used amount of each package, by package ID, after further draws."""
+    drawn = dict(before)
+    for draw in draws:
+        drawn[draw.package] = _EXACT.add(drawn.get(draw.package, 0), draw.amount)
+    return drawn
 
 
 def cover(

@@ -30,6 +30,8 @@ TYPE = "intertie.prices/v1"
 PAYLOAD_TYPE = "application/vnd.intertie.prices+json"
 MAX_MINOR_DIGITS = 9
 MAX_RULES = 200
+MAX_QUOTE_NANOS = 10**26
+"""Higher quotes are shown as this amount, so that no tariff can overflow `Money`."""
 
 _VERSION = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _NAME = re.compile(r"(?:[A-Za-z0-9][A-Za-z0-9 ._-]{0,63})?")
@@ -210,7 +212,7 @@ class PriceList:
             prices = (self._rule(meter, model, terms).nanos for model in terms.models)
             nanos = max(max(each) if period is None else _at(each, period) for each in prices)
             total += -(-nanos * resources[meter] * 3600 // METERS[meter].per_pricing_unit)
-        return total
+        return min(total, MAX_QUOTE_NANOS)
 
     def grid_factor(self, period: int) -> int | None:
         """Return the milligrams of CO2e per kWh in a period, if the tariff states them."""

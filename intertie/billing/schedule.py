@@ -13,6 +13,8 @@ from intertie.values import Value
 
 MINUTE_MS = 60_000
 WEEK_MINUTES = 7 * 24 * 60
+MAX_STARTS, MAX_CHANGES = 7 * 48, 200
+"""Quotes and credits step through each start and each change of offset, on the event loop."""
 _EPOCH_MINUTE = 3 * 24 * 60
 """1970-01-01 was a Thursday, and the week starts on Monday."""
 
@@ -46,6 +48,10 @@ class Schedule(Value, frozen=True, kw_only=True):
             and len(set(self.names)) == len(self.names)
         ):
             raise invalid("schedule", "each minute of the week must be in exactly one period")
+        if len(self.starts) > MAX_STARTS:
+            raise invalid("periods", f"the period may change at most {MAX_STARTS} times per week")
+        if len(self.changes_ms) > MAX_CHANGES:
+            raise invalid("time_zone", f"its offset may change at most {MAX_CHANGES} times")
         is_sorted = list(self.changes_ms) == sorted(set(self.changes_ms))
         if not is_sorted or len(self.offsets) != len(self.changes_ms) + 1:
             raise invalid("schedule", "expected ascending changes_ms, and one more offset")

@@ -5,18 +5,16 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 
-from intertie.billing import rating
 from intertie.billing.charges import Charge, Kind, sum_by_line
 from intertie.billing.invoice import (
     PAYLOAD_TYPE,
     Close,
     Invoice,
     LogRoot,
-    minor_digits,
     prepaid_and_due,
     to_lines,
 )
-from intertie.billing.packages import HourlyCost, cover
+from intertie.billing.packages import HourlyCosts, cover, drawn_after
 from intertie.charges.rater import decode_state
 from intertie.charges.store import ChargeStore
 from intertie.errors import invalid
@@ -24,7 +22,7 @@ from intertie.metering.dsse import StatementSigner
 from intertie.metering.intervals import month_of
 from intertie.metering.rids import MONTH
 from intertie.model.account import BillingAccount
-from intertie.model.meters import CU_METER
+from intertie.model.money import minor_digits
 from intertie.store.codec import encode
 from intertie.values import changed
 
@@ -86,7 +84,7 @@ async def close_period(
         drawn: dict[str, Decimal] = {}
         if account.packages:
             async for earlier, _ in store.invoices(payer=account.id):
-                drawn = drawn_after(earlier)
+                drawn = drawn_after(earlier.drawn_before, earlier.draws)
         for currency in sorted({charge.currency for charge in sums}):
             draft = Invoice(
                 issuer=issuer.name,
@@ -99,7 +97,7 @@ async def close_period(
                 drawn_before=drawn,
             )
             invoice = await with_amounts(draft, sums, store)
-            serial, drawn = serial + 1, drawn_after(invoice)
+            serial, drawn = serial + 1, drawn_after(drawn, invoice.draws)
             prefix = "CN" if invoice.is_credit_note else "INV"
             payload = encode(changed(invoice, number=f"{prefix}-{serial:06}"))
             signed.append((serial, account.id, issuer.signer.sign(PAYLOAD_TYPE, payload)))
@@ -138,27 +136,16 @@ async def with_amounts(draft: Invoice, sums: Sequence[Charge], store: ChargeStor
     """Return an invoice with its lines, totals and use of packages computed from a payer's sums."""
     digits = minor_digits(draft.currency)
     lines, exact, total = to_lines([c for c in sums if c.currency == draft.currency], digits)
-    hours: dict[tuple[int, bool], HourlyCost] = {}
+    hours = HourlyCosts()
     if draft.packages:
         async for charge in store.charges(draft.close.period, draft.payer):
             if (charge.part, charge.currency) == (draft.close.part, draft.currency):
-                key = (charge.hour_ms, charge.meter == CU_METER)
-                known = hours.get(key) or HourlyCost(charge.hour_ms, charge.currency, Decimal(0))
-                cost = rating.total([known.cost, charge.cost])
-                hours[key] = changed(known, cost=cost, cu_ms=known.cu_ms + charge.quantity * key[1])
-    draws = tuple(cover(draft.packages, draft.drawn_before, hours.values()))
+                hours.add(charge)
+    draws = tuple(cover(draft.packages, draft.drawn_before, hours))
     prepaid, due = prepaid_and_due(total, draws, digits)
     return changed(
         draft, lines=lines, exact=exact, total=total, draws=draws, prepaid=prepaid, due=due
     )
-
-
-def drawn_after(invoice: Invoice) -> dict[str, Decimal]:
-    """Return what this invoice and the earlier ones have used of each package."""
-    drawn = dict(invoice.drawn_before)
-    for draw in invoice.draws:
-        drawn[draw.package] = rating.total([drawn.get(draw.package, Decimal(0)), draw.amount])
-    return drawn
 
 
 def describe_refused(charges: Iterable[Charge]) -> list[str]:

@@ -22,7 +22,7 @@ from intertie.model.meters import ENERGY_METER, HOUR_MS, TIME_METERS
 Record = Mapping[str, Any]
 RUN_TIMES = ("useful_ms", "lost_ms", "reclaimed_ms")
 """The fields of a run_end that become charges of class INFO, with the field's name as SKU."""
-_YEAR_10000_MS = 253_402_300_800_000
+_MAX_RUN_MS = 10 * 366 * 24 * HOUR_MS
 
 
 class _Bucket(Struct):
@@ -158,6 +158,8 @@ class GrantUsage:
         for name in RUN_TIMES:
             if record[name] or name == "useful_ms":  # The records of this SKU count the runs.
                 self.note(Kind.INFO, name, seq, record, record[name])
+        if record["rank"] >= self.observed.grant.nodes:  # The grant has no such rank to credit.
+            return []
         found = skus.credits_of(record, self.observed.grant, self._prices)
         return [self._record(seq, Kind.CREDIT, c.sku, c.start_ms, c.quantity) for c in found]
 
@@ -181,8 +183,9 @@ class GrantUsage:
         return self._charge(bucket, kind, sku.id, 0)
 
     def _hour(self, utc_ms: int) -> int:
-        """A region cannot date usage before its grant, or into a year that sorts wrongly."""
-        utc_ms = min(max(utc_ms, self.observed.grant.assigned_ms), _YEAR_10000_MS - 1)
+        """A region cannot date usage before its grant, or into an unlimited number of months."""
+        assigned_ms = self.observed.grant.assigned_ms
+        utc_ms = min(max(utc_ms, assigned_ms), assigned_ms + _MAX_RUN_MS)
         return utc_ms - utc_ms % HOUR_MS
 
     def _charge(

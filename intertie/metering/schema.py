@@ -144,8 +144,8 @@ def check(record: Mapping[str, Any]) -> None:
     if record.get("type") != TYPE:
         raise _field_error("type", f"expected {TYPE!r}, got {record.get('type')!r}")
     kind = record.get("kind")
-    plan = _plan(kind, tuple(record))
     try:
+        plan = _plan(kind, tuple(record))
         counts = plan.counts(record)
         if min(counts) < 0 or bool in map(type, counts):  # bool is a subclass of int
             _check_counts(kind, plan.count_names, counts)
@@ -205,7 +205,8 @@ def check_usage_rid(record: Mapping[str, Any]) -> None:
 
 
 def _is_count(text: str) -> bool:
-    return text.isascii() and text.isdigit() and (text[0] != "0" or text == "0")
+    is_number = text.isascii() and text.isdigit() and len(text) <= 16
+    return is_number and (text[0] != "0" or text == "0")
 
 
 def _check_run_rid(record: Mapping[str, Any]) -> None:

@@ -10,6 +10,12 @@ def day_of(utc_ms: int) -> str:
     return _date(utc_ms // _DAY_MS)
 
 
+def month_after(month: str) -> str:
+    """Return the month after one that is given as `YYYY-MM`."""
+    year, index = map(int, month.split("-"))
+    return f"{year + index // 12:04}-{index % 12 + 1:02}"
+
+
 @lru_cache(maxsize=64)
 def _date(day: int) -> str:
     """Convert days since 1970 to a date, using H. Hinnant's `civil_from_days` algorithm."""

@@ -15,6 +15,16 @@ TEXT = re.compile(r"((?:0|[1-9][0-9]{0,17})(?:\.[0-9]{1,9})?) ?([A-Z]{3})")
 """Syntax of an amount in a task file, such as `200 EUR`."""
 _CURRENCY = re.compile(r"[A-Z]{3}")
 _EXACT = Context(prec=64)
+_MINOR_DIGITS = {
+    0: "BIF CLP DJF GNF ISK JPY KMF KRW PYG RWF UGX UYI VND VUV XAF XOF XPF",
+    3: "BHD IQD JOD KWD LYD OMR TND",
+    4: "CLF UYW",
+}
+
+
+def minor_digits(currency: str) -> int:
+    """Return the decimal places of a currency's minor unit (ISO 4217). The default is 2."""
+    return next((digits for digits, codes in _MINOR_DIGITS.items() if currency in codes), 2)
 
 
 class Money(Value, frozen=True, order=True):

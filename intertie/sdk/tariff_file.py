@@ -14,6 +14,7 @@ from intertie.billing.prices import PriceList, Rule
 from intertie.billing.schedule import WEEK_MINUTES, Schedule
 from intertie.errors import invalid
 from intertie.model import meters
+from intertie.model.money import minor_digits
 from intertie.model.spec import Priority
 from intertie.sdk import strictyaml
 
@@ -31,8 +32,6 @@ _DAY, _TIME = "|".join(DAYS), r"([01]\d|2[0-3]|24(?=:00)):([0-5]\d)"
 _HOURS = re.compile(rf"(?:({_DAY})(?:-({_DAY}))?(?: |$))?(?:{_TIME}-{_TIME})?", re.ASCII)
 _ZONE_DAYS = range(1_577_836_800, 2_840_140_800, 86_400)
 """Unix times of the days from 2020 to 2060, for which a tariff contains its zone's offsets."""
-_MINOR_DIGITS = dict.fromkeys(("CLP", "ISK", "JPY", "KRW", "PYG", "UGX", "VND", "XAF", "XOF"), 0)
-_MINOR_DIGITS |= dict.fromkeys(("BHD", "IQD", "JOD", "KWD", "LYD", "OMR", "TND"), 3)
 
 _Percent = Annotated[int, msgspec.Meta(ge=0, le=100)]
 
@@ -62,11 +61,6 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
     grid_g_per_kwh: Any = None
 
 
-def minor_digits_of(currency: str) -> int:
-    """Return the decimal places of a currency's minor unit (ISO 4217)."""
-    return _MINOR_DIGITS.get(currency, 2)
-
-
 def parse_tariff(data: bytes, source: str) -> PriceList:
     """Parse a tariff file in YAML or JSON, or a price list in its signed form.
 
@@ -94,7 +88,7 @@ def parse_tariff(data: bytes, source: str) -> PriceList:
     return PriceList(
         file.version,
         file.currency,
-        minor_digits_of(file.currency) if file.minor_digits is None else file.minor_digits,
+        minor_digits(file.currency) if file.minor_digits is None else file.minor_digits,
         {},
         tuple(rules),
         schedule,

@@ -9,7 +9,7 @@ from federation.domain.regions.fleet import Member
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.fitting import fits
 from federation.domain.routing.scheduling_class import SchedulingClass
-from intertie.billing.prices import PriceList
+from intertie.billing.prices import MAX_QUOTE_NANOS, PriceList
 from intertie.capability.devices import data_sheet
 from intertie.metering.grant import DEFAULT_TERMS, Terms, resources_of
 from intertie.model.meters import CU_METER, EGRESS_METER
@@ -87,8 +87,8 @@ def quote(
         if prices.grid_mg_per_kwh:
             weighted = sum((prices.grid_factor(period) or 0) * ms for period, ms in period_ms)
             grid = weighted / max(1, int(run_ms)) / 1000
-    currency = prices.currency
-    return Quote(Money.of_nanos(currency, hourly), Money.of_nanos(currency, total // HOUR_MS), grid)
+    currency, total = prices.currency, min(total // HOUR_MS, MAX_QUOTE_NANOS)
+    return Quote(Money.of_nanos(currency, hourly), Money.of_nanos(currency, total), grid)
 
 
 def quote_class(

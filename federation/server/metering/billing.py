@@ -11,13 +11,15 @@ from intertie.billing.charges import Kind
 from intertie.charges.closing import Issuer, close_period, describe_refused
 from intertie.charges.rater import Rater
 from intertie.charges.store import ChargeStore
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, Reason, error
 from intertie.metering.log.merkle import CompactRange
 from intertie.model.days import day_of
 from intertie.model.states import RegionState
 from intertie.ports import Clock
+from intertie.telemetry.logs import logger
 
 RATING_INTERVAL_S = 30.0
+_log = logger(__name__)
 
 
 class Billing:
@@ -97,6 +99,12 @@ class Billing:
                 self.errors.pop(record.id, None)
             except IntertieError as exc:  # One damaged log must not stop the others.
                 self.errors[record.id] = exc
+            except (ArithmeticError, AssertionError, LookupError, TypeError, ValueError) as exc:
+                # A region writes these entries, so a bug that they trigger must affect only it.
+                if record.id not in self.errors:
+                    _log.exception("rating failed", region=record.id, index=tree.size)
+                message = f"Cannot rate the log of {record.id} after entry {tree.size}: {exc!r}"
+                self.errors[record.id] = error(Reason.INTERNAL, message[:300])
 
     async def _warnings(self, period: str) -> list[str]:
         """Name the regions whose usage is refused or may be missing."""

@@ -11,6 +11,7 @@ from federation.server.task.reader import TaskReader
 from intertie.billing.charges import Charge, Kind
 from intertie.billing.reports.table import EXACT, Page, Row, columns_of, number
 from intertie.charges.rater import decode_state
+from intertie.charges.usage import GrantState
 from intertie.errors import IntertieError, Reason
 from intertie.metering.audit.reader import RecordReader
 from intertie.metering.audit.runs import STEP_MS
@@ -18,7 +19,8 @@ from intertie.metering.errors import MeteringError
 from intertie.metering.intervals import month_of
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.verify import region_of
-from intertie.model.meters import METERS
+from intertie.model.days import day_of
+from intertie.model.meters import HOUR_MS, METERS
 from intertie.model.task import Run, Task
 from intertie.ports import Clock
 
@@ -152,9 +154,15 @@ class Reconciler:
         states = await self._store.grant_states([run.grant_sha256 for _, run in runs])
         rows: list[Row] = []
         for task, run in runs:
-            state = states.get(run.grant_sha256)
-            ranks = decode_state(state.encode()).metered_ms.values() if state else ()
-            metered_ms = max(ranks, default=0)
+            stored = states.get(run.grant_sha256)
+            state = decode_state(stored.encode()) if stored else GrantState({})
+            metered_ms = max(state.metered_ms.values(), default=0)
+            last_ms = max((bucket.hour_ms for bucket in state.buckets.values()), default=0)
+            if last_ms > run.ended_ms + HOUR_MS:
+                detail = f"run {run.n} ended on {day_of(run.ended_ms)}, before its usage"
+                rows.append(
+                    ["future_usage", run.region, "", task.id, f"{detail} on {day_of(last_ms)}"]
+                )
             if abs(metered_ms - run.ran_ms) > STEP_MS:
                 reason = "missing_usage" if metered_ms < run.ran_ms else "excess_usage"
                 detail = f"run {run.n} of {task.project} ({run.outcome}) lasted {run.ran_ms} ms"

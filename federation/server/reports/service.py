@@ -15,11 +15,12 @@ from federation.server.task.reader import TaskReader
 from intertie.api.metering.v1 import report_service_pb2 as pb
 from intertie.api.metering.v1 import report_service_pb2_grpc as pb_grpc
 from intertie.billing.reports import focus, settlement
-from intertie.billing.reports.table import Columns, Page, Row, columns_of, month_after
+from intertie.billing.reports.table import Columns, Page, Row, columns_of
 from intertie.billing.reports.usage import PAYBACK, SUM_COLUMNS
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.intervals import month_of
 from intertie.model import money
+from intertie.model.days import month_after
 from intertie.model.names import LABEL_KEY
 from intertie.pki.spiffe import Role
 from intertie.ports import Clock
@@ -80,7 +81,15 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
     async def _notice(self, month: str) -> str:
         last = next(iter(await self._store.closes(1)), None)
         is_closed = last is not None and month < last.next_open[0]
-        return "" if is_closed else f"{month} is not closed, so its amounts can still change."
+        if is_closed:
+            return ""
+        lines = [f"{month} is not closed, so its amounts can still change."]
+        lines += [
+            f"Recent usage in {region} is missing, because its log cannot be rated."
+            for region in sorted(self._billing.errors)
+            if caller().region in (None, region)
+        ]
+        return "\n".join(lines)
 
     async def _usage(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
         by = request.group_by or "project"

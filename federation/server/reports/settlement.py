@@ -6,13 +6,14 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 
 from intertie.billing.charges import Charge, sum_by_line
-from intertie.billing.invoice import Line, minor_digits, to_lines
+from intertie.billing.invoice import Line, to_lines
 from intertie.billing.reports.settlement import Sale, Terms, by_region
-from intertie.billing.reports.table import Row, month_after
+from intertie.billing.reports.table import Row
 from intertie.billing.reports.usage import Sold, Sums, payback_rows
 from intertie.charges.store import ChargeStore
 from intertie.errors import invalid
-from intertie.model.money import Money
+from intertie.model.days import month_after
+from intertie.model.money import Money, minor_digits
 
 
 @dataclass(slots=True)

@@ -12,9 +12,9 @@ from decimal import Decimal
 from intertie.billing.charges import Charge, Kind
 from intertie.billing.invoice import Invoice
 from intertie.billing.reports.settlement import Terms
-from intertie.billing.reports.table import Row, columns_of, month_after, number
+from intertie.billing.reports.table import Row, columns_of, number
 from intertie.model.account import BillingAccount
-from intertie.model.days import day_of
+from intertie.model.days import day_of, month_after
 from intertie.model.meters import HOUR_MS, METERS
 
 _COSTS = (

@@ -54,9 +54,3 @@ def spreadsheet_row(columns: Columns, row: Row) -> list[str]:
         f"'{cell}" if type_ is CellType.TEXT and cell.lstrip().startswith(_FORMULA_STARTS) else cell
         for type_, cell in zip(columns.values(), row, strict=True)
     ]
-
-
-def month_after(month: str) -> str:
-    """Return the month after one that is given as `YYYY-MM`."""
-    year, index = map(int, month.split("-"))
-    return f"{year + index // 12:04}-{index % 12 + 1:02}"

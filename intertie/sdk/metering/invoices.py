@@ -169,5 +169,8 @@ def _differences(stated: Invoice, expected: Invoice) -> list[str]:
             found.append(
                 f"line {number} (region {(ours or theirs)['region']}): {'; '.join(values)}"
             )
+    if stated.draws != expected.draws:  # They decide what is left of the packages.
+        ours, theirs = (to_builtins(each.draws) for each in (stated, expected))
+        found.append(f"draws are {ours}, expected {theirs}")
     totals = [(n, getattr(stated, n), getattr(expected, n)) for n in _TOTALS]
     return found + [f"{name} is {a}, expected {b}" for name, a, b in totals if a != b]

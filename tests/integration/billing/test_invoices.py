@@ -299,3 +299,28 @@ async def test_verification_names_a_changed_log_and_a_wrong_invoice(
     )
     with pytest.raises(IntertieError, match="no valid signature"):
         read_invoice(path, [month.signer.key])
+
+
+async def test_entries_that_break_the_parser_are_refused(store: ChargeStore) -> None:
+    month = Month(tasks=1)
+    honest = list(month.leaves("eu"))
+    hostile = [
+        honest[0].replace(b'"kind":"usage"', b'"kind":[]'),
+        honest[0].replace(b"/0/1/", b"/0/" + b"1" * 5_000 + b"/"),
+    ]
+    await month.rater(store).rate("eu", CompactRange(), [*honest, *hostile])
+    (refused,) = [charge async for charge in store.totals(kinds=[Kind.REFUSED])]
+    assert (refused.sku, refused.records) == ("non_canonical", 2)
+
+
+async def test_verify_finds_a_package_that_is_drained_by_more_than_it_pays(
+    store: ChargeStore, tmp_path: Path
+) -> None:
+    month, packages = Month(tasks=1), (Package(id="p", unit="EUR", amount=10**12),)
+    issuer = replace(month.issuer, account_of=lambda id_: BillingAccount(id=id_, packages=packages))
+    await month.rate(store)
+    await close_period(store, "2026-01", issuer, FEBRUARY_MS)
+    (invoice,) = await issued(store)
+    forged = changed(invoice, draws=(changed(invoice.draws[0], amount=Decimal(10**12)),))
+    (problem,) = (await verify(month, forged, tmp_path)).errors
+    assert problem.startswith("draws are")

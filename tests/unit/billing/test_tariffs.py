@@ -13,14 +13,17 @@ from zoneinfo import ZoneInfo
 import pytest
 from typer.testing import CliRunner
 
+from federation.domain.routing.quote import quote
 from intertie.billing import rating
 from intertie.billing.prices import PriceList
+from intertie.billing.schedule import Schedule
 from intertie.billing.skus import carbon_grams, credits_of, max_hourly_nanos, sku_of
 from intertie.cli.billing.tariff import app
 from intertie.errors import IntertieError
 from intertie.metering import canonical
 from intertie.metering.grant import Grant, Terms, parse_grant
 from intertie.model.meters import DEVICE_METER, ENERGY_METER, HOUR_MS
+from intertie.model.pool import ResourceRequest
 from intertie.sdk.tariff_file import parse_tariff
 
 EXAMPLES = Path(__file__).parents[3] / "examples" / "tariffs"
@@ -185,3 +188,15 @@ def test_cloud_price_lists_can_be_written_as_tariffs(shared_data: Path) -> None:
     assert len(prices) > 5
     for model, price in prices.items():
         assert tariff.sku(DEVICE_METER, tariff.model_of(model), Terms(), 0).price == Decimal(price)
+
+
+def test_a_tariff_cannot_stall_or_overflow_a_quote() -> None:
+    with pytest.raises(IntertieError, match="at most 336 times"):
+        Schedule(names=("a", "b"), starts=tuple(range(400)), periods=(0, 1) * 200)
+    with pytest.raises(IntertieError, match="at most 200 times"):
+        Schedule(changes_ms=tuple(range(300)), offsets=(0,) * 301)
+    text = b"""{version: v, currency: EUR, max_egress_gib_per_hour: 100000,
+        rates: [{meter: egress, price: 999999999}]}"""
+    request = ResourceRequest(cpu=1000, memory=1 << 30, disk=0, nodes=64)
+    found = quote(request, parse_tariff(text, "t"), 1e11)
+    assert found.total.units == 10**17

@@ -10,7 +10,10 @@ from pathlib import Path
 import pytest
 
 from intertie.api.metering.v1 import metering_service_pb2 as pb
+from intertie.billing import skus
+from intertie.billing.prices import PriceList, Sku
 from intertie.errors import Reason
+from intertie.metering.grant import Grant
 from intertie.metering.records import Body
 from tests.support.billed_month import BILLING, BilledMonth, billed_month, last_month
 from tests.support.cli_harness import BackgroundLoop
@@ -52,6 +55,32 @@ def test_dropped_replayed_and_inflated_records(tmp_path: Path, background: Backg
             ("us", "duplicate_rid", task[1]),
             ("asia", "over_grant", task[2]),
         }
+
+
+def test_hostile_records_affect_only_their_region(
+    tmp_path: Path, background: BackgroundLoop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def postdate(bodies: list[Body]) -> list[Body]:
+        later = {name: bodies[0][name] + 10**14 for name in ("start_ms", "end_ms")}
+        return [bodies[0] | later, *bodies[1:]]
+
+    def sku_of(record: Body, grant: Grant, prices: PriceList) -> Sku:
+        if grant.region == "us":
+            raise ValueError("a bug in rating")
+        return real_sku_of(record, grant, prices)
+
+    real_sku_of = skus.sku_of
+    monkeypatch.setattr(skus, "sku_of", sku_of)
+    month = month_with({"eu": postdate})
+    with billed_month(month, tmp_path, background) as billed:
+        usage = billed.harness.cli("bill", "usage", identity=BILLING)
+        assert "Recent usage in us is missing" in usage.stderr
+        billed.close_month()
+        assert {row["region"] for row in billed.rows("usage", "--by", "region")} == {
+            *("eu", "asia", "south")
+        }
+        found = {(region, reason) for region, reason, _ in differences(billed)}
+        assert found == {("eu", "future_usage"), ("us", "not_rated"), ("us", "missing_usage")}
 
 
 def test_edited_and_forked_logs(tmp_path: Path, background: BackgroundLoop) -> None:
