@@ -5,6 +5,7 @@ durations as `30s` and sizes as `64MiB`. Combinations that would break a guarant
 are rejected at load time.
 """
 
+import shutil
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Annotated, Self
@@ -390,6 +391,12 @@ class RetentionSection(Section):
             "longer than the federation keeps tasks, so that every listed task can be read."
         ),
     )
+    max_project_bytes: Bytes = Field(
+        default=0,
+        ge=0,
+        description="A project whose finished runs keep this much in outputs, checkpoints and logs "
+        "gets no new runs. 0 means a quarter of the blob root's file system, or 1 TiB in S3.",
+    )
     records: Millis = Field(
         default=millis("97d"),
         ge=0,
@@ -586,6 +593,14 @@ class Config(ServiceSettings):
         """Read the initial lending policy."""
         return load_lending(self.initial_lending) if self.initial_lending else Lending()
 
+    def max_project_bytes(self) -> int:
+        """Return `retention.max_project_bytes`, or its default for this blob root."""
+        if self.retention.max_project_bytes or self.blobs_url.startswith("s3://"):
+            return self.retention.max_project_bytes or 1 << 40
+        root = Path(self.blobs_url).absolute()
+        existing = next(path for path in (root, *root.parents) if path.exists())
+        return shutil.disk_usage(existing).total // 4 or 1 << 40  # Some mounts report no size.
+
     def as_site(self, incarnation: str, software: str) -> Site:
         """Describe this region and process for the domain."""
         return Site(
@@ -595,6 +610,7 @@ class Config(ServiceSettings):
             software=software,
             is_shared=self.store_url.startswith("postgres"),
             max_queue=self.max_queue,
+            max_project_bytes=self.max_project_bytes(),
             queue=self.queue.as_policy(),
             health=self.health.as_policy(),
             declared=self.declared_tags,

@@ -3,6 +3,9 @@
 The first snapshot is requested when the run starts. Each later one is requested one interval after
 the last verdict. The ranks of a gang receive their verdicts together, so they also take their next
 snapshots together.
+
+The region keeps superseded snapshots for hours. So a token bucket delays the snapshots of a run
+that would otherwise store more than a fixed multiple of its `resources.disk`.
 """
 
 from edge_agent.domain.events import (
@@ -20,6 +23,10 @@ from intertie.model.agent_session import CheckpointVerdict
 from intertie.ports import NS_PER_MS
 from intertie.values import changed
 
+REFILL_NS = 600_000 * NS_PER_MS
+"""A run may upload its `resources.disk` once in this time, which is the default interval."""
+BURST_NS = 6 * REFILL_NS
+
 
 class CheckpointScheduler:
     """Keeps at most one snapshot per run in progress or waiting for the region's verdict."""
@@ -30,6 +37,8 @@ class CheckpointScheduler:
         self._outbox = outbox
         self._timers = timers
         self._in_progress: set[RunKey] = set()
+        self._refilled_ns: dict[RunKey, int] = {}
+        """When the token bucket of each run is full again (boot_ns)."""
 
     def on_running(self, run: NodeRun) -> None:
         """Request the first snapshot if the run uses checkpoints."""
@@ -39,6 +48,7 @@ class CheckpointScheduler:
     def on_exit(self, key: RunKey) -> None:
         """Stop tracking a run. Its final snapshot is collected with its outputs."""
         self._in_progress.discard(key)
+        self._refilled_ns.pop(key, None)
 
     def request_snapshot(self, run: NodeRun) -> None:
         """Request a snapshot, unless one is in progress or waits for its verdict."""
@@ -63,6 +73,9 @@ class CheckpointScheduler:
             # An old step can be the answer to an earlier core, discarded after a failed commit.
             self._schedule_next(run)
             return
+        if run.phase is Phase.RUNNING and (disk := self._store.commands[run.key].disk):
+            start_ns = max(self._refilled_ns.get(run.key, 0), self._step.now.boot_ns)
+            self._refilled_ns[run.key] = start_ns + REFILL_NS * min(event.saved.size, disk) // disk
         updated = with_offer(run, event.saved)
         self._store.put(updated)
         self._outbox.send_offer(updated)
@@ -78,6 +91,7 @@ class CheckpointScheduler:
     def _schedule_next(self, run: NodeRun) -> None:
         assert run.checkpoint_interval_ms > 0, f"{run.key} has no checkpoint interval"
         due_ns = self._step.now.boot_ns + run.checkpoint_interval_ms * NS_PER_MS
+        due_ns = max(due_ns, self._refilled_ns.get(run.key, 0) - BURST_NS)
         self._timers.add(due_ns, TimerKind.CHECKPOINT, run.key)
 
 

@@ -67,6 +67,10 @@ class LeaseRenew(Value, frozen=True, kw_only=True):
     seq: int
 
 
+STORAGE_REFUSAL = "`intertie task delete` frees space"
+"""How `Offer.refusal` ends if the project has reached the region's storage limit."""
+
+
 class Offer(Value, frozen=True, kw_only=True):
     """Response to OfferRequest: how many units the region can run, and how soon.
 

@@ -90,8 +90,7 @@ class Deleter:
         if not all([await self._blobs.delete_unless_used(d, request.ended_ms) for d in unused]):
             return False
         self._purge_nodes(runs, sorted(digests - used))
-        keys = tuple(run.key for run in runs)
-        await self._commit_loop.call(lambda id_: PurgeRuns(correlation_id=id_, runs=keys))
+        await self._commit_loop.call(lambda id_: PurgeRuns(correlation_id=id_, runs=tuple(runs)))
         await asyncio.to_thread(scrub, self._store_url)
         return True
 

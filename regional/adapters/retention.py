@@ -49,7 +49,7 @@ class RunRetention:
                 DONE, LISTED, after=after, before=order_at_ms(before_ms), limit=BATCH_SIZE
             )
             runs = [_decode(row.body) for row in rows]
-            expired = tuple(run.key for run in runs if run.result.ended_ms < before_ms)
+            expired = tuple(run for run in runs if run.result.ended_ms < before_ms)
             if expired:
                 await self._purge(expired)
                 purged += len(expired)
@@ -58,7 +58,7 @@ class RunRetention:
             after = rows[-1].ord
             await asyncio.sleep(PAUSE_S)
 
-    async def _purge(self, expired: tuple[str, ...]) -> None:
+    async def _purge(self, expired: tuple[RegionRun, ...]) -> None:
         await self._commit_loop.call(
             lambda correlation_id: PurgeRuns(correlation_id=correlation_id, runs=expired)
         )

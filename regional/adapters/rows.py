@@ -33,11 +33,13 @@ from regional.domain.rows import (
     RECLAIM,
     REMOVED,
     RESTORED,
+    RETAINED,
     RUN,
     UNFENCED,
     USAGE,
 )
 from regional.domain.runs.run import RegionRun
+from regional.domain.runs.storage import Retained
 from regional.domain.scheduler.tracker import ProjectUsage
 from regional.domain.session import Leader
 
@@ -52,6 +54,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     LENDING: decoder(Lending),
     RECLAIM: decoder(Reclaim),
     USAGE: decoder(ProjectUsage),
+    RETAINED: decoder(Retained),
     POOL: decoder(Quantity),
     POLICY: decoder(KnownPolicy),
     HIGH_WATER: decoder(HighWater),

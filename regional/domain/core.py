@@ -107,6 +107,7 @@ from regional.domain.runs.deadlines import DeadlineTimers
 from regional.domain.runs.first_cause import FirstCause
 from regional.domain.runs.progress import RunProgress
 from regional.domain.runs.run import RegionRun, StopRequest
+from regional.domain.runs.storage import ProjectStorage, Retained
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.apply import PlanApplier
 from regional.domain.scheduler.backfill import BackfillScheduler
@@ -139,7 +140,10 @@ class RegionCore:
         self.timing = timing
         effects = self._effects = EffectBuffer(site, now)
         pool = self.pool = NodePool(effects, self._on_capacity_change, site.placement)
-        runs = self.runs = RunStore(effects, pool, self._on_run_change, self._on_run_release)
+        storage = ProjectStorage(effects, site.max_project_bytes)
+        runs = self.runs = RunStore(
+            effects, pool, storage, self._on_run_change, self._on_run_release
+        )
         self.queue = RunQueue(site.queue.order)
         self._forecast = Forecast(site.queue)
         restore = self.restore = RestoreStatus()
@@ -259,7 +263,9 @@ class RegionCore:
         self._tracker = JobTracker(effects, runs, queue, running, pool.mix, loop, timing.notice_ms)
         self.pilot_controller = PilotController(site, effects, pool, loop)
         outlook = self.pilot_controller.startable.outlook
-        self._offers = Offers(site, effects, pool, loop, forecast, lender, residency, outlook)
+        self._offers = Offers(
+            site, effects, pool, loop, forecast, lender, residency, runs.storage, outlook
+        )
         self.queue_reporter = QueueReporter(
             site.region, effects, runs, restore, controller, loop, forecast, outlook
         )
@@ -490,6 +496,8 @@ class RegionCore:
                 self.lender.load(value)
             case ProjectUsage():
                 self._tracker.load(value)
+            case Retained():
+                self.runs.storage.load(value)
             case KnownPolicy():
                 self.residency.load(value)
 

@@ -136,10 +136,10 @@ class ProviderObserved(Value, frozen=True):
 
 
 class PurgeRuns(Value, frozen=True, kw_only=True):
-    """Delete closed runs whose retention has expired, by key. The reply is their count."""
+    """Delete closed runs whose retention has expired. The reply is their count."""
 
     correlation_id: int
-    runs: tuple[str, ...]
+    runs: tuple[RegionRun, ...]
 
 
 class _Request(Value, frozen=True, kw_only=True):

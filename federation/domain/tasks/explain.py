@@ -16,6 +16,7 @@ from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.store import TaskStore
 from intertie.model.arrays import format_summary
 from intertie.model.decision import Decision
+from intertie.model.federation_session import STORAGE_REFUSAL
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run, Task, Wait
 from intertie.model.units import format_millis
@@ -24,6 +25,10 @@ from intertie.ports import NS_PER_MS, Now
 from intertie.values import changed
 
 _ACTIVE = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
+_FREE_STORAGE = (
+    "Delete finished tasks with `intertie task delete`, or ask the region's operator to raise "
+    "`retention.max_project_bytes`."
+)
 _RAN_BEFORE = (
     "The task was placed before, so its hardware may be quarantined or offline. It continues when "
     "that returns; the region's operator can check `intertie node list`."
@@ -103,7 +108,9 @@ class Explainer:
             v.feasible and v.units_now for v in verdicts
         ):
             members, at_region = self._fleet.members, self._tasks.at_region
-            if not any(v.feasible and v.saturated for v in verdicts):
+            if wait and STORAGE_REFUSAL in wait.detail:
+                remedy = _FREE_STORAGE
+            elif not any(v.feasible and v.saturated for v in verdicts):
                 remedy = remedy_for(scheduling_class, verdicts, members, at_region)
             if task.runs and wait and wait.reason is WaitReason.NO_MATCHING_REGION:
                 remedy = f"{_RAN_BEFORE} {remedy}"

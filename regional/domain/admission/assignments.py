@@ -200,6 +200,8 @@ class Assignments:
             return "RESIDENCY_VIOLATION", f"{decision.rule}: {decision.reason}"
         if reason := rejection_reason(self.lender.policy, event.spec, run.project):
             return "NOT_LENT", reason
+        if reason := self.runs.storage.refusal(run.project):
+            return "QUOTA_EXCEEDED", reason
         if self._is_queue_full(run):
             return "QUOTA_EXCEEDED", f"the queue is full ({self.site.max_queue} runs)"
         return None

@@ -16,6 +16,7 @@ from regional.domain.events import PurgeRuns
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import DONE, GRANT, LISTED, RUN, SHARD
 from regional.domain.runs.run import RegionRun, key_of
+from regional.domain.runs.storage import ProjectStorage
 
 
 @dataclass(eq=False)
@@ -24,6 +25,7 @@ class RunStore:
 
     effects: EffectBuffer
     pool: NodePool
+    storage: ProjectStorage
     on_change: Callable[[RegionRun], None]
     """Called after a rank is loaded or changed."""
     on_release: Callable[[], None]
@@ -117,6 +119,7 @@ class RunStore:
             del self.by_key[rank.key]
             self.effects.emit(Erase(SHARD, RUN, rank.key))
             self.save_closed(rank)
+            self.storage.add(rank)
 
     def close_if_native(self, run: RegionRun) -> None:
         """Close a native run if all of its ranks have ended."""
@@ -125,10 +128,11 @@ class RunStore:
 
     def purge(self, event: PurgeRuns) -> None:
         """Delete closed runs and their grants."""
-        for key in event.runs:
-            assert key not in self.by_key, "an open run cannot be purged"
-            self.effects.emit(Erase(SHARD, DONE, key))
-            self.effects.emit(Erase(SHARD, GRANT, key))
+        for run in event.runs:
+            assert run.key not in self.by_key, "an open run cannot be purged"
+            self.effects.emit(Erase(SHARD, DONE, run.key))
+            self.effects.emit(Erase(SHARD, GRANT, run.key))
+            self.storage.remove(run)
         self.effects.emit(Reply(event.correlation_id, len(event.runs)))
 
     def _index(self, run: RegionRun) -> None:

@@ -19,6 +19,7 @@ from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import OWNER_USE, NodePool
 from regional.domain.runs.commands import grace_ms
+from regional.domain.runs.storage import ProjectStorage
 from regional.domain.scheduler.forecast import Forecast
 from regional.domain.scheduler.interface import Outlook, PlaceRun, PreemptRun
 from regional.domain.scheduler.jobs import Job
@@ -65,6 +66,7 @@ class Offers:
     forecast: Forecast
     lender: Lender
     residency: ResidencyPolicy
+    storage: ProjectStorage
     outlook: Callable[[ResourceRequest], Outlook]
 
     def __post_init__(self) -> None:
@@ -77,6 +79,8 @@ class Offers:
         decision = self.residency.check_offer(request)
         if not decision.allowed:
             return self._answer(request, -1, refusal=f"residency: {decision.reason}")
+        if refusal := self.storage.refusal(request.queue.project):
+            return self._answer(request, -1, refusal)
         if is_resyncing:
             return self._answer(request, 0, refusal="its store was restored a moment ago")
         capacity = self.pool.capacity()

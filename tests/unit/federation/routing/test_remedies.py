@@ -8,7 +8,7 @@ from federation.domain.events import ChangeRegion, PlanTask, PolicyChanged
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.what_if import WhatIf
 from intertie.billing.prices import PriceList
-from intertie.model.federation_session import OfferRequest
+from intertie.model.federation_session import STORAGE_REFUSAL, OfferRequest
 from intertie.model.money import Money
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import (
@@ -172,3 +172,13 @@ def test_policy_change_that_fills_zone_releases_task(
     harness.send_summary("eu")
     (sent,) = harness.place("eu")
     assert sent.task.id == task.id
+
+
+def test_remedy_for_a_storage_limit_is_to_delete_tasks(harness: CoreHarness) -> None:
+    harness.connect("eu")
+    waiting = harness.submit(make_spec())
+    harness.advance(0.001)
+    for region, request in messages(harness.effects, OfferRequest):
+        harness.offer(request, region, units=0, units_now=0, refusal=STORAGE_REFUSAL)
+    plan = harness.core.explainer.explain(harness.core.tasks.live[waiting.id], harness.clock.now())
+    assert plan.remedy.startswith("Delete finished tasks")
