@@ -80,7 +80,9 @@ class Capacity(Section):
     """Limits on the advertised resources, for a machine that has other work. 0 means no limit."""
 
     cpu: Annotated[str, AfterValidator(_cores)] = Field(
-        default="0", description="CPU cores for all tasks together, such as `2` or `0.5`."
+        default="0",
+        coerce_numbers_to_str=True,
+        description="CPU cores for all tasks together, such as `2` or `0.5`.",
     )
     memory: Bytes = Field(default=0, ge=0, description="Memory for all tasks together.")
     disk: Bytes = Field(default=0, ge=0, description="Disk space for all tasks together.")

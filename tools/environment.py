@@ -97,7 +97,8 @@ for package in "$@"; do
     [ -d /run/systemd/system ] || continue
     case "$package" in
         etcd-server) systemctl disable --quiet --now etcd || true ;;
-        containerd | munge | slurmctld | slurmd) systemctl disable --quiet --now "$package" || true ;;
+        containerd | munge | slurmctld | slurmd)
+            systemctl disable --quiet --now "$package" || true ;;
         postgresql | prometheus) systemctl disable --quiet --now "$package" || true ;;
     esac
 done

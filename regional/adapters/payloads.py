@@ -38,7 +38,7 @@ _CHECK_BATCH = 1_000
 
 @dataclass(slots=True)
 class _Upload:
-    """A blob or payload of one project. `cost` is its `size` in bytes until it is claimed, then 0."""
+    """A blob or payload of one project. `cost` is its `size` until it is claimed, then 0."""
 
     cost: int
     expires_ms: int

@@ -470,7 +470,7 @@ class RegionCore:
         self.pilot_controller.tick()
         self.queue_reporter.tick()
 
-    def _load(self, row: LoadedRow) -> None:
+    def _load(self, row: LoadedRow) -> None:  # noqa: C901 - one case per kind of row
         match value := row.value:
             case RegionRun() if row.kind == RUN:
                 assert row.key == value.key, "a run is stored under its key"

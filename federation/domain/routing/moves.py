@@ -1,4 +1,4 @@
-"""Move a run from the queue of one region to a region, or a variant, that can start it at once.
+"""Move a run from the queue of one region to a region, or a variant, that can start it sooner.
 
 A run that has waited in a region's queue for a while joins its class queue again as a movable run,
 so offer rounds continue for it. When a round finds free resources elsewhere, the first region is
@@ -17,7 +17,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.model.decision import OfferPart
 from intertie.model.federation_session import CancelRun
 from intertie.model.states import RunState, TaskState
-from intertie.model.task import Task
+from intertie.model.task import Run, Task
 from intertie.ports import NS_PER_MS
 from intertie.values import changed
 
@@ -89,13 +89,8 @@ class Moves:
             assert run is not None, "a movable task has a run"
             if first is not None and (first.created_ms, first.id) < (task.created_ms, task.id):
                 continue  # The offer is for the older task, which may have just been withdrawn.
-            start_ms = run.wait.next_ms if run.wait is not None else 0
-            starts_soon = (
-                -MAX_QUEUE_WAIT_MS <= start_ms - now_ms <= part.wait_ms + MAX_QUEUE_WAIT_MS
-            )
-            is_trusted = part.preempts or now_ms - run.assigned_ms < _TRUST_ESTIMATE_MS
             is_same_place = run.region == to and requests[max(run.variant, 0)] == offered
-            if is_same_place or (starts_soon and is_trusted):
+            if is_same_place or not _starts_sooner(part, run, now_ms):
                 continue
             by = "another variant" if run.region == to else to
             reason = f"moved out of the queue of {run.region}, because {by} can start it sooner"
@@ -117,6 +112,17 @@ class Moves:
 
     def _start_timer(self, task_id: str) -> None:
         self._due_ns[task_id] = self._effects.now.boot_ns + MAX_QUEUE_WAIT_MS * NS_PER_MS
+
+
+def _starts_sooner(part: OfferPart, run: Run, now_ms: int) -> bool:
+    """Return whether an offer is worth the move of a queued run."""
+    wait_ms = (run.wait.next_ms if run.wait is not None else 0) - now_ms
+    if part.wait_ms and not part.preempts:
+        # The offer is only an estimate, such as the start of a pilot, so it must be far better.
+        return part.wait_ms <= MAX_QUEUE_WAIT_MS and wait_ms > part.wait_ms + _TRUST_ESTIMATE_MS
+    starts_soon = -MAX_QUEUE_WAIT_MS <= wait_ms <= part.wait_ms + MAX_QUEUE_WAIT_MS
+    is_trusted = part.preempts or now_ms - run.assigned_ms < _TRUST_ESTIMATE_MS
+    return not (starts_soon and is_trusted)
 
 
 def _waits_in_region(task: Task) -> bool:

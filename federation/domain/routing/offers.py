@@ -310,7 +310,7 @@ class OfferRounds:
         """
         remaining, moved = [], 0
         for part in parts:
-            count = self._moves.withdraw(queue, part) if part.preempts or not part.wait_ms else 0
+            count = self._moves.withdraw(queue, part)
             moved += count
             if count < part.units:
                 remaining.append(changed(part, units=part.units - count) if count else part)

@@ -6,13 +6,14 @@ from dataclasses import dataclass
 from intertie.model.lending import Quantity
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.units import format_millis
+from intertie.ports import NS_PER_MS
 from intertie.values import changed
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.classes import NodeClasses
 from regional.domain.nodes.pool import Node, NodePool
 from regional.domain.provisioning.demand import lasts_for
 from regional.domain.provisioning.observation import JobState, PilotJob
-from regional.domain.provisioning.provider import ProviderState
+from regional.domain.provisioning.provider import Pilot, ProviderState
 from regional.domain.scheduler.interface import Outlook
 from regional.domain.scheduler.jobs import Job
 
@@ -20,6 +21,7 @@ START_MS = 5_000
 """The assumed wait for a pilot if the cluster has free resources."""
 QUEUED_START_MS = 600_000
 """The assumed wait if it has none."""
+_STUCK_MS = 30_000
 
 
 @dataclass(eq=False)
@@ -47,8 +49,7 @@ class StartableCapacity:
                     request, provider.limit if provider.is_usable(now) else kept
                 )
                 if starting or provider.available(now):
-                    is_running = any(each.job.state is JobState.RUNNING for each in starting)
-                    is_soon = is_running or provider.capacity.free
+                    is_soon = _starts_soon(starting, provider.capacity.free, now.boot_ns)
                     waits.append(START_MS if is_soon else QUEUED_START_MS)
                 if starting and not detail:
                     detail = _describe(starting[0].job)
@@ -93,6 +94,14 @@ class StartableCapacity:
     def _joined(self, provider: ProviderState) -> list[Node]:
         nodes = self.pool.nodes
         return [nodes[name] for name in self.pool.pilots if name in nodes and provider.owns(name)]
+
+
+def _starts_soon(starting: Sequence[Pilot], free: int, now_ns: int) -> bool:
+    if any(pilot.job.state is JobState.RUNNING for pilot in starting):
+        return True
+    # Idle nodes may be reserved for the owner. Only a pilot that keeps waiting shows that.
+    waited_ns = now_ns - min((pilot.state_since_ns for pilot in starting), default=now_ns)
+    return free > 0 and waited_ns < _STUCK_MS * NS_PER_MS
 
 
 def _describe(job: PilotJob) -> str:

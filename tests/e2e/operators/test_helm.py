@@ -96,7 +96,7 @@ def wait_for_log(deployment: Deployment, task: str, pattern: str) -> re.Match[st
 
 def finish(deployment: Deployment, task: str) -> list[dict[str, Any]]:
     """Wait until the task has succeeded, and return its runs."""
-    deployment.cli("task", "wait", task, "--timeout", f"{2 * WAIT_S:.0f}s", context="ann")
+    deployment.cli("task", "wait", task, "--timeout", f"{2 * WAIT_S:.0f}", context="ann")
     runs: list[dict[str, Any]] = deployment.json("task", "show", task, context="ann")["runs"]
     return runs
 
@@ -249,7 +249,7 @@ def test_restarts_of_all_pods_lose_no_task_and_leak_no_pilot(deployment: Deploym
 def test_check_names_a_missing_permission(deployment: Deployment) -> None:
     check = ("intertie", "regional", "serve", "--config=/data/region/config.toml", "--check")
     assert "valid" in deployment.operator(*check)
-    with pytest.raises(RuntimeError, match='cannot create resource "jobs".*"default"'):
+    with pytest.raises(RuntimeError, match=r'cannot create resource "jobs".*"default"'):
         deployment.operator(*check, "--set=providers.kubernetes.namespace=default")
 
 
@@ -266,6 +266,6 @@ def test_a_permanent_agent_runs_a_task_in_the_sandbox(deployment: Deployment) ->
         )
         script = "test $(id -u) != 0 && test ! -e /data/node/identity/key.pem"
         (run,) = finish(deployment, submit(deployment, ["sh", "-c", script]))
-        assert [rank["node"] for rank in run["ranks"]] == ["node"]
+        assert run["node"] == "node"
     finally:
         deployment.install(NAMESPACE, {"agents": {"enabled": False}})

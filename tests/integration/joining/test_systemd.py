@@ -31,7 +31,7 @@ for target in sysinit basic multi-user; do echo '[Unit]' >/etc/systemd/system/$t
 export container=test SYSTEMD_UNIT_PATH=/etc/systemd/system
 exec {SYSTEMD} --system --unit=multi-user.target --log-target=null
 """
-TASK = "{name: long, run: {command: [sleep, '300']}, resources: {cpu: 0.1, memory: 64MiB, disk: 64MiB}}"
+TASK = "{run: {command: [sleep, '300']}, resources: {cpu: 0.1, memory: 64MiB, disk: 64MiB}}"
 
 
 @dataclass(frozen=True)

@@ -152,7 +152,7 @@ def deployed_federation() -> Iterator[Deployment]:
 
 
 def _start_stores(stack: contextlib.ExitStack, deployment: Deployment) -> None:
-    postgres = PostgresServer(deployment.directory / "postgres", password="secret")  # noqa: S106 - a test
+    postgres = PostgresServer(deployment.directory / "postgres", password="secret")
     postgres.start()
     stack.callback(postgres.kill)
     s3 = stack.enter_context(S3Server(deployment.directory / "s3"))

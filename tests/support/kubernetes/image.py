@@ -7,6 +7,7 @@ import fcntl
 import shutil
 import subprocess
 import tempfile
+from functools import partial
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
@@ -27,17 +28,19 @@ def intertie_archive(directory: Path) -> Path:
         options = ("--layers", "--isolation", "chroot", "--build-arg", f"BASE={_BASE}")
         _buildah("build", *options, "--tag", IMAGE, str(ROOT))
         archive = _export(IMAGE, directory / "intertie.tar")
+        _buildah("rm", "--all")  # An interrupted build leaves containers.
         _buildah("rmi", "--prune")
         return archive
 
 
 def pause_archive(directory: Path) -> Path:
-    """Build `PAUSE_IMAGE`, which has `sh` and `sleep`, and return the path of its archive in `directory`."""
-    container = _buildah("from", "scratch")
+    """Build `PAUSE_IMAGE`, which has `sh` and `sleep`, and return the path of its archive."""
+    buildah = partial(_buildah, cache=directory / "pause")
+    container = buildah("from", "scratch")
     for name in ("sh", "sleep"):
-        _buildah("copy", container, shutil.which("busybox") or "busybox", f"/bin/{name}")
-    _buildah("config", "--user=65535", '--entrypoint=["/bin/sleep", "2147483647"]', container)
-    _buildah("commit", "--rm", container, f"docker-archive:{directory / 'pause.tar'}:{PAUSE_IMAGE}")
+        buildah("copy", container, shutil.which("busybox") or "busybox", f"/bin/{name}")
+    buildah("config", "--user=65535", '--entrypoint=["/bin/sleep", "2147483647"]', container)
+    buildah("commit", "--rm", container, f"docker-archive:{directory / 'pause.tar'}:{PAUSE_IMAGE}")
     return directory / "pause.tar"
 
 
@@ -60,13 +63,10 @@ def _export(image: str, archive: Path) -> Path:
     return archive
 
 
-def _buildah(*arguments: str) -> str:
-    storage = [
-        "--root",
-        str(CACHE.resolve() / "storage"),
-        "--runroot",
-        str(CACHE.resolve() / "run"),
-    ]
+def _buildah(*arguments: str, cache: Path = CACHE) -> str:
+    storage = [f"--root={cache.resolve()}/storage", f"--runroot={cache.resolve()}/run"]
+    if cache != CACHE:
+        storage.append("--storage-driver=vfs")  # It leaves no mount behind.
     command = ["buildah", *storage, *arguments]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{command}: {done.stdout[-2000:]}{done.stderr[-2000:]}"

@@ -195,6 +195,24 @@ def test_task_that_waits_for_its_victims_preempts_in_no_second_region() -> None:
     assert not messages(harness.effects, CancelRun)
 
 
+def test_a_run_moves_to_a_short_wait_only_from_a_much_longer_one() -> None:
+    harness = CoreHarness()
+    waits_ms = {"eu": 5_000, "us": 5_000}
+    regions = Regions(harness, {"eu": 0, "us": 0}, True, waits_ms)
+    task = harness.submit()
+    regions.run(2)
+    _announce_start(harness, task, 5_000)
+    regions.run(90)
+    assert not messages(harness.effects, CancelRun)
+
+    _announce_start(harness, task, 600_000)
+    for _ in range(300):
+        regions.run(0.1)
+        if messages(harness.effects, CancelRun):
+            return
+    raise AssertionError("the run was not withdrawn")
+
+
 def test_region_cannot_keep_a_run_by_promising_that_it_starts_soon() -> None:
     harness = CoreHarness()
     regions = Regions(harness, {"eu": 0, "us": 0}, queues=True)
