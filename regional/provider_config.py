@@ -7,10 +7,13 @@ from pydantic import AfterValidator, Field, model_validator
 
 from intertie.capability.simulated import nominal_devices
 from intertie.config import Bytes, Millis, Section, millis
+from intertie.model.names import PROJECT
 from intertie.model.pilots import PILOT_ARGUMENTS
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import requirement_error
 from regional.domain.settings import ProviderPolicy
+
+_SANDBOX_MODE = "INTERTIE_AGENT_SANDBOX__MODE"
 
 
 def _accelerators(text: str) -> str:
@@ -45,6 +48,11 @@ class ProviderSection(Section):
         description='Tags to advertise until a pilot has joined, such as {images = "true"}.',
     )
     max_pilots: int = Field(default=4, ge=0, le=2_000, description="Maximum number of pilots.")
+    project: str = Field(
+        default="",
+        pattern=f"^({PROJECT.pattern})?$",
+        description="The only project that these pilots and their tokens serve. Default: any.",
+    )
     wall_time: Millis = Field(
         default=millis("4h"), ge=millis("1m"), description="How long one pilot may run."
     )
@@ -108,6 +116,7 @@ class ProviderSection(Section):
             idle_timeout_ms=self.idle_timeout,
             pending_timeout_ms=self.pending_timeout,
             start_timeout_ms=self.start_timeout,
+            project=self.project,
         )
 
     @model_validator(mode="after")
@@ -139,6 +148,18 @@ class SlurmSection(ProviderSection):
     log_dir: Path = Field(
         description="Directory for the output of pilots, which the region and the nodes share."
     )
+
+    def isolation_warning(self) -> str:
+        """Return what a task could attack if its pilot has no sandbox, or an empty string."""
+        is_required = self.environment.get(_SANDBOX_MODE) == "required"
+        if is_required or (self.wrapper and self.project):
+            return ""
+        target = "other projects' pilots" if self.wrapper else "the region's files and CA key"
+        return (
+            f"without a sandbox, a task can use the pilots' Slurm account to read {target}. Set "
+            f'environment.{_SANDBOX_MODE} = "required", or set both wrapper and project '
+            "(docs/providers.md)."
+        )
 
 
 class CommandSection(ProviderSection):

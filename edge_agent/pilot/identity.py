@@ -23,7 +23,6 @@ class MemoryIdentity(IdentityDirectory):
 
     def __init__(self, federation: str, key: ec.EllipticCurvePrivateKey) -> None:
         self.path = Path("/dev/null")  # contains no files
-        self.path = Path("/nonexistent")
         self.federation = federation
         self.next_key = key
 

@@ -89,15 +89,18 @@ class BaseEnrollment:
 
     @contextmanager
     def counting_bad_credentials(self, address: str) -> Iterator[None]:
-        """Limit how often an address can present credentials that were never valid."""
-        self.throttle.check(address, self.clock.now())
+        """Log refused credentials, and rate-limit the refusals of an address.
+
+        Valid credentials always pass: behind a load balancer, all users share one address.
+        """
         try:
             yield
         except IntertieError as exc:
             if exc.reason is Reason.CREDENTIAL_INVALID:
-                _log.warning("credential refused", address=address, error=str(exc))
-                if "credential" not in exc.metadata:
+                if "credential" not in exc.metadata:  # it was never valid
+                    self.throttle.check(address, self.clock.now())
                     self.throttle.record_failure(address, self.clock.now())
+                _log.warning("credential refused", address=address, error=str(exc))
             raise
 
     async def renew(self, caller: Identity, csr_pem: bytes, issuer: LeafIssuer) -> Issuance:

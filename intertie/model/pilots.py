@@ -83,8 +83,8 @@ class PilotRecord(Value, frozen=True, kw_only=True):
     Attributes:
         incarnation: The only agent process that may use the pilot's identity.
         end_ms: When it must leave, or 0.
-        is_sandboxed: Whether it isolates its tasks. If not, it serves only one project.
-        project: That project, from its first run on.
+        is_sandboxed: Whether it is trusted to isolate its tasks. If not, it serves one project.
+        project: That project: its provider's, or else that of its first run.
         leaving: Why it takes no more runs, or empty.
         ended_ms: When it was removed from the pool, or 0. The row is kept until its certificate
             has expired.

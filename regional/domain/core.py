@@ -215,7 +215,7 @@ class RegionCore:
             site, timing, effects, pool, leases, fencing, self.health, removal, controller
         )
         self._pilots = Pilots(
-            effects, runs, pool, leases, fencing, controller, on_removed=self._on_pilot_removed
+            site, effects, runs, pool, leases, fencing, controller, self._on_pilot_removed
         )
         self._force_fence = ForceFence(timing, effects, runs, pool, completion)
 

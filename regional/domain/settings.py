@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 from intertie.model.lending import Lending
+from intertie.model.pilots import PILOT_PREFIX
 from intertie.model.pool import NodeCapability
 from intertie.scheduling.order import DEFAULT_ORDER, OrderPolicy
 from intertie.values import Value, field
@@ -53,7 +54,12 @@ class HealthPolicy(Value, frozen=True, kw_only=True):
 
 
 class ProviderPolicy(Value, frozen=True, kw_only=True):
-    """The size and the limits of one provider's pilots. `tags` override the derived ones."""
+    """The size and the limits of one provider's pilots.
+
+    Attributes:
+        tags: Override the derived ones.
+        project: The only project that its pilots serve, or empty for any.
+    """
 
     name: str
     capability: NodeCapability
@@ -64,6 +70,15 @@ class ProviderPolicy(Value, frozen=True, kw_only=True):
     idle_timeout_ms: int
     pending_timeout_ms: int
     start_timeout_ms: int
+    project: str
+
+    def owns(self, node_id: str) -> bool:
+        """Return whether a node is one of its pilots, which are named `pilot-PROVIDER-RANDOM`."""
+        return node_id.rpartition("-")[0] == PILOT_PREFIX + self.name
+
+    def serves(self, project: str) -> bool:
+        """Return whether its pilots may run the tasks of a project."""
+        return self.project in ("", project)
 
     @property
     def usable_ms(self) -> int:

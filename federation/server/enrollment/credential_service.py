@@ -41,6 +41,8 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         self._credentials = Credentials(enrollment)
         self._oidc = oidc
         self._tokens = tokens
+        # A slow provider must not let anonymous callers occupy all threads.
+        self._verifying = asyncio.Lock()
 
     async def GetLoginSettings(
         self, request: pb.GetLoginSettingsRequest, context: Context
@@ -57,8 +59,10 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         now_ms, ttl_ms = self._enrollment.clock.now().utc_ms, self._provider().session_ttl
         key = public_key_of_csr(request.csr_pem)
         with self._enrollment.counting_bad_credentials(peer_address(context)):
-            verify = self._verifier.verify
-            user = await asyncio.to_thread(verify, request.id_token, key_digest(key), now_ms / 1000)
+            async with self._verifying:
+                user = await asyncio.to_thread(
+                    self._verifier.verify, request.id_token, key_digest(key), now_ms / 1000
+                )
         subject = self._subject_of(user, request.role)
         credential = await self._credentials.create(
             Credential(

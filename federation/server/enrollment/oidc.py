@@ -13,6 +13,8 @@ from intertie.enrollment.key_proof import credential_error
 from intertie.errors import IntertieError, Reason, error
 
 MAX_AGE_S, LEEWAY_S, KEYS_TTL_S = 600, 60, 300
+MIN_KEYS_TTL_S = 5
+"""Anyone can present an unknown key ID, and must not be able to flood the provider with it."""
 _ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA")
 """Only public-key algorithms: `none` and HMAC would let anyone sign."""
 
@@ -35,7 +37,7 @@ class User:
 
 
 class IdTokenVerifier:
-    """Verifies ID tokens of one provider. Its methods block on the network."""
+    """Verifies ID tokens of one provider. Its methods block, and are not thread-safe."""
 
     def __init__(self, settings: OidcSection) -> None:
         self._settings = settings
@@ -81,7 +83,7 @@ class IdTokenVerifier:
             raise _refused("it is not signed with a public-key algorithm")
         key_id = header.get("kid")
         is_known = any(key.key_id == key_id for key in self._keys)
-        if not is_known or abs(now_s - self._fetched_s) > KEYS_TTL_S:
+        if abs(now_s - self._fetched_s) > (KEYS_TTL_S if is_known else MIN_KEYS_TTL_S):
             self._keys, self._fetched_s = self._fetch_keys(), now_s
         for key in (key for key in self._keys if key_id in (None, key.key_id)):
             try:

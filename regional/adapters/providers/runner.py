@@ -18,6 +18,7 @@ from regional.adapters.providers.factory import open_provider, pilot_request
 from regional.config import Config
 from regional.domain.events import ProviderObserved
 from regional.domain.provisioning.observation import Actions, Observation
+from regional.provider_config import SlurmSection
 
 CALL_TIMEOUT_S = 60
 _IDLE_POLL_FACTOR = 6
@@ -50,7 +51,9 @@ class ProviderRunner:
         issue_token: Callable[[str, int], Awaitable[str]],
     ) -> None:
         self._name = name
-        self._section = config.providers[name]
+        self._section = section = config.providers[name]
+        if isinstance(section, SlurmSection) and (warning := section.isolation_warning()):
+            _log.warning("pilots may not be isolated", provider=name, detail=warning)
         self._provider = open_provider(config, name)
         self._commit_loop = commit_loop
         self._ids = ids
@@ -154,6 +157,8 @@ async def check_providers(config: Config) -> int:
     """Check each provider against its cluster, print the results, and return an exit code."""
     code = 0
     for name, section in config.providers.items():
+        if isinstance(section, SlurmSection) and (warning := section.isolation_warning()):
+            sys.stderr.write(f"providers.{name}: warning: {warning}\n")
         provider = open_provider(config, name)
         request = pilot_request(section, f"{PILOT_PREFIX}check", config.enrollment.listen, "")
         try:

@@ -83,7 +83,9 @@ class SlurmProvider:
         """List the user's jobs. Slurm keeps ended ones for MinJobAge, by default five minutes."""
         options = ("--me", "--all", "--noheader", "--states=all", "--format=%i|%j|%T|%r")
         rows = (line.split("|", 3) for line in (await self._run("squeue", *options)).splitlines())
-        ours = [row for row in rows if row[1:] and row[1].startswith(self._prefix)]
+        # A task without a sandbox can submit jobs, and their names become paths.
+        name = re.compile(re.escape(self._prefix) + r"[a-z0-9-]+")
+        ours = [row for row in rows if row[3:] and name.fullmatch(row[1])]
         return await asyncio.to_thread(lambda: [self._job(*row) for row in ours])
 
     async def cancel(self, name: str) -> None:
@@ -109,7 +111,7 @@ class SlurmProvider:
             f"--cpus-per-task={-(-request.cpu // 1000)}",
             f"--mem={-(-request.memory // _MIB)}M",
             f"--time={-(-request.wall_time_ms // 60_000)}",
-            f"--chdir={self._log_dir}",
+            "--chdir=/",  # `python -m` imports from it, so nobody may be able to write there.
             f"--output={self._log_of(request.name)}",
             # With `send_user_signal`, Slurm sends this when a partition's GraceTime begins.
             "--signal=B:TERM@0",
@@ -130,7 +132,7 @@ class SlurmProvider:
         if state in _RUNNING:
             return PilotJob(name=name, state=JobState.RUNNING, job_id=job_id)
         try:
-            with self._log_of(name).open("rb") as log:
+            with open(self._log_of(name), "rb", opener=_open_untrusted) as log:
                 log.seek(max(0, log.seek(0, os.SEEK_END) - _TAIL_BYTES))
                 output = last_lines(log.read(), 1)
         except OSError:
@@ -146,6 +148,11 @@ class SlurmProvider:
             logs = sorted(self._log_dir.glob(f"{self._prefix}*.log"), key=os.path.getmtime)
             for log in logs[: -MAX_LOGS - self._section.max_pilots]:
                 log.unlink()
+
+
+def _open_untrusted(path: str, flags: int) -> int:
+    """Open a file that a task may have replaced with a link to the region's files, or a FIFO."""
+    return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
 def _number_after(key: str, text: str) -> int:

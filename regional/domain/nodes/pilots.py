@@ -23,6 +23,7 @@ from regional.domain.rows import PILOT, SHARD
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.run import RegionRun, StopRequest
 from regional.domain.runs.store import RunStore
+from regional.domain.settings import Site
 
 RETENTION_MS = 2 * HOUR_MS
 """How long the row of an ended pilot is kept. Its last certificate expires before that."""
@@ -32,6 +33,7 @@ RETENTION_MS = 2 * HOUR_MS
 class Pilots:
     """The lifecycle of pilots. `NodePool.pilots` has the records of those that have not ended."""
 
+    site: Site
     effects: EffectBuffer
     runs: RunStore
     pool: NodePool
@@ -68,11 +70,14 @@ class Pilots:
         return True
 
     def _new_record(self, hello: AgentHello, status: PilotStatus) -> PilotRecord:
+        # The token fixes the name, and so the provider. Whoever stole it could claim a sandbox.
+        project = next((each.project for each in self.site.providers if each.owns(hello.node)), "")
         return PilotRecord(
             node=hello.node,
             incarnation=hello.incarnation,
             end_ms=status.remaining_ms and self.effects.now.utc_ms + status.remaining_ms,
-            is_sandboxed=hello.capability.isolation == "sandbox",
+            is_sandboxed=hello.capability.isolation == "sandbox" and not project,
+            project=project,
         )
 
     def on_status(self, node: Node, status: PilotStatus | None) -> None:

@@ -55,7 +55,7 @@ class PilotController:
     def on_node_connect(self, node: Node) -> None:
         """Tell a pilot's provider that it has joined."""
         for provider in self._providers.values():
-            if provider.owns(node.id):
+            if provider.policy.owns(node.id):
                 provider.on_join(node.hardware)
                 self.startable.update_pool_size()
 

@@ -88,13 +88,11 @@ class DemandPlanner:
             incarnation="",
             end_ms=self.state.now_ms + provider.policy.usable_ms,
             is_sandboxed=provider.template.hardware.tags.get("task_isolation") == "sandbox",
+            project=provider.policy.project,
         )
 
     def _closed_to(self, job: Job) -> set[str]:
         return {name for name, p in self._pilots.items() if not admits(p, job, self.state.now_ms)}
-
-    def _place(self, job: Job) -> Sequence[RankPlacement]:
-        return self._find(job) or self._grow(job)
 
     def _find(self, job: Job) -> Sequence[RankPlacement]:
         excluded = self._closed_to(job).union(job.excluded)
@@ -103,7 +101,7 @@ class DemandPlanner:
     def _grow(self, job: Job) -> Sequence[RankPlacement]:
         """Add the fewest new pilots on which a job fits, and return its placement."""
         new, request = self._demand.new, job.resources
-        for provider in self.providers:
+        for provider in (each for each in self.providers if each.policy.serves(job.project)):
             if not (provider.slots(request, provider.limit) and lasts_for(provider, job)):
                 continue
             name, available = provider.policy.name, provider.available(self.now)

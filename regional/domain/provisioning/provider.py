@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 
 from intertie.capability.derive import NodeHistory, derive_tags
 from intertie.capability.topology import domain_of, required_level
-from intertie.model.pilots import PILOT_PREFIX
 from intertie.model.pool import ResourceRequest
 from intertie.model.units import format_millis
 from intertie.ports import NS_PER_MS, Now
@@ -65,10 +64,6 @@ class ProviderState:
     def limit(self) -> int:
         """How many pilots the provider may have."""
         return min(self.policy.max_pilots, self.capacity.total)
-
-    def owns(self, node_id: str) -> bool:
-        """Return whether a node is one of its pilots, which are named `pilot-PROVIDER-RANDOM`."""
-        return node_id.rpartition("-")[0] == PILOT_PREFIX + self.policy.name
 
     def problem(self) -> str:
         """Return why the provider is unusable or last failed, or an empty string."""

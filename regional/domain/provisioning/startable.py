@@ -32,12 +32,12 @@ class StartableCapacity:
     pool: NodePool
     providers: Sequence[ProviderState]
 
-    def outlook(self, request: ResourceRequest, job: Job | None = None) -> Outlook:
+    def outlook(self, request: ResourceRequest, project: str, job: Job | None) -> Outlook:
         """Evaluate the providers for a request. With its `job`, also check their wall time."""
         now, slots, waits, details = self.effects.now, 0, [], []
         for provider in self.providers:
             policy, detail = provider.policy, provider.problem()
-            if not provider.slots(request, policy.max_pilots):
+            if not (policy.serves(project) and provider.slots(request, policy.max_pilots)):
                 continue
             if job is not None and not lasts_for(provider, job):
                 lasts = format_millis(policy.usable_ms)
@@ -92,8 +92,8 @@ class StartableCapacity:
         self.pool.startable = total
 
     def _joined(self, provider: ProviderState) -> list[Node]:
-        nodes = self.pool.nodes
-        return [nodes[name] for name in self.pool.pilots if name in nodes and provider.owns(name)]
+        nodes, owns = self.pool.nodes, provider.policy.owns
+        return [nodes[name] for name in self.pool.pilots if name in nodes and owns(name)]
 
 
 def _starts_soon(starting: Sequence[Pilot], free: int, now_ns: int) -> bool:

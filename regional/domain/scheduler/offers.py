@@ -67,7 +67,7 @@ class Offers:
     lender: Lender
     residency: ResidencyPolicy
     storage: ProjectStorage
-    outlook: Callable[[ResourceRequest], Outlook]
+    outlook: Callable[[ResourceRequest, str, None], Outlook]
 
     def __post_init__(self) -> None:
         self._holds: dict[str, _Hold] = {}
@@ -89,7 +89,10 @@ class Offers:
             resources = restrict_to_lent_models(self.lender.policy, requested)
             if resources is None or resources in offers:
                 continue
-            if capacity.fits(resources) or self.outlook(resources).slots:
+            if (
+                capacity.fits(resources)
+                or self.outlook(resources, request.queue.project, None).slots
+            ):
                 offers[resources] = changed(
                     self._offer_variant(request, resources), variant=variant
                 )
@@ -102,7 +105,7 @@ class Offers:
         for variant, requested in enumerate(request.resource_requests):
             if self.pool.is_blocked_by_owner(requested):
                 return self._answer(request, variant, refusal=OWNER_USE)
-            if problem := self.outlook(requested).detail:
+            if problem := self.outlook(requested, request.queue.project, None).detail:
                 return self._answer(request, variant, refusal=problem)
         return self._answer(request, -1, refusal="no node could ever run it")
 
@@ -134,7 +137,7 @@ class Offers:
         # A short queue keeps the nodes busy between two routing rounds of the federation.
         slots, pilots = (
             self.pool.capacity().count(resources, _MAX_COUNTED_UNITS),
-            self.outlook(resources),
+            self.outlook(resources, request.queue.project, None),
         )
         queue_target = min(2 * max(slots, pilots.slots), self.site.max_queue)
         with available.what_if():

@@ -40,7 +40,7 @@ class QueueReporter:
     controller: RunController
     loop: SchedulingLoop
     forecast: Forecast
-    outlook: Callable[[ResourceRequest, Job], Outlook]
+    outlook: Callable[[ResourceRequest, str, Job], Outlook]
 
     def __post_init__(self) -> None:
         self.deadline: int | None = None
@@ -99,7 +99,7 @@ class QueueReporter:
     def _awaiting_pilots(self, state: ClusterState) -> Iterator[StartEstimate]:
         """Yield the jobs that fit only on pilots that have not joined, numbered by class."""
         for group, entries in state.queue.classes.items():
-            outlook = self.outlook(group.resources, state.queue.jobs[entries[0][1]])
+            outlook = self.outlook(group.resources, group.project, state.queue.jobs[entries[0][1]])
             if (outlook.slots or outlook.detail) and not state.capacity.fits(group.resources):
                 for position, (_, key) in enumerate(entries, 1):
                     start_ms = state.now_ms + outlook.wait_ms
@@ -133,7 +133,7 @@ class QueueReporter:
                 parts.append(f"the runs before it end by {_format_utc(reservation.start_by_ms)}")
             else:
                 parts.append("a run that must end first has no timeout")
-        if pilots := self.outlook(job.resources, job).detail:
+        if pilots := self.outlook(job.resources, job.project, job).detail:
             parts.append(pilots)
         return Wait(
             reason=WaitReason.GANG_WAIT if job.resources.nodes > 1 else WaitReason.QUEUED_IN_REGION,

@@ -42,7 +42,7 @@ class UnschedulableRuns:
     pool: NodePool
     queue: RunQueue
     stop_run: RunStopper
-    outlook: Callable[[ResourceRequest, Job], Outlook]
+    outlook: Callable[[ResourceRequest, str, Job], Outlook]
 
     def __post_init__(self) -> None:
         self._timeout_ns = self.timing.agent_lease_over_ms * NS_PER_MS
@@ -69,7 +69,9 @@ class UnschedulableRuns:
 
     def _evaluate(self, group: SchedulingClass, *, is_old: bool) -> StopRequest | None:
         now_ns, capacity = self.effects.now.boot_ns, self.pool.capacity()
-        pilots = self.outlook(group.resources, self.queue.jobs[self.queue.classes[group][0][1]])
+        pilots = self.outlook(
+            group.resources, group.project, self.queue.jobs[self.queue.classes[group][0][1]]
+        )
         if not is_old and (pilots.slots or capacity.fits(group.resources, excluded=group.excluded)):
             self._since_ns.pop(group, None)
             return None

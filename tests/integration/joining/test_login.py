@@ -46,6 +46,7 @@ class Provider:
         self.url = f"http://127.0.0.1:{self.server.server_port}"
         self.key = new_key()
         self.challenge = ""
+        self.key_fetches = 0
         self.device_answers: list[str] = []
 
     def claims(self, **changes: Any) -> dict[str, Any]:
@@ -79,6 +80,7 @@ class Provider:
     def _extend(self, response: flask.Response) -> flask.Response:
         body = response.get_json(silent=True) or {}
         if "keys" in body:
+            self.key_fetches += 1
             key = jwt.algorithms.ECAlgorithm.to_jwk(self.key.public_key(), as_dict=True)
             body["keys"].insert(0, {**key, "kid": "extra"})
         elif "issuer" in body and self.device_answers:
@@ -209,3 +211,17 @@ def test_id_token_works_once_and_a_new_name_does_not_lift_a_ban(
     subject = harness.json("whoami", config="ann.toml")["subject"]
     assert "warning" not in harness.cli("identity", "revoke", subject, "--reason", "left").output
     assert "is banned" in present(harness, provider.token(email="new@example.org"))
+
+
+def test_invalid_tokens_neither_flood_the_provider_nor_lock_out_their_address(
+    harness: JoinHarness, provider: Provider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("federation.server.enrollment.oidc.MIN_KEYS_TTL_S", 300)
+    monkeypatch.setattr("intertie.enrollment.throttle.MAX_FAILURES", 2)
+    forged = jwt.encode(provider.claims(), new_key(), "ES256", {"kid": "unknown"})
+    for _ in range(2):
+        present(harness, forged)
+    assert provider.key_fetches == 1
+    present(harness, provider.token(), expect=0)
+    expire(Path(load_contexts(harness.path / "ann.toml").get().identity), harness.path / "ca")
+    harness.cli("whoami", config="ann.toml")

@@ -242,3 +242,15 @@ def test_no_pilot_starts_for_a_run_that_it_could_not_take(cluster: Cluster) -> N
     assert cluster.poll().submit == 1
     assert not cluster.join("pilot-lab-0", cpu=1_000), "it is smaller than configured"
     assert not cluster.poll().submit
+
+
+def test_the_token_of_a_projects_provider_serves_no_other_project(cluster: Cluster) -> None:
+    cluster.restart(project="speech")
+    assert cluster.offer(HALF).refusal == "no node could ever run it"
+    cluster.region.assign(HALF)
+    assert not cluster.poll().submit
+    speech = task_name(99).replace("vision", "speech")
+    cluster.region.assign(HALF, speech)
+    assert cluster.poll().submit == 1
+    assert [start.task for start in cluster.join("pilot-lab-0", isolation="sandbox")] == [speech]
+    assert not cluster.region.core.pool.pilots["pilot-lab-0"].is_sandboxed
