@@ -7,8 +7,8 @@
 The servers are real processes with the default timeouts. The peers are those of
 `bench.light_peers`. There is one long `on_disconnect: move` task for every two peers, and short
 tasks flow throughout. The server is measured, killed with SIGKILL, and restarted, so that all peers
-reconnect at once. A false loss is a session that ends while the server is up, or a long task that is
-stopped or started again. The exit code is 1 if there is one, or if a short task does not succeed.
+reconnect at once. A false loss is a session that ends while the server is up, or a long task that
+is stopped or started again. The exit code is 1 if there is one, or if a short task fails.
 
 The agents and their region need more than a core together, so use an otherwise idle machine.
 """
@@ -20,7 +20,6 @@ import os
 import resource
 import sys
 import time
-import uuid
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -31,7 +30,7 @@ from bench.harness import Figure, Report, quantile, report
 from bench.light_peers import LONG, LightAgent, LightRegion, Observed
 from bench.processes import descriptors, federation, usage
 from bench.soak import soak
-from intertie.clock import SystemClock
+from intertie.clock import SystemClock, SystemIds
 from intertie.config import millis
 from intertie.devcluster import configs
 from intertie.devcluster.cluster import Cluster, Store
@@ -149,14 +148,16 @@ class Trial:
 
     async def _restart(self, peers: int) -> None:
         await asyncio.to_thread(self.cluster.kill, self.server)
-        killed = time.monotonic()
+        killed = time.perf_counter()
         await self._until(lambda: not self.seen.leased, "the end of all sessions")
         self.seen.dropped = 0
         await asyncio.to_thread(self.cluster.start, self.server)
-        self.add("restart_s", time.monotonic() - killed, "s", "from the kill until it is healthy")
+        self.add(
+            "restart_s", time.perf_counter() - killed, "s", "from the kill until it is healthy"
+        )
         await self._until(lambda: len(self.seen.leased) == peers, "a new lease for each peer")
         note = f"from the kill until all have a lease; load average {os.getloadavg()[0]:.1f}"
-        self.add("recovery_s", time.monotonic() - killed, "s", note)
+        self.add("recovery_s", time.perf_counter() - killed, "s", note)
         self.add("recovery_cpu_s", usage(self.pid).cpu_s, "s")
 
     async def _flow(self, user: Client, group: asyncio.TaskGroup) -> None:
@@ -165,9 +166,9 @@ class Trial:
             await asyncio.sleep(1 / TASKS_PER_S)
 
     async def _short_task(self, user: Client) -> None:
-        started, request_id, problem = time.monotonic(), str(uuid.uuid4()), ""
+        started, request_id, problem = time.perf_counter(), SystemIds().uuid7(), ""
         spec = TaskSpec(run=RunSpec(command=("short",)))
-        while time.monotonic() < started + TIMEOUT_S:
+        while time.perf_counter() < started + TIMEOUT_S:
             try:
                 task = await user.create_task(spec, request_id=request_id)
                 task = await user.wait(str(task.name), timeout_s=TIMEOUT_S)
@@ -177,7 +178,7 @@ class Trial:
                 problem = str(exc)
                 if exc.reason is not Reason.UNREACHABLE:  # The SDK gives up before the restart.
                     break
-        self.latencies_s.append(time.monotonic() - started)
+        self.latencies_s.append(time.perf_counter() - started)
         if problem:
             self.failed += 1
             print(f"a short task failed: {problem}", file=sys.stderr)

@@ -2,8 +2,8 @@
 
 A service holds many long-lived objects without cycles. With the default settings, scanning them
 takes a third of the time of a submission (bench/submit.py) and causes pauses long enough for leases
-to expire. Surviving objects are therefore frozen once there are many. Reference counting still frees
-them, but a frozen cycle, such as that of a closed session, is freed only by a full collection.
+to expire. Surviving objects are therefore frozen once there are many. Reference counting still
+frees them, but only a full collection frees a frozen cycle, such as that of a closed session.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ MAX_FULL_OBJECTS = 2_000_000
 
 
 def tune_for_service() -> None:
-    """Freeze all current objects, and later survivors when they add up. Call once, after startup."""
+    """Freeze all objects, and later survivors when they add up. Call once, after startup."""
 
     def freeze_survivors(phase: str, _info: dict[str, int]) -> None:
         if phase == "stop" and len(gc.get_objects()) > YOUNG_OBJECTS // 2:
