@@ -291,6 +291,16 @@ class Application:
         self._reporting = asyncio.create_task(reporter.run())
         session.telemetry = lambda: reporter.summary
 
+    def _make_supervisor(self) -> SupervisorProcess:
+        settings = self.settings
+        return SupervisorProcess(
+            self.directories.supervisor,
+            cgroup=settings.cgroup,
+            kill_ms=settings.kill_ms,
+            node=f"{settings.trust_domain}/{settings.region}/{settings.node}@{settings.scheduler}",
+            pilot_grace_ms=settings.pilot_grace_ms,
+        )
+
     async def _build(
         self, store: JournalStore, capability: NodeCapability, identity: IdentityDirectory
     ) -> None:
@@ -308,14 +318,7 @@ class Application:
             release=self._release,
             before_load=self._before_reload,
         )
-        process = SupervisorProcess(
-            directories.supervisor,
-            cgroup=settings.cgroup,
-            kill_ms=settings.kill_ms,
-            node=f"{settings.trust_domain}/{settings.region}/{settings.node}@{settings.scheduler}",
-            pilot_grace_ms=settings.pilot_grace_ms,
-        )
-        self._process = process
+        process = self._process = self._make_supervisor()
         self.supervisor = SupervisorSession(process, directories, commit_loop.post)
         connection = Connection(
             channels,

@@ -196,8 +196,9 @@ class Application(BaseApplication):
             await self._grant_reader.stop()
         if self._commit_loop is not None:
             await self._commit_loop.stop()
-        for store in filter(None, (self._charges, self._store)):
-            await store.close()
+        for store in (self._charges, self._store):
+            if store is not None:
+                await store.close()
         self._server = self._join_listener = self._telemetry = self._ban_publisher = None
         self._commit_loop = self._store = self._charges = self._grant_reader = None
         self._sweepers = ()
@@ -561,6 +562,9 @@ class Application(BaseApplication):
         )
         grants = Grants(commit_loop.store, keys.statements, self._clock, self._archive)
         billing = self._make_billing(tasks, keys, mirror, grants, prices)
+        archiver = Archiver(
+            self._archive, mirror, origins, grants, prices, billing.store, lambda: commit_loop.heads
+        )
         return ServiceDeps(
             commit_loop=commit_loop,
             tasks=tasks,
@@ -581,15 +585,7 @@ class Application(BaseApplication):
             prices=prices,
             signer=keys.statements,
             grants=grants,
-            archiver=Archiver(
-                self._archive,
-                mirror,
-                origins,
-                grants,
-                prices,
-                billing.store,
-                lambda: commit_loop.heads,
-            ),
+            archiver=archiver,
             replica=self.config.replica,
             generation=FIRST_EPOCH.generation,
             policies=policies,

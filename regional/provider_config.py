@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, Field, model_validator
+from typing_extensions import override
 
 from intertie.capability.simulated import nominal_devices
 from intertie.config import Bytes, Millis, Section, millis
@@ -92,6 +93,11 @@ class ProviderSection(Section):
     )
 
     @property
+    def agent_environment(self) -> dict[str, str]:
+        """`environment`, with the defaults of this kind of provider."""
+        return self.environment
+
+    @property
     def devices(self) -> int:
         """The number of accelerators of one pilot."""
         return len(nominal_devices(self.accelerators))
@@ -149,9 +155,16 @@ class SlurmSection(ProviderSection):
         description="Directory for the output of pilots, which the region and the nodes share."
     )
 
+    @property
+    @override
+    def agent_environment(self) -> dict[str, str]:
+        # Without a sandbox, a task has all the rights of the pilots' Slurm account.
+        mode = "auto" if self.wrapper and self.project else "required"
+        return {_SANDBOX_MODE: mode, **self.environment}
+
     def isolation_warning(self) -> str:
         """Return what a task could attack if its pilot has no sandbox, or an empty string."""
-        is_required = self.environment.get(_SANDBOX_MODE) == "required"
+        is_required = self.agent_environment[_SANDBOX_MODE] == "required"
         if is_required or (self.wrapper and self.project):
             return ""
         target = "other projects' pilots" if self.wrapper else "the region's files and CA key"

@@ -16,7 +16,7 @@ if __name__ == "__main__":
     # uvloop starts helpers with fork(2), and gRPC's fork handlers often abort the child.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     # structlog imports rich if it can, which takes a tenth of the start. Logs here are JSON.
-    sys.modules["rich"] = None  # type: ignore[assignment]
+    sys.modules["rich"] = None  # type: ignore[assignment]  # None blocks the import
     from edge_agent.pilot.main import main
     from intertie.runtime.process.exit import exit_process
 

@@ -71,10 +71,10 @@ class JoinClient:
         channel = open_channel(
             endpoint, name, credentials, clock or SystemClock(), ChannelOptions(max_backoff_ms=100)
         )
-        with suppress(
-            TimeoutError
-        ):  # a load balancer may pick a standby; a call reports other errors
-            await asyncio.wait_for(channel.channel_ready(), RETRY_S)
+        # A load balancer may pick a standby, so retry. The first call reports other errors.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RETRY_S):
+                await channel.channel_ready()
         return cls(token, pinned, channel, endpoint)
 
     async def __aenter__(self) -> Self:

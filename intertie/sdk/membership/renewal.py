@@ -91,7 +91,8 @@ class CertificateRenewer:
         if self._task is None:
             return
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._idle.wait(), CLOSE_TIMEOUT_S)
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                await self._idle.wait()
         await cancel_and_wait(self._task)
         self._task = None
 

@@ -13,7 +13,7 @@ If it may also list nodes, it advertises only the pilots that fit on them.
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from http import HTTPStatus
-from typing import Any
+from typing import Any, cast
 
 import httpx2
 from lightkube import ApiError, AsyncClient, ConfigError, KubeConfig
@@ -55,8 +55,8 @@ class KubernetesProvider:
         """Send every kind of request as a dry run, and look for a node that fits."""
         job = job_manifest(self._section, self._scope, request)
         async with self._api() as client:
-            await client.create(Job.from_dict(job), dry_run=True)
-            await client.create(Secret.from_dict(_secret(request, [])), dry_run=True)
+            await _create(client, Job, job, dry_run=True)
+            await _create(client, Secret, _secret(request, []), dry_run=True)
             await _check_pod(client, job)
             await _delete_job(client, request.name, dry_run=True)
         await self.list()
@@ -85,10 +85,10 @@ class KubernetesProvider:
         """Create the Job and then its Secret. In this order, a crash leaves no Secret behind."""
         manifest = job_manifest(self._section, self._scope, request)
         async with self._api() as client:
-            job = (await client.create(Job.from_dict(manifest))).to_dict()
+            job = await _create(client, Job, manifest)
             owner = {"apiVersion": "batch/v1", "kind": "Job", "name": request.name}
             owner["uid"] = job["metadata"]["uid"]
-            await client.create(Secret.from_dict(_secret(request, [owner])))
+            await _create(client, Secret, _secret(request, [owner]))
 
     async def list(self) -> Sequence[PilotJob]:
         """Return the scope's Jobs, with the state of their pods."""
@@ -129,11 +129,22 @@ class KubernetesProvider:
             raise ProviderError(f"The Kubernetes API is unavailable: {exc!r}") from exc
 
 
+async def _create(
+    client: AsyncClient,
+    kind: type[Job | Pod | Secret],
+    manifest: Manifest,
+    *,
+    dry_run: bool = False,
+) -> Manifest:
+    resource = cast("Job", kind.from_dict(manifest))  # lightkube declares only the base class
+    return (await client.create(resource, dry_run=dry_run)).to_dict()
+
+
 async def _check_pod(client: AsyncClient, job: Manifest) -> None:
     """Create the Job's pod as a dry run. The API server accepts Jobs whose pods it refuses."""
     pod = _merge(job["spec"]["template"], {"metadata": {"name": job["metadata"]["name"]}})
     try:
-        await client.create(Pod.from_dict(pod), dry_run=True)
+        await _create(client, Pod, pod, dry_run=True)
     except ApiError as exc:
         if "exceeded quota" not in str(exc):  # A quota only makes pilots wait.
             raise
@@ -242,7 +253,7 @@ def pilot_job(job: Manifest, pod: Manifest | None) -> PilotJob:
         state, detail = JobState.RUNNING, ""
     elif pod is not None:
         failing = [c for c in status.get("conditions", []) if c["status"] == "False"]
-        reason = container.get("waiting") or next(iter(failing), {})
+        reason = container.get("waiting") or (failing[0] if failing else {})
         state, detail = JobState.PENDING, _describe(reason)
     elif job["spec"].get("suspend"):
         state, detail = JobState.PENDING, "waiting for admission by Kueue"

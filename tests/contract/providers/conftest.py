@@ -80,7 +80,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubernetes]
 
 @pytest.fixture
 def kubernetes_backend(kubernetes: Kubernetes, tmp_path: Path) -> Backend:
-    def opener(**changes: Any) -> partial[Provider]:
+    def opener(**changes: Any) -> partial[KubernetesProvider]:
         changes.setdefault("kubeconfig", kubernetes.kubeconfig)
         size: dict[str, Any] = {"cpu": 1, "memory": "128MiB", "disk": "64MiB"}
         section = KubernetesSection(kind="kubernetes", image=PAUSE_IMAGE, **size, **changes)

@@ -26,10 +26,10 @@ async def test_a_task_cannot_make_the_region_show_its_files_or_block(tmp_path: P
     assert "password" not in str(jobs)
 
 
-def test_the_operator_is_warned_until_projects_are_isolated() -> None:
-    sudo = ["sudo", "-u", "pilots"]
-    assert "CA key" in section(project="vision").isolation_warning()
-    assert "other projects" in section(wrapper=sudo).isolation_warning()
-    assert not section(wrapper=sudo, project="vision").isolation_warning()
-    required = {"INTERTIE_AGENT_SANDBOX__MODE": "required"}
-    assert not section(environment=required).isolation_warning()
+def test_the_sandbox_is_required_unless_the_account_serves_one_project() -> None:
+    sudo, mode = ["sudo", "-u", "pilots"], "INTERTIE_AGENT_SANDBOX__MODE"
+    assert section(project="vision").agent_environment[mode] == "required"
+    assert section(wrapper=sudo).agent_environment[mode] == "required"
+    assert section(wrapper=sudo, project="vision").agent_environment[mode] == "auto"
+    assert not section().isolation_warning()
+    assert "CA key" in section(environment={mode: "auto"}).isolation_warning()

@@ -178,8 +178,12 @@ def test_a_training_moves_from_slurm_to_kubernetes_and_has_one_bill(deployment: 
         (deployment.directory / "invoice.json").write_text(json.dumps(invoice))
         deployment.cli("metering", "pull", "logs", context="ann")
         deployment.cli("bill", "verify", "invoice.json", "--logs", "logs", context="ann")
-        assert {line["region"] for line in invoice["lines"]} == {"office", "campus", REGION}
-        assert Decimal(invoice["total"]) > 0
+        assert {line["region"] for line in invoice["invoice"]["lines"]} == {
+            "office",
+            "campus",
+            REGION,
+        }
+        assert Decimal(invoice["invoice"]["total"]) > 0
 
 
 def test_a_gang_runs_on_two_pods(deployment: Deployment) -> None:
@@ -188,7 +192,7 @@ def test_a_gang_runs_on_two_pods(deployment: Deployment) -> None:
     resources = {"cpu": 1, "memory": "1536MiB", "disk": "256MiB"}
     fields = {"run": {"workdir": "gang"}, "gang": {"nodes": 2}, "checkpoint": {"interval": "1m"}}
     (run,) = finish(deployment, submit(deployment, command, resources=resources, **fields))
-    assert len({rank["node"] for rank in run["ranks"]}) == 2
+    assert len(set(run["nodes"])) == 2
 
 
 def test_the_owners_pod_preempts_a_pilot_and_the_task_resumes(deployment: Deployment) -> None:

@@ -199,4 +199,5 @@ def test_a_tariff_cannot_stall_or_overflow_a_quote() -> None:
         rates: [{meter: egress, price: 999999999}]}"""
     request = ResourceRequest(cpu=1000, memory=1 << 30, disk=0, nodes=64)
     found = quote(request, parse_tariff(text, "t"), 1e11)
+    assert found.total is not None
     assert found.total.units == 10**17
