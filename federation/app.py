@@ -196,9 +196,8 @@ class Application(BaseApplication):
             await self._grant_reader.stop()
         if self._commit_loop is not None:
             await self._commit_loop.stop()
-        for store in (self._charges, self._store):
-            if store is not None:
-                await store.close()
+        for store in (each for each in (self._charges, self._store) if each is not None):
+            await store.close()
         self._server = self._join_listener = self._telemetry = self._ban_publisher = None
         self._commit_loop = self._store = self._charges = self._grant_reader = None
         self._sweepers = ()
