@@ -25,7 +25,7 @@ test-fast: environment-test  ## lint, types, unit tests, some seeds and one end-
 test: environment-test  ## run everything that CI checks
 	@$(VENV)/python -m tools.check
 
-test-all: environment-test  ## also slow tests, coverage, long chaos, mutants, PyTorch and grpcurl (needs micromamba and several GB)
+test-all: environment-test  ## also slow tests, coverage, long chaos, mutants, PyTorch, Slurm and Kubernetes (needs micromamba and several GB)
 	@$(PYTHON) tools/environment.py heavy
 	@$(VENV)/python -m tools.check --suite all
 
