@@ -14,7 +14,6 @@ SERVER_MODULES = frozenset(
         "numpy",
         "obstore",
         "prometheus_client",
-        "pydantic",
         "pydantic_settings",
         "pynvml",
         "sqlalchemy",
