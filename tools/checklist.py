@@ -64,8 +64,12 @@ def _with_coverage(check: Check) -> Check:
     return replace(check, command=command, environment={**check.environment, **_MEASURED})
 
 
-_PARALLEL = ("-n", "3", "--dist", "loadscope")
-"""Three workers keep two CPUs busy, because many tests wait for timers."""
+_PARALLEL = ("-n", "3", "--dist", "loadscope", "--no-loadscope-reorder")
+"""Three workers keep two CPUs busy, because many tests wait for timers.
+
+Directories run one after another. An idle federation uses a tenth of a core, so the ones that the
+end-to-end tests share must not outlive them.
+"""
 _REST = ("--ignore=tests/packaging", f"--ignore={CHAOS}")
 _MEASURED = {"COVERAGE_FILE": str(COVERAGE_DATA)}
 

@@ -25,7 +25,7 @@ def commit_points() -> Iterator[Path]:
     shutil.rmtree(directory, ignore_errors=True)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def shared_cluster(commit_points: Path) -> Iterator[RealCluster]:
     cluster = make_cluster()
     paths = [str(Path(__file__).with_name("commit_points")), os.environ.get("PYTHONPATH", "")]
@@ -54,7 +54,7 @@ async def user(cluster: RealCluster) -> AsyncIterator[User]:
         yield user
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def new_cluster() -> Iterator[Callable[[], RealCluster]]:
     """Return a factory for private federations, which the test starts itself."""
     created: list[RealCluster] = []
@@ -79,7 +79,7 @@ def liveness_file(cluster: RealCluster) -> Path:
     return create_process_log(cluster.layout.root)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def caller_cluster() -> Iterator[RealCluster]:
     """A second shared federation, whose tasks run as the user who runs the tests."""
     cluster = make_cluster()

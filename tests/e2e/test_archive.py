@@ -7,6 +7,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from intertie.metering.log.note import Key
 from intertie.metering.log.receipt import check_receipt
 from intertie.metering.log.trust import parse_trust
@@ -36,6 +38,7 @@ async def wait_for_record(metering: MeteringClient, kind: str) -> dict[str, Any]
     return await eventually(find, what=f"a cosigned {kind} record")
 
 
+@pytest.mark.heavy
 async def test_invoice_and_receipts_verify_after_pruning_and_a_key_rotation(
     new_cluster: Callable[[], RealCluster], tmp_path: Path
 ) -> None:

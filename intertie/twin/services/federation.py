@@ -24,9 +24,12 @@ from federation.domain.restore.generation import GENERATION
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.rows import DONE, GRANT, LIVE, PROJECT, REGION, SERVICE, SPEC
+from federation.domain.tasks.accounts import ACCOUNT, SPENDING
 from federation.domain.tasks.blobs import BLOB
+from federation.domain.tasks.funds import HOLD
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
-from federation.domain.tasks.price_changes import ANNOUNCED
+from federation.domain.tasks.price_changes import ANNOUNCED, PUBLISHED
+from federation.domain.tasks.quotas import STORED
 from federation.domain.timing import Timing
 from intertie.errors import IntertieError
 from intertie.metering.grant import parse_grant
@@ -76,6 +79,11 @@ class FederationService:
         SPENT,
         ANNOUNCED,
         SERVICE,
+        HOLD,
+        STORED,
+        ACCOUNT,
+        SPENDING,
+        PUBLISHED,
     )
     shards: Sequence[int] = range(SHARDS)
     hidden_kinds = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})

@@ -71,12 +71,14 @@ from regional.domain.rows import (
     LENDING,
     METERED,
     PENDING,
+    PILOT,
     POLICY,
     POOL,
     QUARANTINED,
     RECLAIM,
     REMOVED,
     RESTORED,
+    RETAINED,
     RUN,
     SHARD,
     UNFENCED,
@@ -141,6 +143,8 @@ class RegionService:
         RESTORED,
         AWAITED,
         USAGE,
+        PILOT,
+        RETAINED,
     )
     shards: Sequence[int] = (SHARD,)
     hidden_kinds = frozenset({DONE, PENDING, GRANT})

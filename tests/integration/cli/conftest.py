@@ -1,8 +1,10 @@
 """Fixtures that run one federation per test module. See `tests.support.cli_harness`."""
 
+import sys
 from collections.abc import Iterator
 
 import pytest
+import structlog
 
 from tests.support.cli_harness import BackgroundLoop, CliHarness
 from tests.support.pki import federation_pki
@@ -28,3 +30,11 @@ def harness(
     yield harness
     harness.stop()
     harness.commands.shutdown()
+
+
+@pytest.fixture(autouse=True)
+def server_logs() -> Iterator[None]:
+    """Keep the logs of servers in this process out of the captured output of commands."""
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(file=sys.__stderr__))
+    yield
+    structlog.reset_defaults()

@@ -40,8 +40,11 @@ _IN_TEXT = re.compile(
     re.MULTILINE,
 )
 _WITHOUT_PREFIX = re.compile(rf"`((?:{'|'.join(COMMANDS)})\s+[a-z-][^`]*)`")
-_NOT_COMMANDS = ("import", "itself", "command", "high water", "federation session ended")
-"""Prose and log messages that the patterns above match by accident."""
+_NOT_COMMANDS = (
+    *("import", "itself", "command", "high water", "federation session ended"),
+    *("deploy/helm", "log key rotation", "refresh v1", "project update X --max-X"),
+)
+"""Prose, log messages and other text that the patterns above match by accident."""
 _FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 
 
