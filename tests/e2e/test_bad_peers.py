@@ -45,7 +45,9 @@ def service_command(cluster: RealCluster, name: str, *changes: str) -> list[str]
     """Return the command line of a second instance of a service, with changed settings."""
     module = MODULES.get(name, "edge_agent")
     argv = [sys.executable, "-m", module, "--config", str(cluster.layout.config(name))]
-    for change in ("metrics_port=0", *changes):
+    # The first region holds this port if an earlier test has deployed a service.
+    own_ports = ('gateway.services_listen=""',) if name == "region" else ()
+    for change in ("metrics_port=0", *own_ports, *changes):
         argv += ["--set", change]
     return argv
 
