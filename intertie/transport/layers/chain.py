@@ -5,7 +5,6 @@ unchanged, unless the server aborted the stream; the client then receives the re
 """
 
 import asyncio
-import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from typing import Any, TypeAlias
@@ -96,7 +95,8 @@ class Chain:
                 # would stay in memory until the next garbage collection.
                 call.request = request = None
                 for each in filter(None, (exc, exc.__context__)):
-                    traceback.clear_frames(each.__traceback__)
+                    # Do not clear the frames: another task may have raised the same error, and
+                    # clearing its frame would close its coroutine.
                     each.__traceback__ = None
                 raise
 
