@@ -132,7 +132,7 @@ class PilotAgent(Application):
         super()._release(effects, logged)
 
     async def _discover_devices(self) -> None:
-        """Slurm leaves the vendors' variables unset in a job without GRES, which shows all."""
+        """Hide all devices from a job without GRES, for which Slurm sets no device variable."""
         allocated = self._pilot.devices
         if not allocated:
             self.monitor.devices = NodeDevices.hidden()

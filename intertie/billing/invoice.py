@@ -70,7 +70,7 @@ class Line(Value, frozen=True, kw_only=True):
 
 
 class Invoice(Value, frozen=True, kw_only=True, omit_defaults=False):
-    """What one payer owes in one currency for one close. Amounts are decimal strings.
+    """The bill of one payer, in one currency, for a closed period. Amounts are decimal strings.
 
     Attributes:
         number: Such as `INV-000007`, or `CN-000008` for a credit note. The numbers have no gaps.

@@ -26,7 +26,7 @@ class PilotInfo(Value, frozen=True, kw_only=True):
 
 
 class ProviderStatus(Value, frozen=True, kw_only=True):
-    """One provider.
+    """The status of one provider: its pilots, its limit and its last error.
 
     Attributes:
         limit: How many pilots it may have: `max_pilots`, or fewer if the cluster is smaller.
