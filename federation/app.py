@@ -39,7 +39,6 @@ from federation.domain.rows import DONE, GRANT, REGION
 from federation.domain.tasks.blobs import BLOB
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.server.blob_access import BlobAccess
-from federation.server.console import ConsoleSessions
 from federation.server.enrollment.context import EnrollmentContext, FederationAccess
 from federation.server.enrollment.credentials import Credentials
 from federation.server.enrollment.issuer import CertificateIssuer
@@ -73,6 +72,7 @@ from intertie.blobs.store import BlobStore
 from intertie.charges.closing import Issuer
 from intertie.charges.rater import Rater
 from intertie.charges.store import ChargeStore
+from intertie.console.sessions import ConsoleSessions
 from intertie.enrollment.ca_directory import CaDirectory
 from intertie.enrollment.listener import JoinListener
 from intertie.enrollment.registry import Registry
@@ -109,7 +109,7 @@ from intertie.transport.versions import software
 from intertie.wire.tokens import Tokens
 
 if TYPE_CHECKING:
-    from federation.console.server import ConsoleServer
+    from intertie.console.server import ConsoleServer
 
 STOP_GRACE_S = 2.0
 FLUSH_S = 1.0
@@ -291,9 +291,10 @@ class Application(BaseApplication):
         sessions = ConsoleSessions(registry, check, self._clock, self._ids)
         sessions.add_to(server)
         if self.config.console.listen:
-            from federation.console.server import ConsoleServer  # slow to import
+            from federation.console.site import SITE  # slow to import
+            from intertie.console.server import ConsoleServer
 
-            self._console = ConsoleServer(self.config.console, sessions, server, self._clock)
+            self._console = ConsoleServer(self.config.console, SITE, sessions, server, self._clock)
 
     def _add_status(self, server: Server, deps: ServiceDeps, join_listener: JoinListener) -> None:
         config = self.config

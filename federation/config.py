@@ -17,6 +17,7 @@ from intertie.billing.reports.settlement import Terms
 from intertie.blobs.store import BlobLimits
 from intertie.config import (
     Bytes,
+    ConsoleSection,
     EtcdSection,
     Millis,
     Section,
@@ -382,35 +383,6 @@ class OidcSection(Section):
         ge=60_000,
         description="Time after which a user must log in again, which checks their groups again.",
     )
-
-
-class ConsoleSection(Section):
-    """The web console (docs/console.md)."""
-
-    listen: str = Field(
-        default="",
-        pattern=r"^(.+:\d{1,5})?$",
-        description="host:port of the console. Empty disables it.",
-    )
-    url: str = Field(
-        default="",
-        pattern=r"^(https://[a-z0-9.\[\]:-]+|http://(localhost|127\.0\.0\.1)(:\d+)?)?$",
-        description="Origin that browsers use, such as https://console.example.org. Requests for "
-        "other hosts are refused. Default: the address of `listen`.",
-    )
-    cert_file: Path | None = Field(
-        default=None,
-        description="PEM certificate chain that browsers trust. Required unless `listen` is a "
-        "loopback address.",
-    )
-    key_file: Path | None = Field(default=None, description="PEM private key of `cert_file`.")
-
-    @model_validator(mode="after")
-    def _check_exposure(self) -> "ConsoleSection":
-        is_loopback = self.listen.rpartition(":")[0] in ("", "127.0.0.1", "localhost", "[::1]")
-        if not is_loopback and not (self.cert_file and self.url.startswith("https:")):
-            raise ValueError("listen is not on loopback, so set cert_file and an https url")
-        return self
 
 
 class Config(ServiceSettings):

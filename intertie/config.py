@@ -122,6 +122,35 @@ class GateSection(Section):
     )
 
 
+class ConsoleSection(Section):
+    """The web console (docs/console.md)."""
+
+    listen: str = Field(
+        default="",
+        pattern=r"^(.+:\d{1,5})?$",
+        description="host:port of the console. Empty disables it.",
+    )
+    url: str = Field(
+        default="",
+        pattern=r"^(https://[a-z0-9.\[\]:-]+|http://(localhost|127\.0\.0\.1)(:\d+)?)?$",
+        description="Origin that browsers use, such as https://console.example.org. Requests for "
+        "other hosts are refused. Default: the address of `listen`.",
+    )
+    cert_file: Path | None = Field(
+        default=None,
+        description="PEM certificate chain that browsers trust. Required unless `listen` is a "
+        "loopback address.",
+    )
+    key_file: Path | None = Field(default=None, description="PEM private key of `cert_file`.")
+
+    @model_validator(mode="after")
+    def _check_exposure(self) -> "ConsoleSection":
+        is_loopback = self.listen.rpartition(":")[0] in ("", "127.0.0.1", "localhost", "[::1]")
+        if not is_loopback and not (self.cert_file and self.url.startswith("https:")):
+            raise ValueError("listen is not on loopback, so set cert_file and an https url")
+        return self
+
+
 class EtcdSection(Section):
     """The connection to etcd. It is optional, and an etcd outage does not stop any task."""
 

@@ -1,1 +1,1 @@
-"""The web console (docs/console.md). The federation imports it only if it is enabled."""
+"""The pages of the federation's web console (docs/console.md). Imported only if it is enabled."""

@@ -1,1 +1,1 @@
-"""The sections of the console. `federation.console.application` lists them."""
+"""The sections of the console. `intertie.console.application` lists them."""

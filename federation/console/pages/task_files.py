@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from starlette.responses import JSONResponse, Response, StreamingResponse
 
-from federation.console.visit import Visit
+from intertie.console.visit import Visit
 from intertie.errors import IntertieError, Reason, error
 from intertie.sdk.calls.outputs import list_outputs, read_output
 from intertie.sdk.client import Client

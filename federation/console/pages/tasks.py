@@ -9,8 +9,8 @@ from starlette.responses import RedirectResponse, Response
 
 from federation.console.pages import task_files
 from federation.console.pages.task_files import client_and_name
-from federation.console.rendering import translatable
-from federation.console.visit import Section, Visit
+from intertie.console.rendering import translatable
+from intertie.console.visit import Section, Visit
 from intertie.errors import IntertieError, invalid
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task

@@ -11,11 +11,11 @@ from babel.messages.pofile import read_po
 
 from federation.app import Application
 from federation.console.pages.task_files import LOG_WINDOW_BYTES
-from federation.console.rendering import DIRECTORY, LANGUAGES
 from intertie.api.federation.v1.console_service_pb2 import CreateConsoleLinkRequest
 from intertie.api.federation.v1.console_service_pb2_grpc import ConsoleServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
+from intertie.console.rendering import DIRECTORY, LANGUAGES
 from intertie.errors import IntertieError
 from intertie.model.spec import OutputSpec, Residency, RunSpec
 from intertie.model.states import Outcome, RunState
@@ -206,7 +206,13 @@ async def test_plain_http_is_refused_beyond_loopback(harness: FederationHarness)
 def test_every_message_is_translated(language: str) -> None:
     methods = [("**.py", "python"), ("**.html", "jinja2.ext:babel_extract")]
     options = {"**.html": {"silent": "false"}}
-    found = extract_from_dir(DIRECTORY, methods, options, {"_": None, "translatable": None})
+    found = [
+        message
+        for directory in DIRECTORY.parent.parent.glob("*/console")
+        for message in extract_from_dir(
+            directory, methods, options, {"_": None, "translatable": None}
+        )
+    ]
     with (DIRECTORY / "locales" / f"{language.replace('-', '_')}.po").open("rb") as source:
         catalogue = read_po(source)
     assert {each[2] for each in found} == {each.id for each in catalogue if each.id and each.string}

@@ -27,7 +27,8 @@ def translatable(message: str) -> str:
 
 def render(request: Request, template: str, status: int = 200, **values: object) -> HTMLResponse:
     """Render a template. It also gets `request`, whose `state` has the identity and navigation."""
-    environment = _environment(language_of(request), request.app.state.clock)
+    state = request.app.state
+    environment = _environment(state.site.templates, language_of(request), state.clock)
     return HTMLResponse(environment.get_template(template).render(values, request=request), status)
 
 
@@ -42,10 +43,10 @@ def language_of(request: Request) -> str:
 
 
 @cache
-def _environment(language: str, clock: Clock) -> jinja2.Environment:
+def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environment:
     locale = language.replace("-", "_")
     environment = jinja2.Environment(
-        loader=jinja2.FileSystemLoader(DIRECTORY / "templates"),
+        loader=jinja2.FileSystemLoader([templates, DIRECTORY / "templates"]),
         autoescape=True,
         undefined=jinja2.StrictUndefined,
         extensions=["jinja2.ext.i18n"],

@@ -2,12 +2,13 @@
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from urllib.parse import parse_qsl
 
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
-from federation.console.rendering import render
+from intertie.console.rendering import render
 from intertie.errors import Reason, error, invalid
 from intertie.pki.identity import Identity
 from intertie.pki.spiffe import Role
@@ -63,6 +64,19 @@ class Section:
     path: str
     roles: Collection[Role]
     pages: Mapping[str, Page]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Site:
+    """The console of one service.
+
+    Attributes:
+        sections: In the order of the navigation. A user starts at the first one for their role.
+        templates: The service's own templates. They are searched before the shared ones.
+    """
+
+    sections: tuple[Section, ...]
+    templates: Path
 
 
 async def read_form(request: Request) -> dict[str, str]:

@@ -10,19 +10,15 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from federation.console.pages import tasks
-from federation.console.rendering import DIRECTORY, render
-from federation.console.security import SecurityMiddleware, cookie_name
-from federation.console.visit import Page, Section, Visit, read_form
-from federation.server.console import ConsoleSessions
+from intertie.console.rendering import DIRECTORY, render
+from intertie.console.security import SecurityMiddleware, cookie_name
+from intertie.console.sessions import ConsoleSessions
+from intertie.console.visit import Page, Section, Site, Visit, read_form
 from intertie.errors import IntertieError, Reason
 from intertie.pki.identity import Identity
 from intertie.ports import Clock
 from intertie.sdk.local import LocalConnection
 from intertie.transport.server import Server
-
-SECTIONS: tuple[Section, ...] = (tasks.SECTION,)
-"""In the order of the navigation. A user starts at the first section for their role."""
 
 _SIGNED_OUT = (Reason.UNAUTHENTICATED, Reason.CERTIFICATE_EXPIRED, Reason.BANNED)
 _HTTP_STATUS = {
@@ -36,13 +32,13 @@ _HTTP_STATUS = {
 """By gRPC code. Other errors have the status 400."""
 
 
-def make_application(sessions: ConsoleSessions, api: Server, clock: Clock) -> Starlette:
+def make_application(site: Site, sessions: ConsoleSessions, api: Server, clock: Clock) -> Starlette:
     """Return the application, whose pages call the methods of `api`."""
 
     async def serve(section: Section | None, page: Page, request: Request) -> Response:
         secret = request.cookies.get(cookie_name(sessions.url), "")
         identity = request.state.identity = await sessions.identity_of(secret)
-        request.state.sections = [each for each in SECTIONS if identity.role in each.roles]
+        request.state.sections = [each for each in site.sections if identity.role in each.roles]
         request.state.section = section
         connection = LocalConnection(api.local_channel(identity), clock)
         return await page(Visit(request, identity, connection))
@@ -54,7 +50,7 @@ def make_application(sessions: ConsoleSessions, api: Server, clock: Clock) -> St
         Route("/login", partial(_login, sessions), methods=["GET", "POST"]),
         Route("/logout", partial(_logout, sessions), methods=["POST"]),
     ]
-    for section in SECTIONS:
+    for section in site.sections:
         for route, page in section.pages.items():
             method, path = route.split()
             routes.append(Route(path, partial(serve, section, page), methods=[method]))
@@ -65,6 +61,7 @@ def make_application(sessions: ConsoleSessions, api: Server, clock: Clock) -> St
     )
     application.router.redirect_slashes = False  # Behind a proxy, it would guess the scheme.
     application.state.clock = clock
+    application.state.site = site
     return application
 
 

@@ -1,4 +1,4 @@
-"""Serve the console with uvicorn, in the federation's event loop."""
+"""Serve the console with uvicorn, in the service's event loop."""
 
 import asyncio
 import socket
@@ -6,9 +6,10 @@ from contextlib import AbstractContextManager, nullcontext
 
 import uvicorn
 
-from federation.config import ConsoleSection
-from federation.console.application import make_application
-from federation.server.console import ConsoleSessions
+from intertie.config import ConsoleSection
+from intertie.console.application import make_application
+from intertie.console.sessions import ConsoleSessions
+from intertie.console.visit import Site
 from intertie.errors import Reason, error
 from intertie.ports import Clock
 from intertie.transport.server import Server
@@ -18,7 +19,7 @@ STOP_GRACE_S = 1
 
 class _Uvicorn(uvicorn.Server):
     def capture_signals(self) -> AbstractContextManager[None]:  # type: ignore[override]  # a wider type
-        return nullcontext()  # The federation handles signals.
+        return nullcontext()  # The service handles signals.
 
 
 class ConsoleServer:
@@ -29,10 +30,15 @@ class ConsoleServer:
     """
 
     def __init__(
-        self, config: ConsoleSection, sessions: ConsoleSessions, api: Server, clock: Clock
+        self,
+        config: ConsoleSection,
+        site: Site,
+        sessions: ConsoleSessions,
+        api: Server,
+        clock: Clock,
     ) -> None:
         settings = uvicorn.Config(
-            make_application(sessions, api, clock),
+            make_application(site, sessions, api, clock),
             ssl_certfile=config.cert_file,
             ssl_keyfile=config.key_file,
             ws="none",
