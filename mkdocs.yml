@@ -136,6 +136,7 @@ nav:
   - Internals:
       - Architecture: architecture.md
       - Guarantees and their tests: safety.md
+      - What is tested: testing.md
       - Performance: performance.md
       - Data for the benchmarks: benchmark-data.md
       - Design decisions: adr/README.md
