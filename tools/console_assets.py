@@ -12,6 +12,12 @@ VENDOR = Path(__file__).resolve().parent.parent / "intertie/console/static/vendo
 PACKAGES = {
     # This package has no licence file, so tabler.LICENSE is kept by hand.
     "@tabler/core@1.7.4": {"dist/css/tabler.min.css": "tabler.min.css"},
+    "echarts@6.1.0": {
+        "dist/echarts.esm.min.js": "echarts.esm.min.js",
+        "LICENSE": "echarts.LICENSE",
+        "NOTICE": "echarts.NOTICE",
+        "licenses/LICENSE-d3": "echarts-d3.LICENSE",
+    },
     "htmx.org@2.0.11": {"dist/htmx.min.js": "htmx.min.js", "LICENSE": "htmx.LICENSE"},
     "idiomorph@0.8.0": {
         "dist/idiomorph-ext.min.js": "idiomorph-ext.min.js",

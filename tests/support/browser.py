@@ -15,6 +15,7 @@ from tests.support.waiting import WAIT_TIMEOUT_S
 from tools.environment import install_axe
 
 _VIEWPORTS = {"narrow": (390, 844), "wide": (1360, 900)}
+_CHARTS_ARE_DRAWN = "() => [...document.querySelectorAll('data-chart')].every((c) => c.isDrawn)"
 _SERIOUS_FINDINGS = """async () => (await axe.run()).violations
     .filter((finding) => ["serious", "critical"].includes(finding.impact))
     .flatMap((finding) => finding.nodes.map((node) => `${node.html}: ${node.failureSummary}`))"""
@@ -48,6 +49,7 @@ class Browser:
             await page.set_viewport_size({"width": width, "height": height})
             await page.evaluate(f"document.documentElement.dataset.bsTheme = '{theme}'")
             await page.wait_for_function("() => document.getAnimations().length === 0")
+            await page.wait_for_function(_CHARTS_ARE_DRAWN)
             if directory := os.environ.get("INTERTIE_TEST_SCREENSHOTS"):
                 path = Path(directory, f"{name}-{size}.png")
                 await page.screenshot(path=path, full_page=True, caret="initial")

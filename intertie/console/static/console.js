@@ -18,6 +18,8 @@ Object.assign(htmx.config, {
   timeout: 15_000,
 });
 Idiomorph.defaults.callbacks.beforeNodeMorphed = (node) => !node.hasAttribute?.("data-keep");
+// The user decides which <details> are open.
+Idiomorph.defaults.callbacks.beforeAttributeUpdated = (name) => name !== "open";
 
 document.addEventListener("htmx:beforeRequest", (event) => {
   // Nobody watches a hidden tab, so it causes no load. A part that loads only once must still load.
