@@ -35,7 +35,7 @@ from federation.domain.routing.history_writer import HISTORY
 from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.observation import count_task, observe_federation
 from federation.domain.routing.prices import Prices
-from federation.domain.rows import DONE, GRANT, REGION
+from federation.domain.rows import DONE, GRANT, INDEX, REGION
 from federation.domain.tasks.blobs import BLOB
 from federation.domain.tasks.ledger import RESERVATION, SETTLEMENT, SPENT
 from federation.server.blob_access import BlobAccess
@@ -114,7 +114,7 @@ if TYPE_CHECKING:
 STOP_GRACE_S = 2.0
 FLUSH_S = 1.0
 UNCACHED_KINDS = frozenset(
-    {DONE, GRANT, BLOB, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
+    {DONE, INDEX, GRANT, BLOB, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
 )
 """Row kinds that are written to the store but not cached in memory."""
 

@@ -1,7 +1,7 @@
 """Purge expired request IDs, blobs, finished tasks and routing decisions."""
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 from itertools import islice
@@ -10,7 +10,7 @@ from federation.config import Config
 from federation.domain.deletions import DELETION, Deletion
 from federation.domain.events import PurgeDecisions, PurgeTasks
 from federation.domain.routing.decisions import DECISION, DECISION_RETENTION_MS
-from federation.domain.rows import DONE, REQUESTS, SPEC
+from federation.domain.rows import DONE, INDEX, REQUESTS, SPEC
 from federation.domain.tasks.purge import created_ms_of
 from intertie.blobs.collector import BlobCollector, ReleaseBlob
 from intertie.blobs.store import BlobStore
@@ -83,11 +83,16 @@ class TaskRetention:
                     expired.append(task.id)
         async with aclosing(self._created_before(shard, SPEC, before_ms)) as rows:
             specs = [row.key async for row in rows if row.key not in shared]
+        indexed: defaultdict[str, list[str]] = defaultdict(list)
+        async with aclosing(self._created_before(shard, INDEX, before_ms)) as rows:
+            async for row in rows:
+                indexed[row.key.partition("/")[0]].append(row.key)
         purged = 0
         for batch in _batches(specs):
             purged += await self._purge(shard, specs=batch)
         for batch in _batches(expired):
-            purged += await self._purge(shard, tasks=batch)
+            keys = tuple(key for task_id in batch for key in indexed[task_id])
+            purged += await self._purge(shard, tasks=batch, index_keys=keys)
         return purged
 
     async def _created_before(
@@ -98,13 +103,9 @@ class TaskRetention:
                 return
             yield row
 
-    async def _purge(
-        self, shard: int, *, tasks: tuple[str, ...] = (), specs: tuple[str, ...] = ()
-    ) -> int:
+    async def _purge(self, shard: int, **rows: tuple[str, ...]) -> int:
         return await self._submit(
-            lambda correlation_id: PurgeTasks(
-                correlation_id=correlation_id, shard=shard, tasks=tasks, specs=specs
-            )
+            lambda correlation_id: PurgeTasks(correlation_id=correlation_id, shard=shard, **rows)
         )
 
     async def _submit(self, make_event: Callable[[int], PurgeTasks | PurgeDecisions]) -> int:

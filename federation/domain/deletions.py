@@ -10,6 +10,7 @@ from federation.domain.effects import GLOBAL_SHARD, EffectBuffer
 from federation.domain.events import ChangeSecrets, DeleteTasks
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.rows import DONE, SPEC
+from federation.domain.tasks.index import update_index
 from federation.domain.tasks.ledger import Ledger
 from federation.domain.tasks.store import TaskStore
 from intertie.errors import Reason, error
@@ -49,6 +50,7 @@ def delete_tasks(
     by_region: dict[str, list[Task]] = {}
     for task in event.tasks:
         effects.erase_with_task(task.id, DONE, task.id)
+        update_index(task, None, effects)
         for region in _holders(task, known):
             by_region.setdefault(region, []).append(task)
     for ref in event.specs:

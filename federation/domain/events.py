@@ -114,13 +114,14 @@ class GrantRead(Value, frozen=True, kw_only=True):
 class PurgeTasks(Value, frozen=True, kw_only=True):
     """Delete expired final tasks of a shard, and shared specs that no final task refers to.
 
-    The reply is the number of rows.
+    `index_keys` names the index rows of those tasks. The reply is the number of tasks and specs.
     """
 
     correlation_id: int
     shard: int
     tasks: tuple[str, ...] = ()
     specs: tuple[str, ...] = ()
+    index_keys: tuple[str, ...] = ()
 
 
 class ChangeSecrets(Value, frozen=True, kw_only=True):

@@ -98,10 +98,19 @@ class ChargeStore:
     # --- reports ---------------------------------------------------------------------------------
 
     def charges(
-        self, period: str = "", payer: str = "", *, kinds: Collection[Kind] = BILLED
+        self,
+        period: str = "",
+        payer: str = "",
+        *,
+        kinds: Collection[Kind] = BILLED,
+        task_prefix: str = "",
     ) -> AsyncIterator[Charge]:
-        """Stream the hourly charges, ordered by period, payer, task, part and hour."""
-        return self._scan("charges", {"period": period or None, "payer": payer or None}, kinds)
+        """Stream the hourly charges, ordered by period, payer, task, part and hour.
+
+        `task_prefix` selects the tasks whose IDs start with it.
+        """
+        equal = {"period": period or None, "payer": payer or None}
+        return self._scan("charges", equal, kinds, task_prefix)
 
     def totals(
         self,
@@ -176,7 +185,11 @@ class ChargeStore:
         }
 
     async def _scan(
-        self, table: str, equal: Mapping[str, str | None], kinds: Collection[Kind]
+        self,
+        table: str,
+        equal: Mapping[str, str | None],
+        kinds: Collection[Kind],
+        task_prefix: str = "",
     ) -> AsyncIterator[Charge]:
         """Read in pages by primary key, so that no snapshot stays open."""
         equal = {name: value for name, value in equal.items() if value is not None}
@@ -184,12 +197,16 @@ class ChargeStore:
         order = ", ".join(key)
         tests = [f"{name} = ${n}" for n, name in enumerate(equal, 1)]
         tests.append(f"kind IN ({', '.join(repr(kind.value) for kind in kinds)})")
+        values = list(equal.values())
+        if task_prefix:
+            values += [task_prefix, f"{task_prefix}~"]
+            tests.append(f"task >= ${len(values) - 1} AND task < ${len(values)}")
         after: list[object] = []
         while True:
-            rest = [f"({order}) > ({_marks(len(key), len(equal))})"] if after else []
+            rest = [f"({order}) > ({_marks(len(key), len(values))})"] if after else []
             where = " AND ".join(tests + rest)
             sql = f"SELECT * FROM {table} WHERE {where} ORDER BY {order} LIMIT {PAGE_ROWS}"  # noqa: S608 - constants
-            rows = await self._database.fetch(sql, *equal.values(), *after)
+            rows = await self._database.fetch(sql, *values, *after)
             for row in rows:
                 yield _from_row(row)
             if len(rows) < PAGE_ROWS:

@@ -10,6 +10,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
+from intertie.console.pacing import POLL_HEADER, Pacer
 from intertie.console.rendering import DIRECTORY, render
 from intertie.console.security import SecurityMiddleware, cookie_name
 from intertie.console.sessions import ConsoleSessions
@@ -34,6 +35,7 @@ _HTTP_STATUS = {
 
 def make_application(site: Site, sessions: ConsoleSessions, api: Server, clock: Clock) -> Starlette:
     """Return the application, whose pages call the methods of `api`."""
+    pacer = Pacer(clock)
 
     async def serve(section: Section | None, page: Page, request: Request) -> Response:
         secret = request.cookies.get(cookie_name(sessions.url), "")
@@ -41,7 +43,10 @@ def make_application(site: Site, sessions: ConsoleSessions, api: Server, clock: 
         request.state.sections = [each for each in site.sections if identity.role in each.roles]
         request.state.section = section
         connection = LocalConnection(api.local_channel(identity), clock)
-        return await page(Visit(request, identity, connection))
+        response = await page(Visit(request, identity, connection))
+        if POLL_HEADER in request.headers:
+            response.headers[POLL_HEADER] = str(pacer.reserve())
+        return response
 
     static = GZipMiddleware(StaticFiles(directory=DIRECTORY / "static"), compresslevel=3)
     routes = [

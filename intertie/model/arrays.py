@@ -25,7 +25,7 @@ INDEX_VARIABLE = "INTERTIE_ARRAY_INDEX"
 
 _RANGE = re.compile(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([0-9]{1,9}))?)?")
 _REFERENCE = re.compile(r"\$\{(\w+)\}|(?:^|(?<==))\$(\w+)\Z")
-_DIGITS = 6
+MEMBER_DIGITS = 6
 _ARRAY_SUFFIX = 0xFFFFFF
 """The end of an array's ID. Members count down from it, because lists sort by descending ID."""
 
@@ -128,22 +128,22 @@ def max_substituted_bytes(command: Sequence[str], matrix: Sequence[Parameter]) -
 
 def new_array_id(task_id: str) -> str:
     """Turn a new task ID into an array's ID, from which the IDs of its members are derived."""
-    return array_id_of(task_id[: -2 * _DIGITS] + 2 * task_id[-_DIGITS:])
+    return array_id_of(task_id[: -2 * MEMBER_DIGITS] + 2 * task_id[-MEMBER_DIGITS:])
 
 
 def array_id_of(id_: str) -> str:
     """Return the ID of the array that a member belongs to. For other tasks it names nothing."""
-    return f"{id_[:-_DIGITS]}{_ARRAY_SUFFIX:x}"
+    return f"{id_[:-MEMBER_DIGITS]}{_ARRAY_SUFFIX:x}"
 
 
 def member_id(array_id: str, index: int) -> str:
     """Return the ID of a member. If the array's full name is given, return the member's."""
-    return f"{array_id[:-_DIGITS]}{_ARRAY_SUFFIX - 1 - index:06x}"
+    return f"{array_id[:-MEMBER_DIGITS]}{_ARRAY_SUFFIX - 1 - index:06x}"
 
 
 def index_of(id_: str) -> int:
     """Return the index in a member's ID, or -1 for the array's own ID."""
-    return _ARRAY_SUFFIX - 1 - int(id_[-_DIGITS:], 16)
+    return _ARRAY_SUFFIX - 1 - int(id_[-MEMBER_DIGITS:], 16)
 
 
 def new_member(array: Task, index: int) -> Task:

@@ -435,6 +435,23 @@ class Client(ServiceCalls):
         page = await self.connection.unary(TaskServiceStub, "ListTasks", request)
         return [task_from_pb(task) for task in page.tasks], page.next_page_token
 
+    async def count_task_page(
+        self,
+        by: str,
+        filter: str = "",  # noqa: A002 - the AIP-160 name
+        page_token: str = "",
+    ) -> tuple[dict[str, int], str]:
+        """Count up to 1,000 tasks of `list_tasks` by a filter field, such as `labels.team`.
+
+        Returns:
+            The count of each value, and the token of the next page or empty.
+        """
+        request = pb.ListTasksRequest(
+            parent=self._parent, filter=filter, page_token=page_token, count_by=by
+        )
+        page = await self.connection.unary(TaskServiceStub, "ListTasks", request)
+        return dict(page.counts), page.next_page_token
+
     async def count_tasks(self, filter: str = "") -> int:  # noqa: A002 - the AIP-160 name
         """Return the number of the project's tasks that match an AIP-160 filter."""
         request = pb.ListTasksRequest(parent=self._parent, filter=filter, count_only=True)

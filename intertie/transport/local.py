@@ -49,14 +49,15 @@ class _LocalCall:
     """One call. Await it for a single response, or iterate over it for a stream."""
 
     def __init__(self, handler: Any, identity: Identity, request: object, **_: object) -> None:  # noqa: ANN401 - a handler of any kind
-        assert not handler.request_streaming, "local calls do not support client streams"
         self._context = LocalContext(identity)
         # A task of its own keeps `caller()` separate, and is what a ban cancels.
         self._task = asyncio.create_task(self._run(handler, request))
 
     async def _run(self, handler: Any, request: object) -> object:  # noqa: ANN401 - same
         try:
-            return await (handler.unary_unary or handler.unary_stream)(request, self._context)
+            unary = handler.unary_unary or handler.unary_stream
+            behaviour = unary or handler.stream_unary or handler.stream_stream
+            return await behaviour(request, self._context)
         except grpc.aio.AbortError:
             return None
 

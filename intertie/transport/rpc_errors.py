@@ -115,7 +115,8 @@ class _StatusPreservingCall:
 def preserve_status(call: C) -> C:
     """Patch a client-streaming call to keep the server's status after a failed write."""
     inside: Any = call
-    inside._cython_call = _StatusPreservingCall(inside._cython_call)  # noqa: SLF001 - there is no public way
+    if isinstance(call, grpc.aio.Call):  # A local call has no such fault.
+        inside._cython_call = _StatusPreservingCall(inside._cython_call)  # noqa: SLF001 - there is no public way
     return call
 
 

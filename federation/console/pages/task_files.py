@@ -10,8 +10,10 @@ from starlette.responses import JSONResponse, Response, StreamingResponse
 
 from intertie.console.visit import Visit
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.task import Task
 from intertie.sdk.calls.outputs import list_outputs, read_output
 from intertie.sdk.client import Client
+from intertie.sdk.resources import TaskOutput
 
 LOG_WINDOW_BYTES = 128 << 10
 MAX_OUTPUTS = 200
@@ -62,13 +64,19 @@ async def _read_window(visit: Visit, offset: int, tail_bytes: int = 0) -> tuple[
     return offset, data
 
 
+async def _list(visit: Visit, task: Task) -> list[TaskOutput]:
+    # The patterns of `outputs` are payload, which the federation does not relay.
+    has_patterns = task.spec is not None and task.spec.payload is None
+    return await list_outputs(visit.connection, task, only_declared=has_patterns)
+
+
 async def show_outputs(visit: Visit) -> Response:
     """List the output files of a task, or say why only the command line can."""
     client, name = client_and_name(visit)
     task = await client.get_task(name)
     files, problem = [], None
     try:
-        files = [each for each in await list_outputs(visit.connection, task) if not each.directory]
+        files = [each for each in await _list(visit, task) if not each.directory]
     except IntertieError as exc:
         problem = exc
     return visit.render(
@@ -80,7 +88,7 @@ async def download_output(visit: Visit) -> Response:
     """Send one output file as a download, which no browser displays: the task chose its content."""
     client, name = client_and_name(visit)
     task, path = await client.get_task(name), visit.request.query_params.get("path", "")
-    output = next((o for o in await list_outputs(visit.connection, task) if o.path == path), None)
+    output = next((o for o in await _list(visit, task) if o.path == path), None)
     if output is None or not output.sha256:
         raise error(Reason.NOT_FOUND, f"{name} has no output file {path[:200]!r}.")
     content = read_output(visit.connection, task, output)

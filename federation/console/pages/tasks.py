@@ -1,64 +1,19 @@
-"""The list of tasks and the page of one task."""
+"""The page of one task, and the routes of the Tasks section."""
 
 import shlex
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
 from starlette.responses import RedirectResponse, Response
 
-from federation.console.pages import task_files
+from federation.console.pages import submit, task_files, task_list, task_usage
 from federation.console.pages.task_files import client_and_name
 from intertie.console.rendering import translatable
 from intertie.console.visit import Section, Visit
-from intertie.errors import IntertieError, invalid
+from intertie.errors import IntertieError
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task
 from intertie.pki.spiffe import Role
-from intertie.sdk.calls.names import quoted
-from intertie.sdk.client import Client
-from intertie.sdk.projects import ProjectClient
-
-_FILTERS = {"state": "state", "name": "display_name", "region": "region", "array": "group"}
-"""The field of ListTasks for each parameter of the URL."""
-
-
-async def list_tasks(visit: Visit) -> Response:
-    """Show one page of a project's tasks. An administrator can choose the project."""
-    projects = []
-    if visit.identity.project is None:
-        projects = [project.id async for project in ProjectClient(visit.connection).list()]
-    project = visit.query("project", visit.identity.project or next(iter(projects), ""))
-    tasks: Sequence[Task] = ()
-    next_page, problem = "", None
-    client = Client(visit.connection, project=project)
-    try:
-        if project:
-            tasks, next_page = await client.list_task_page(_filter(visit), visit.query("page"))
-    except IntertieError as exc:
-        if exc.entry.code != "INVALID_ARGUMENT":
-            raise
-        problem = exc  # Keep the form, so that the user can correct it.
-    return visit.render(
-        "tasks/list.html",
-        project=project,
-        projects=projects,
-        tasks=tasks,
-        next_page=next_page,
-        problem=problem,
-        states=list(TaskState),
-        is_filtered=any(map(visit.query, (*_FILTERS, "label"))),
-    )
-
-
-def _filter(visit: Visit) -> str:
-    wanted = {field: visit.query(name) for name, field in _FILTERS.items() if visit.query(name)}
-    if label := visit.query("label"):
-        key, _, value = label.partition("=")
-        if not value:
-            raise invalid("label", "must have the form KEY=VALUE")
-        wanted[f"labels.{key.strip()}"] = value.strip()
-    return " AND ".join(f"{field} = {quoted(value)}" for field, value in wanted.items())
 
 
 async def show_task(visit: Visit) -> Response:
@@ -137,9 +92,13 @@ SECTION = Section(
     path="/tasks",
     roles=(Role.PROJECT, Role.ADMIN),
     pages={
-        "GET /tasks": list_tasks,
+        "GET /tasks": task_list.list_tasks,
+        "GET /tasks/submit": submit.show_form,
+        "POST /tasks/submit": submit.submit,
         f"GET {_TASK}": show_task,
         f"GET {_TASK}/placement": show_placement,
+        f"GET {_TASK}/usage": task_usage.show_usage,
+        f"GET {_TASK}/cost": task_usage.show_cost,
         f"GET {_TASK}/log": task_files.read_log,
         f"GET {_TASK}/outputs": task_files.show_outputs,
         f"GET {_TASK}/outputs/download": task_files.download_output,

@@ -7,7 +7,7 @@ and its grants stay until they are archived.
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import PurgeDecisions, PurgeTasks
 from federation.domain.routing.decisions import DECISION
-from federation.domain.rows import DONE, SPEC
+from federation.domain.rows import DONE, INDEX, SPEC
 from federation.domain.tasks.ledger import Ledger
 from federation.domain.tasks.store import TaskStore
 from intertie.model.names import order_of_id
@@ -26,6 +26,9 @@ def purge_tasks(event: PurgeTasks, tasks: TaskStore, ledger: Ledger, effects: Ef
     for task_id in event.tasks:
         if task_id not in tasks.live:  # It may have been retried since the sweep read it.
             effects.emit(Erase(event.shard, DONE, task_id))
+    for key in event.index_keys:
+        if key.partition("/")[0] not in tasks.live:
+            effects.emit(Erase(event.shard, INDEX, key))
     in_use = {task.spec_ref for task in tasks.live.values()} if event.specs else set()
     specs = [ref for ref in event.specs if ref not in in_use]
     for ref in specs:

@@ -8,8 +8,9 @@ from collections.abc import Callable
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.rows import DONE, LIVE, SPEC, scope_of
+from federation.domain.tasks.index import update_index
 from intertie.model.names import order_of_id, shard_of_id
-from intertie.model.states import RunState
+from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.runtime.effects import Record
 from intertie.values import changed
@@ -55,6 +56,8 @@ class TaskStore:
         """Store a new task."""
         self.load(task)
         self._write(task)
+        if task.state is not TaskState.PENDING or task.region:
+            update_index(changed(task, state=TaskState.PENDING, region=""), task, self._effects)
         self.record_event(None, task, "SUBMITTED", actor=actor)
 
     def share_spec(self, array: Task) -> Task:
@@ -90,6 +93,7 @@ class TaskStore:
         for watcher in self._watchers:
             watcher(before, after)
         self._write(after)
+        update_index(before, after, self._effects)
         if before.state is not after.state or _progress(before) != _progress(after):
             self.record_event(before, after, reason, message, actor=actor)
 
@@ -98,6 +102,7 @@ class TaskStore:
         self.load(after)
         self._effects.erase_with_task(after.id, DONE, after.id)
         self._write(after)
+        update_index(failed, after, self._effects)
         self.record_event(failed, after, "RETRY", message, actor=actor)
 
     def record_event(

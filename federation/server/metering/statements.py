@@ -12,7 +12,7 @@ from intertie.billing.invoice import to_lines
 from intertie.billing.prices import SignedPrices
 from intertie.charges.store import ChargeStore
 from intertie.charges.usage import RUN_TIMES
-from intertie.model.arrays import array_id_of
+from intertie.model.arrays import MEMBER_DIGITS, array_id_of
 from intertie.model.money import Money
 from intertie.store.codec import encode
 
@@ -57,10 +57,12 @@ async def _select(store: ChargeStore, of: Selection) -> AsyncIterator[Charge]:
             periods.add((total.period, total.payer))
             if not is_detailed:
                 yield total
+    # The members of an array differ from it only in the last digits of their IDs.
+    prefix = min(of.groups)[:-MEMBER_DIGITS] if len(of.groups) == 1 else ""
     for period, payer in sorted(periods) if is_detailed else ():
-        async for charge in store.charges(period, payer, kinds=Kind):
+        async for charge in store.charges(period, payer, kinds=Kind, task_prefix=prefix):
             is_in_time = of.start_ms <= charge.hour_ms < (of.end_ms or charge.hour_ms + 1)
-            is_member = not of.groups or array_id_of(charge.task) in of.groups
+            is_member = not of.groups or bool({charge.task, array_id_of(charge.task)} & of.groups)
             if is_in_time and is_member and of.project in ("", charge.project):
                 yield charge
 

@@ -54,7 +54,7 @@ class Comparison:
 
     def matches(self, task: Task) -> bool:
         """Return whether a task satisfies the comparison."""
-        return (_value(task, self.field) == self.value) is not self.negated
+        return (value_of(task, self.field) == self.value) is not self.negated
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +66,11 @@ class Filter:
     def matches(self, task: Task) -> bool:
         """Return whether a task satisfies all comparisons."""
         return all(comparison.matches(task) for comparison in self.comparisons)
+
+    @property
+    def required(self) -> dict[str, str]:
+        """The value, by field, that every matching task has. Empty values are left out."""
+        return {c.field: c.value for c in self.comparisons if c.value and not c.negated}
 
 
 def parse_filter(text: str) -> Filter:
@@ -124,7 +129,8 @@ def _comparison(tokens: list[_Token], end: int) -> Comparison:
     if value_kind == "operator":
         raise _syntax_error(value_at, f"expected a value, got {raw!r}", "Quote the value.")
     value = re.sub(r"\\(.)", r"\1", raw[1:-1]) if value_kind == "string" else raw
-    _check_field(field, where)
+    if hint := field_hint(field):
+        raise _syntax_error(where, f"there is no field {field[:60]!r}", hint)
     known = _VALUES.get(field)
     if known is not None and value not in known:
         near = difflib.get_close_matches(value.upper(), list(known), n=1)
@@ -133,18 +139,19 @@ def _comparison(tokens: list[_Token], end: int) -> Comparison:
     return Comparison(field, value, operator == "!=")
 
 
-def _check_field(field: str, where: int) -> None:
+def field_hint(field: str) -> str:
+    """Return how to correct an unknown field, or "" if the field exists."""
     if field in _FIELDS:
-        return
+        return ""
     if field.startswith(_LABELS) and LABEL_KEY.fullmatch(field.removeprefix(_LABELS)):
-        return
+        return ""
     near = difflib.get_close_matches(field, [*_FIELDS, _LABELS + "KEY"], n=1)
     supported = ", ".join([*_FIELDS, _LABELS + "KEY"])
-    hint = f"Did you mean {near[0]}?" if near else f"Fields are {supported}."
-    raise _syntax_error(where, f"there is no field {field[:60]!r}", hint)
+    return f"Did you mean {near[0]}?" if near else f"Fields are {supported}."
 
 
-def _value(task: Task, field: str) -> str:
+def value_of(task: Task, field: str) -> str:
+    """Return a task's value of a filter field, or "" if it has none."""
     if field.startswith(_LABELS):
         return task.spec.labels.get(field.removeprefix(_LABELS), "") if task.spec else ""
     return _FIELDS[field](task)

@@ -5,10 +5,11 @@ limited number of tasks, so a selective filter returns short pages instead of sl
 """
 
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Sequence
 
 from federation.domain.rows import DONE, LIVE, scope_of
-from federation.server.task.filters import Filter, parse_filter
+from federation.server.task.filters import Filter, field_hint, parse_filter, value_of
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import CallerError, Reason, error, invalid
@@ -47,6 +48,15 @@ class TaskLister:
         size = page_size(request.page_size, 50)
         bound = (project, request.filter)
         before = self._tokens.open_page("tasks", bound, request.page_token)
+        if request.count_by:
+            if hint := field_hint(request.count_by):
+                raise invalid("count_by", f"unknown field {request.count_by[:80]!r}", remedy=hint)
+            matches, before = await self._matching(project, array, filter_, MAX_PAGE, before)
+            return pb.ListTasksResponse(
+                count=len(matches),
+                counts=Counter(value_of(task, request.count_by) for task in matches),
+                next_page_token=self._tokens.seal_page("tasks", bound, before),
+            )
         if request.count_only:
             count, before = await self._count(project, array, filter_, before)
             token = self._tokens.seal_page("tasks", bound, before)
@@ -118,8 +128,11 @@ class TaskLister:
         events: list[Task] = []
         scanned, scope = 0, scope_of(project, array.id if array else "")
         while scanned < MAX_SCANNED:
-            limit = _SCAN_PAGE if filter_.comparisons else size - len(events) + 1
-            page = await self._tasks.page(scope, before, limit)
+            limit = _SCAN_PAGE if scanned else size + 1
+            if array is None:
+                page = await self._tasks.candidates(project, filter_.required, before, limit)
+            else:
+                page = await self._tasks.page(scope, before, limit)
             if array is not None and not stored and filter_.matches(new_member(array, 0)):
                 merged = _uncreated_members(array, before, limit) | dict(page)
                 page = [(order, merged[order]) for order in sorted(merged, reverse=True)[:limit]]
@@ -127,7 +140,7 @@ class TaskLister:
                 if len(events) == size:
                     return events, before
                 before = order
-                if filter_.matches(task):
+                if task is not None and filter_.matches(task):
                     events.append(task)
             if len(page) < limit:
                 return events, ""

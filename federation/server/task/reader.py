@@ -1,10 +1,13 @@
 """Read tasks: live ones from the committed in-memory view, finished ones from the store."""
 
-from collections.abc import AsyncIterator, Sequence
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from functools import partial
 
 from federation.domain.core import FederationCore
 from federation.domain.routing.decisions import DECISION
-from federation.domain.rows import DONE, LIVE, SPEC
+from federation.domain.rows import DONE, INDEX, LIVE, SPEC
+from federation.domain.tasks.index import index_scope
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import array_id_of, uncreated_member
 from intertie.model.decision import Decision
@@ -12,7 +15,7 @@ from intertie.model.dependencies import split_task_uri
 from intertie.model.inputs import items_of
 from intertie.model.names import PROJECT, TaskName, shard_of_id
 from intertie.model.spec import TaskSpec
-from intertie.model.states import TaskState
+from intertie.model.states import TASK_FINAL, TaskState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
 from intertie.pki.identity import Identity
@@ -24,6 +27,7 @@ from intertie.store.codec import decoder
 from intertie.values import changed
 
 _SCAN_PAGE = 500
+_INDEXED = ("state", "region", "display_name", "labels")
 
 decode_task = decoder(Task)
 decode_spec = decoder(TaskSpec)
@@ -139,6 +143,35 @@ class TaskReader:
             found.update((row.ord, row) for row in rows)
         newest = sorted(found.values(), key=lambda row: row.ord, reverse=True)[:limit]
         return [(row.ord, self._read(row)) for row in newest]
+
+    async def candidates(
+        self, project: str, required: Mapping[str, str], before: str, limit: int
+    ) -> Sequence[tuple[str, Task | None]]:
+        """Like `page`, but use the index to skip most tasks that lack the `required` values.
+
+        The caller still has to check each task. One that was deleted meanwhile is None.
+        """
+        list_rows = partial(
+            self._commit_loop.store.list_rows, before=before, limit=limit, descending=True
+        )
+        fields = [field for field in required if field.partition(".")[0] in _INDEXED]
+        if not fields:
+            return await self.page(project, before, limit)
+        pages: list[Sequence[Row]] = []
+        for field in fields:
+            value, rows = required[field], list[Row]()
+            covers_live = field == "region" or (field == "state" and value != TaskState.PENDING)
+            if not covers_live and required.get("state") not in TASK_FINAL:
+                rows += await list_rows(LIVE, project)  # First, as in `page`.
+            rows += await list_rows(INDEX, index_scope(project, field, value))
+            unique = {row.ord: row for row in rows}
+            pages.append([unique[order] for order in sorted(unique, reverse=True)[:limit]])
+        # The page that reaches furthest back belongs to the most selective field.
+        best = min(pages, key=lambda page: (len(page), page[-1].ord if page else ""))
+        found = {row.ord: self._read(row) for row in best if row.kind == LIVE}
+        ids = {row.ord: row.key.partition("/")[0] for row in best if row.kind == INDEX}
+        stored = dict(zip(ids, await asyncio.gather(*map(self._stored, ids.values())), strict=True))
+        return [(row.ord, found.get(row.ord) or stored[row.ord]) for row in best]
 
     async def specs(self, project: str) -> AsyncIterator[tuple[Task, TaskSpec]]:
         """Yield all live and finished tasks and arrays of a project, each with its spec."""

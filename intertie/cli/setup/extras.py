@@ -17,6 +17,7 @@ SERVER_MODULES = frozenset(
         "prometheus_client",
         "pydantic_settings",
         "pynvml",
+        "python_multipart",
         "sqlalchemy",
         "starlette",
         "structlog",

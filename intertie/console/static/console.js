@@ -1,6 +1,8 @@
 // Behaviour that all pages share. The Content-Security-Policy forbids inline scripts.
 "use strict";
 
+const POLL_HEADER = "Intertie-Poll"; // see pacing.py
+const SLOW_POLL_MS = 10_000;
 const LOG_POLL_MS = 1500;
 const LOG_MAX_CHARACTERS = 400_000;
 const root = document.documentElement;
@@ -24,7 +26,15 @@ Idiomorph.defaults.callbacks.beforeAttributeUpdated = (name) => name !== "open";
 document.addEventListener("htmx:beforeRequest", (event) => {
   // Nobody watches a hidden tab, so it causes no load. A part that loads only once must still load.
   const isRepeated = event.target.getAttribute("hx-trigger")?.includes("every");
-  if (document.hidden && isRepeated) event.preventDefault();
+  if (!isRepeated) return;
+  const { xhr, elt } = event.detail;
+  if (document.hidden || performance.now() < elt.nextPollAt) return event.preventDefault();
+  xhr.setRequestHeader(POLL_HEADER, "1");
+  xhr.addEventListener("load", () => {
+    const waitMs = Number(xhr.getResponseHeader(POLL_HEADER));
+    elt.nextPollAt = performance.now() + waitMs;
+    document.getElementById("slow").hidden = waitMs < SLOW_POLL_MS;
+  });
 });
 
 document.addEventListener("htmx:beforeSwap", ({ detail }) => {
@@ -92,11 +102,14 @@ class LogTail extends HTMLElement {
     this.querySelector("pre").textContent = "";
     while (this.isConnected && reader === this.reader && !reader.final) {
       const query = new URLSearchParams([...new FormData(form), ["offset", reader.offset]]);
-      const request = document.hidden ? null : fetch(`${form.dataset.source}?${query}`);
+      const options = { headers: { [POLL_HEADER]: "1" } };
+      const request = document.hidden ? null : fetch(`${form.dataset.source}?${query}`, options);
       // After a failure the page shows its banner, and the next round tries again.
-      const part = await request?.then((response) => response.json()).catch(() => null);
+      const response = await request?.catch(() => null);
+      const part = await response?.json().catch(() => null);
+      const waitMs = Math.max(LOG_POLL_MS, Number(response?.headers.get(POLL_HEADER) ?? 0));
       if (part && reader === this.reader) this.show(part, reader);
-      await new Promise((resolve) => setTimeout(resolve, LOG_POLL_MS));
+      await new Promise((resolve) => setTimeout(resolve, waitMs));
     }
   }
 

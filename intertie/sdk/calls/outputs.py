@@ -27,14 +27,22 @@ from intertie.values import changed
 _log = logging.getLogger("intertie.files")
 
 
-async def list_outputs(connection: Connection, task: Task) -> list[TaskOutput]:
-    """Return the declared outputs of all runs and ranks as one tree, sorted by path."""
+async def list_outputs(
+    connection: Connection, task: Task, *, only_declared: bool = True
+) -> list[TaskOutput]:
+    """Return the outputs of all runs and ranks as one tree, sorted by path.
+
+    `only_declared` leaves out files that the task's `outputs` does not name. Keep it if the files
+    are written to a directory.
+    """
     outputs: list[TaskOutput] = []
     for output in await _stored_outputs(connection, task):
         is_bundle = output.path.startswith(BUNDLE_PREFIX)
         outputs += await _expand(connection, task, output) if is_bundle else [output]
-    patterns = await _patterns(connection, task)
-    undeclared = {output.path for output in outputs if not is_declared(patterns, output.path)}
+    undeclared = set[str]()
+    if only_declared:
+        patterns = await _patterns(connection, task)
+        undeclared = {output.path for output in outputs if not is_declared(patterns, output.path)}
     if undeclared:
         names = abbreviated([repr(path) for path in sorted(undeclared)])
         _log.warning("ignored files that the region reports but `outputs` does not name: %s", names)

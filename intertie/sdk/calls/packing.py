@@ -63,7 +63,7 @@ def _pack_files(
     tree, entries = pack_directory(workdir) if run.workdir else (TreeReader(workdir), ())
     files = {ref.path: ref for ref in entries}
     named: dict[str, Path | None] = {}
-    for path in _python_files(run):
+    for path in python_files(run):
         named[path] = workdir / path
         if path not in files or not files[path].is_file:
             files[path] = _read("run.python.file", path, workdir)
@@ -94,7 +94,7 @@ def _pack_files(
     return tuple(refs)
 
 
-def _python_files(run: RunSpec) -> list[str]:
+def python_files(run: RunSpec) -> list[str]:
     """Return the files of `run.python`, which are uploaded even if they are ignored."""
     if run.python is None or not run.python.file:
         return []

@@ -109,6 +109,14 @@ class PayloadSender:
         regions = (await self._check(spec)).gateways[:PAYLOAD_COPIES]
         return _sealed(spec, "0" * 64, regions) if regions else spec
 
+    async def may_relay(self, spec: TaskSpec) -> bool:
+        """Return whether the federation may store a task's payload, without sending the payload.
+
+        Raises:
+            IntertieError: RESIDENCY_VIOLATION if no gateway may store it either.
+        """
+        return (await self._check(spec)).relay_allowed
+
     async def _check(self, spec: TaskSpec) -> CheckResidencyResponse:
         """Ask where a payload may go. The request carries only routing metadata."""
         constraints = constraints_of(spec)

@@ -37,6 +37,8 @@ class Progress:
     total: int
 
 
+Source = Path | Bundle | bytes
+"""The content of a blob, or where to read it."""
 OnProgress = Callable[[Progress], None]
 
 
@@ -49,7 +51,7 @@ class Uploader:
         self._done = 0
         self._total = 0
 
-    async def upload(self, blobs: Mapping[FileRef, Path | Bundle]) -> int:
+    async def upload(self, blobs: Mapping[FileRef, Source]) -> int:
         """Upload the blobs that the server lacks and return their total size in bytes."""
         files = {ref.sha256: (ref, path) for ref, path in blobs.items()}
         stats = await self._stats(list(files))
@@ -63,7 +65,7 @@ class Uploader:
         return self._total
 
     async def _upload_with_limit(
-        self, semaphore: asyncio.Semaphore, ref: FileRef, path: Path | Bundle
+        self, semaphore: asyncio.Semaphore, ref: FileRef, path: Source
     ) -> None:
         async with semaphore:
             await self._upload_file(ref, path)
@@ -76,7 +78,7 @@ class Uploader:
             stats_by_digest |= {stat.sha256: stat for stat in response.blobs}
         return stats_by_digest
 
-    async def _upload_file(self, ref: FileRef, path: Path | Bundle) -> None:
+    async def _upload_file(self, ref: FileRef, path: Source) -> None:
         """Upload one file. After UNAVAILABLE or OFFSET_MISMATCH, resume at the server's offset."""
         sent = 0
         clock = self._connection.clock
@@ -117,7 +119,7 @@ class Uploader:
         try:
             await retrying(attempt)
         except IntertieError as exc:
-            if exc.reason is Reason.DIGEST_MISMATCH:
+            if exc.reason is Reason.DIGEST_MISMATCH and not isinstance(path, bytes):
                 raise _file_changed_error(path) from exc
             raise
 
@@ -134,7 +136,7 @@ def _is_resumable(exc: BaseException) -> bool:
 
 
 async def _chunks(
-    ref: FileRef, path: Path | Bundle, offset: int, count: Callable[[int], None]
+    ref: FileRef, path: Source, offset: int, count: Callable[[int], None]
 ) -> AsyncIterator[pb.UploadBlobRequest]:
     yield pb.UploadBlobRequest(sha256=ref.sha256, size_bytes=ref.size, offset=offset)
     while offset < ref.size:
@@ -144,7 +146,9 @@ async def _chunks(
         count(len(data))
 
 
-def _read(path: Path | Bundle, offset: int, size: int) -> bytes:
+def _read(path: Source, offset: int, size: int) -> bytes:
+    if isinstance(path, bytes):
+        return path[offset : offset + size]
     with suppress(OSError, RefusedError):
         if isinstance(path, Bundle):
             return path.read(offset, size)

@@ -168,7 +168,7 @@ class MeteringClient:
             payer: Defaults to the caller.
             start_ms: Inclusive start in UTC milliseconds. 0 means unbounded.
             end_ms: Exclusive end in UTC milliseconds. 0 means unbounded.
-            groups: Task IDs of the only arrays or revisions of services to include.
+            groups: IDs of the only tasks, arrays or revisions of services to include.
         """
         request = pb.GetStatementRequest(
             payer=payer, start_ms=start_ms, end_ms=end_ms, groups=groups

@@ -23,7 +23,7 @@ from federation.domain.regions.drains import DRAIN
 from federation.domain.restore.generation import GENERATION
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history_writer import HISTORY
-from federation.domain.rows import DONE, GRANT, LIVE, PROJECT, REGION, SERVICE, SPEC
+from federation.domain.rows import DONE, GRANT, INDEX, LIVE, PROJECT, REGION, SERVICE, SPEC
 from federation.domain.tasks.accounts import ACCOUNT, SPENDING
 from federation.domain.tasks.blobs import BLOB
 from federation.domain.tasks.funds import HOLD
@@ -86,7 +86,9 @@ class FederationService:
         PUBLISHED,
     )
     shards: Sequence[int] = range(SHARDS)
-    hidden_kinds = frozenset({DONE, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT})
+    hidden_kinds = frozenset(
+        {DONE, INDEX, GRANT, BLOB, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
+    )
 
     def __init__(
         self, host: Host, timing: Timing, recorder: Recorder, *, is_shared: bool = False

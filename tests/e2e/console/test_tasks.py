@@ -1,7 +1,9 @@
 """A user's main path through the console, in Chromium."""
 
 import asyncio
+import re
 from pathlib import Path
+from urllib.parse import urljoin
 
 import pytest
 from playwright.async_api import Page, expect
@@ -16,6 +18,20 @@ pytestmark = [pytest.mark.heavy, pytest.mark.timeout(600)]
 TRAIN = """seq 1 300000; echo '<img src=x onerror=alert(1)>'
 while [ ! -e "$1" ]; do sleep 0.2; done; echo 'epoch 2: loss 0.08'
 echo '<b>' > "$INTERTIE_OUTPUT_DIR"/report.html"""
+PIPELINE = """\
+name: prepare
+labels: {team: speech}
+run: {command: [sh, prepare.sh]}
+resources: {cpu: 0.1, memory: 64MiB}
+---
+name: fit
+labels: {team: speech}
+depends_on: [prepare]
+run: {command: [sleep, "600"]}
+resources: {cpu: 0.2, memory: 128MiB}
+estimate: {duration: 10m}
+budget: {total: 5 EUR}
+"""
 
 
 async def open_task(page: Page, name: str) -> None:
@@ -86,3 +102,60 @@ async def test_a_user_follows_tasks(cluster: RealCluster, user: User, browser: B
     await page.get_by_role("button", name="退出登录").click()
     await expect(page.get_by_text("intertie ui")).to_be_visible()
     await browser.check("login")
+
+
+async def test_a_user_submits_a_pipeline(
+    cluster: RealCluster, user: User, browser: Browser
+) -> None:
+    page = browser.page
+    await browser.sign_in(cluster)
+    await page.get_by_role("link", name="Tasks", exact=True).click()
+    await page.get_by_role("link", name="Submit a task").click()
+    await page.get_by_role("button", name="Preview").click()
+    await expect(page.locator("#preview")).to_contain_text("It would run in region")
+    await page.get_by_label("Files for the work directory").set_input_files(
+        {"name": "prepare.sh", "mimeType": "text/plain", "buffer": b"echo prepared"}
+    )
+    text, submit = page.get_by_label("Task file"), page.get_by_role("button", name="Submit")
+    await text.fill(PIPELINE.replace("64MiB", "64 apples"))
+    await submit.click()
+    await expect(page.locator("#preview")).to_contain_text("resources.memory line 4")
+    await expect(text).to_have_value(re.compile("apples"))
+    await browser.check("submit-error")
+
+    await text.fill(PIPELINE)
+    await page.get_by_role("button", name="Preview").click()
+    await expect(page.get_by_role("heading", name="Plan: fit")).to_be_visible()
+    await browser.check("submit")
+    await submit.dblclick()
+    await page.get_by_text("1 of 2 steps succeeded").click()
+    assert await user.client.count_tasks("labels.team = speech") == 2
+    await browser.check("pipeline")
+
+    await page.get_by_label("Group by").select_option("label:team")
+    await page.get_by_role("button", name="Filter").click()
+    await expect(page.get_by_text("Tasks in total")).to_be_visible()
+    await browser.check("groups")
+    await page.get_by_role("link", name="speech").click()
+    await page.get_by_role("link", name="fit", exact=True).click()
+    await expect(page.get_by_role("img", name="Memory")).to_be_visible()
+    await expect(page.get_by_role("img", name="CPU cores")).to_be_visible()
+    await expect(page.get_by_text("In region")).to_be_visible()
+    await browser.check("usage")
+    await page.get_by_role("button", name="Cancel task").click()
+    await page.get_by_role("link", name="Submit again").click()
+    await expect(text).to_have_value(re.compile("duration: 10m"))
+
+
+async def test_a_restricted_output_is_relayed_where_residency_allows_it(
+    cluster: RealCluster, user: User, browser: Browser
+) -> None:
+    inside = Residency(within=(cluster.description.regions["region"].jurisdiction,))
+    script = 'echo 1 > "$INTERTIE_OUTPUT_DIR"/result.txt'
+    task = await user.wait(await user.submit(script, outputs=["result.txt"], residency=inside))
+    assert task.spec is not None
+    assert task.spec.payload is not None
+    await browser.sign_in(cluster)
+    await browser.page.goto(urljoin(browser.page.url, f"/{task.name}"))
+    async with browser.page.expect_download():
+        await browser.page.get_by_role("link", name="result.txt").click()

@@ -12,6 +12,8 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Reason
+from intertie.model.spec import Placement
+from intertie.model.states import FailureClass, Outcome
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.faulty_store import Fault, FaultyStore
 from tests.support.federation_harness import (
@@ -20,6 +22,7 @@ from tests.support.federation_harness import (
     make_request_id,
     reason_of,
     refusal_of,
+    wait_for_state,
 )
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
@@ -398,3 +401,27 @@ async def test_spec_above_the_size_limit_is_rejected(tasks: TaskServiceStub) -> 
     request.spec.run.env.update({"A": "\1" * 125_000, "B": "\1" * 125_000})
     request.spec.run.command.append("\1" * 125_000)
     assert "the limit is 2097152" in (await refusal_of(tasks.CreateTask(request))).message
+
+
+async def test_the_index_finds_old_tasks_and_follows_their_changes(
+    tasks: TaskServiceStub, eu: FakeRegion, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = (await tasks.CreateTask(make_create(1, name="old", labels={"a": "b"}))).name
+    await wait_for_state(tasks, old, "RUNNING")
+    for n in range(2, 6):
+        new = (await tasks.CreateTask(make_create(n, placement=Placement(never=("eu",))))).name
+        await tasks.CancelTask(pb.CancelTaskRequest(name=new, request_id=make_request_id(90 + n)))
+    monkeypatch.setattr("federation.server.task.lists.MAX_SCANNED", 2)
+
+    async def check(state: str, *absent: str) -> None:
+        await wait_for_state(tasks, old, state)
+        for text in (f"state = {state}", "labels.a = b", "display_name = old AND region = eu"):
+            assert await names(tasks, filter=text, page_size=1) == ["old"], text
+        for other in absent:
+            assert await names(tasks, filter=f"state = {other}") == []
+
+    await check("RUNNING", "PENDING", "FAILED")
+    await eu.end(old, Outcome.FAILED, failure=FailureClass.USER)
+    await check("FAILED", "RUNNING")
+    await tasks.RetryTask(pb.RetryTaskRequest(name=old, request_id=make_request_id(99)))
+    await check("RUNNING", "FAILED")

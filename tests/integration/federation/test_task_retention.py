@@ -5,7 +5,7 @@ import pytest
 from federation.adapters import retention as task_retention
 from federation.adapters.retention import TaskRetention
 from federation.app import Application
-from federation.domain.rows import DONE, SPEC
+from federation.domain.rows import DONE, INDEX, SPEC
 from intertie.api.federation.v1 import states_pb2, task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
@@ -57,7 +57,9 @@ async def test_finished_task_is_purged_after_retention_and_a_live_one_is_kept(
     live = await tasks.CreateTask(make_create(2))
     assert await sweeper(replica, 89.9).sweep() == 0
     assert (await tasks.GetTask(pb.GetTaskRequest(name=ended.name))).name == ended.name
+    assert await kept(replica, INDEX) > 0
     assert await sweeper(replica, 90.1).sweep() == 1
+    assert await kept(replica, INDEX) == 0
     for call in (
         tasks.GetTask(pb.GetTaskRequest(name=ended.name)),
         tasks.ListTaskEvents(pb.ListTaskEventsRequest(parent=ended.name)),

@@ -1,0 +1,219 @@
+"""Preview and submit a task file from the browser.
+
+The file is untrusted, and the SDK runs inside the federation here. So `_with_uploads` resolves all
+local paths against the uploaded files, and refuses what would read a file or probe the network.
+The form stays in memory: nothing is stored or logged before residency has been checked.
+"""
+
+import asyncio
+import logging
+import re
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from starlette.datastructures import UploadFile
+from starlette.formparsers import MultiPartException, MultiPartParser
+from starlette.requests import Request
+from starlette.responses import Response
+
+from intertie.clock import SystemIds
+from intertie.console.visit import Visit
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.arrays import indexes_of
+from intertie.model.inputs import BLOB, LOCAL, items_of
+from intertie.model.spec import DataItem, FileRef, TaskSpec
+from intertie.sdk.calls.latency import needs_measuring
+from intertie.sdk.calls.packing import pack, python_files
+from intertie.sdk.calls.payloads import PayloadSender
+from intertie.sdk.calls.pipelines import PIPELINE_LABEL, standalone
+from intertie.sdk.calls.upload import Uploader
+from intertie.sdk.client import Client
+from intertie.sdk.specfile import parse_pipeline
+from intertie.sdk.specwriter import format_spec
+from intertie.values import changed
+
+MAX_TEXT_BYTES = 256 << 10
+MAX_UPLOAD_BYTES = 16 << 20
+MAX_FILES = 100
+MAX_STEPS = 50
+EXAMPLE = """\
+name: hello
+run:
+  command: [python3, -c, "print('Hello from Intertie')"]
+resources:
+  cpu: 1
+  memory: 512MiB
+estimate:
+  duration: 1m
+"""
+_NO_DIRECTORY = Path("/dev/null")
+"""The base of relative paths. Nothing can be read below it."""
+_USE_CLI = "Use the command line: intertie submit task.yaml"
+_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_uploads = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
+_warnings: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
+
+
+@dataclass(frozen=True, slots=True)
+class _Form:
+    text: str
+    files: Mapping[FileRef, bytes]
+    request_id: str
+    is_preview: bool
+
+
+async def show_form(visit: Visit) -> Response:
+    """Show the form with an example, or with the task file of the task `from`."""
+    text, project = EXAMPLE, _project(visit)
+    if source := visit.query("from"):
+        client = Client(visit.connection, project=project)
+        spec = (await client.get_task(f"projects/{project}/tasks/{source}")).spec
+        if spec is None or spec.payload is not None:
+            message = "Only regions have the command and files of this task."
+            raise error(Reason.RESIDENCY_VIOLATION, message, remedy=_USE_CLI)
+        labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
+        array = 0 if spec.indexes or spec.matrix else spec.array
+        text = format_spec(changed(spec, project="", labels=labels, array=array))
+    return visit.render(
+        "tasks/submit.html",
+        project=project,
+        text=text,
+        request_id=SystemIds().uuid7(),
+        max_bytes=MAX_UPLOAD_BYTES,
+    )
+
+
+async def submit(visit: Visit) -> Response:
+    """Plan or submit the tasks of the form. The response replaces only the panel next to it."""
+    client, warnings = Client(visit.connection, project=_project(visit)), list[str]()
+    try:
+        form = await _read_form(visit.request)
+        specs = await asyncio.to_thread(_load, form, warnings)
+        linked = await client.link_pipeline(specs)
+        sender = PayloadSender(visit.connection, f"projects/{client.project}")
+        is_restricted = not all([await sender.may_relay(spec) for spec in linked])
+        if form.is_preview or is_restricted:
+            planned = map(standalone, linked) if len(linked) > 1 else linked
+            plans = [
+                (spec, len(indexes_of(spec)), await client.plan_task(spec, base=_NO_DIRECTORY))
+                for spec in planned
+            ]
+            return visit.render(
+                "tasks/preview.html", warnings=warnings, plans=plans, is_restricted=is_restricted
+            )
+        url = await _create(client, specs, form)
+    except IntertieError as exc:
+        return visit.render("tasks/preview.html", warnings=warnings, problem=exc)
+    if warnings:
+        return visit.render("tasks/preview.html", warnings=warnings, url=url)
+    return Response(headers={"HX-Redirect": url})
+
+
+def _project(visit: Visit) -> str:
+    if visit.identity.project is None:
+        raise error(Reason.PERMISSION_DENIED, "Only members of a project can submit tasks.")
+    return visit.identity.project
+
+
+async def _create(client: Client, specs: Sequence[TaskSpec], form: _Form) -> str:
+    """Upload the files, create the tasks, and return the URL that shows them."""
+    # A repeated request waits for the first one, which is uploading the same blobs.
+    async with _uploads.setdefault((client.project, form.request_id), asyncio.Lock()):
+        await Uploader(client.connection).upload(form.files)
+    if len(specs) == 1:
+        task = await client.create_task(specs[0], base=_NO_DIRECTORY, request_id=form.request_id)
+        return f"/{task.name}"
+    await client.create_pipeline(specs, base=_NO_DIRECTORY, request_id=form.request_id)
+    return "/tasks"
+
+
+async def _read_form(request: Request) -> _Form:
+    limit = MAX_UPLOAD_BYTES + 2 * MAX_TEXT_BYTES
+
+    async def body() -> AsyncGenerator[bytes, None]:
+        size = 0
+        async for chunk in request.stream():
+            if (size := size + len(chunk)) > limit:
+                raise invalid("files", f"exceed {MAX_UPLOAD_BYTES >> 20} MiB", remedy=_USE_CLI)
+            yield chunk
+
+    parser = MultiPartParser(
+        request.headers, body(), max_files=MAX_FILES, max_fields=8, max_part_size=MAX_TEXT_BYTES
+    )
+    parser.spool_max_size = limit  # Larger files would be written to the disk.
+    try:
+        form = await parser.parse()
+    except (MultiPartException, KeyError) as exc:
+        raise invalid("form", f"cannot be read: {exc}", remedy=_USE_CLI) from None
+    files: dict[FileRef, bytes] = {}
+    for upload in form.getlist("files"):
+        if isinstance(upload, UploadFile) and upload.filename:
+            data = await upload.read()
+            digest = sha256(data).hexdigest()
+            files[FileRef(path=upload.filename, sha256=digest, size=len(data))] = data
+    await form.close()
+    if not _UUID.fullmatch(request_id := str(form.get("request_id"))):
+        raise invalid("request_id", "must be a UUID", remedy="Reload the page.")
+    return _Form(str(form.get("text", "")), files, request_id, form.get("action") != "submit")
+
+
+def _load(form: _Form, warnings: list[str]) -> list[TaskSpec]:
+    """Parse the text, and return packed specs. Call it in a thread, which has its own context."""
+    _warnings.set(warnings)
+    specs = parse_pipeline(form.text.encode(), "task.yaml")
+    if len(specs) > MAX_STEPS:
+        raise invalid("task.yaml", f"has more than {MAX_STEPS} tasks", remedy=_USE_CLI)
+    uploads = {ref.path: ref for ref in form.files}
+    if len(uploads) < len(form.files):
+        raise invalid("files", "two files have the same name")
+    return [pack(_with_uploads(spec, uploads), _NO_DIRECTORY).spec for spec in specs]
+
+
+def _with_uploads(spec: TaskSpec, uploads: Mapping[str, FileRef]) -> TaskSpec:
+    """Return a spec without local paths. Uploads that are not inputs go into the work directory."""
+
+    def uploaded(field: str, path: str) -> FileRef:
+        if path not in uploads:
+            remedy = "Attach the file. For directories, use intertie submit."
+            raise invalid(field, f"{path[:200]!r} is not an attached file", remedy=remedy)
+        return uploads[path]
+
+    if needs_measuring(spec):
+        raise invalid("latency.origin", "a browser cannot measure `here`", remedy=_USE_CLI)
+    if spec.payload is not None:
+        raise invalid("payload", "is set by the client, not in a task file")
+    if spec.run.workdir and (Path(spec.run.workdir) != Path() or not uploads):
+        remedy = "Write `workdir: .` and attach the files, or use intertie submit."
+        raise invalid("run.workdir", "can only stand for the attached files", remedy=remedy)
+    files, inputs = dict(uploads), dict[DataItem, DataItem]()
+    for field, item in items_of(spec):
+        if item.uri.startswith(LOCAL):
+            ref = uploaded(f"{field}.uri", item.uri.removeprefix(LOCAL))
+            inputs[item] = changed(item, uri=BLOB + ref.sha256, size=ref.size)
+            files.pop(ref.path, None)
+    for i, listed in enumerate(spec.run.files):
+        if listed.is_file and (not listed.sha256 or listed.path in uploads):
+            ref = uploaded(f"run.files[{i}].path", listed.path)
+            listed = changed(listed, sha256=ref.sha256, size=ref.size)
+        files[listed.path] = listed
+    files |= {path: uploaded("run.python.file", path) for path in python_files(spec.run)}
+    return changed(
+        spec,
+        run=changed(spec.run, workdir="", files=tuple(files.values())),
+        data=tuple(inputs.get(item, item) for item in spec.data),
+        model_weights=tuple(inputs.get(item, item) for item in spec.model_weights),
+    )
+
+
+def _divert_warning(record: logging.LogRecord) -> bool:
+    """Send the parser's warnings to the page. They quote the file, so they must not be logged."""
+    if (warnings := _warnings.get()) is not None:
+        warnings.append(record.getMessage())
+    return warnings is None
+
+
+logging.getLogger("intertie.files").addFilter(_divert_warning)

@@ -1,0 +1,129 @@
+"""The list of tasks: filtered, grouped and paged by the API, with all of it in the URL."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from urllib.parse import urlencode
+
+from starlette.responses import Response
+
+from intertie.console.visit import Visit
+from intertie.errors import IntertieError, invalid
+from intertie.model.states import TaskState
+from intertie.model.task import Task
+from intertie.sdk.calls.names import quoted
+from intertie.sdk.calls.pipelines import PIPELINE_LABEL
+from intertie.sdk.client import Client
+from intertie.sdk.projects import ProjectClient
+
+MAX_GROUPS = 100
+_FIELDS = {"state": "state", "name": "display_name", "region": "region", "array": "group"}
+"""The field of ListTasks for each parameter of the URL."""
+_URGENCY = ("FAILED", "HELD", "UNKNOWN", "RUNNING")
+
+
+@dataclass(frozen=True, slots=True)
+class Pipeline:
+    """The steps of a pipeline, upstream first. `id` is the value of their label."""
+
+    id: str
+    steps: Sequence[Task]
+
+    @property
+    def state(self) -> TaskState:
+        """The state that needs attention most. It is SUCCEEDED only if all steps succeeded."""
+        states = [step.state for step in self.steps]
+        urgent = [TaskState(state) for state in _URGENCY if state in states]
+        unfinished = [step.state for step in self.steps if not step.is_final]
+        others = [state for state in states if state is not TaskState.SUCCEEDED]
+        return (urgent or unfinished or others or states)[0]
+
+
+async def list_tasks(visit: Visit) -> Response:
+    """Show a page of tasks, or of their counts. An administrator can choose the project."""
+    projects = []
+    if visit.identity.project is None:
+        projects = [project.id async for project in ProjectClient(visit.connection).list()]
+    project = visit.query("project", visit.identity.project or next(iter(projects), ""))
+    client, by = Client(visit.connection, project=project), visit.query("group_by")
+    rows: Sequence[Task | Pipeline] = ()
+    counts: dict[str, int] = {}
+    next_page, problem = "", None
+    try:
+        if project and by:
+            field = f"labels.{by[6:]}" if by.startswith("label:") else _FIELDS.get(by, by)
+            page = visit.query("page")
+            counts, next_page = await client.count_task_page(field, _filter(visit), page)
+        elif project:
+            rows, next_page = await _read_rows(client, _filter(visit), visit.query("page"))
+    except IntertieError as exc:
+        if exc.entry.code != "INVALID_ARGUMENT":
+            raise
+        problem = exc  # Keep the form, so that the user can correct it.
+    largest = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_GROUPS]
+    return visit.render(
+        "tasks/list.html",
+        project=project,
+        projects=projects,
+        rows=rows,
+        counts=counts,
+        groups={value: _group_url(visit, value) for value in largest},
+        label_keys=_label_keys(visit, rows),
+        next_page=next_page,
+        problem=problem,
+        states=list(TaskState),
+        is_filtered=any(map(visit.query, (*_FIELDS, "label"))),
+    )
+
+
+def _filter(visit: Visit) -> str:
+    wanted = [(field, visit.query(name)) for name, field in _FIELDS.items() if visit.query(name)]
+    for label in filter(None, visit.request.query_params.getlist("label")):
+        key, equals, value = label.partition("=")
+        if not equals:
+            raise invalid("label", "must have the form KEY=VALUE")
+        wanted.append((f"labels.{key.strip()}", value))
+    return " AND ".join(f"{field} = {quoted(value)}" for field, value in wanted)
+
+
+async def _read_rows(client: Client, filter_: str, page: str) -> tuple[list[Task | Pipeline], str]:
+    """Return a page and the next token. Without a filter, each pipeline becomes one row."""
+    tasks, next_page = await client.list_task_page(filter_, page)
+    if filter_ or not tasks:
+        return list(tasks), next_page
+    steps: dict[str, list[Task]] = {}
+    for task in tasks:
+        steps.setdefault(_pipeline_of(task), []).append(task)
+    # A pipeline at either end of the page may have more steps on the neighboring page.
+    ends = tasks[:1] * bool(page) + tasks[-1:] * bool(next_page)
+    for id_ in set(map(_pipeline_of, ends)) - {""}:
+        found, _ = await client.list_task_page(f"labels.{PIPELINE_LABEL} = {quoted(id_)}")
+        steps[id_] = found or steps[id_]
+    rows: list[Task | Pipeline] = []
+    for task in tasks:
+        if not (id_ := _pipeline_of(task)):
+            rows.append(task)
+        elif id_ in steps:
+            rows.append(Pipeline(id_, steps.pop(id_)[::-1]))
+    return rows, next_page
+
+
+def _pipeline_of(task: Task) -> str:
+    return task.spec.labels.get(PIPELINE_LABEL, "") if task.spec else ""
+
+
+def _label_keys(visit: Visit, rows: Sequence[Task | Pipeline]) -> list[str]:
+    """Return the labels to offer for grouping: those on this page, and the current one."""
+    tasks = [task for row in rows for task in (row.steps if isinstance(row, Pipeline) else [row])]
+    keys = {key for task in tasks if task.spec for key in task.spec.labels}
+    current = (visit.query("group_by").partition(":")[2], visit.query("label").partition("=")[0])
+    return sorted(keys.union(current) - {""})
+
+
+def _group_url(visit: Visit, value: str) -> str:
+    """Return the URL of a group's tasks, or "" if no filter selects them."""
+    name, _, key = visit.query("group_by").partition(":")
+    if not key and not (value and name in _FIELDS):
+        return ""
+    given = visit.request.query_params.multi_items()
+    kept = [(each, text) for each, text in given if text and each not in ("group_by", "page")]
+    return "/tasks?" + urlencode([*kept, (name, f"{key}={value}" if key else value)])

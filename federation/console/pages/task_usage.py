@@ -1,0 +1,92 @@
+"""What a task uses and costs."""
+
+import json
+from collections import deque
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from functools import lru_cache
+from statistics import fmean
+
+from starlette.responses import Response
+
+from federation.console.pages.task_files import client_and_name
+from intertie.console.visit import Visit
+from intertie.errors import IntertieError
+from intertie.model.debug import RankStats
+from intertie.model.states import RunState
+from intertie.sdk.projects import ProjectClient
+
+MAX_SAMPLES = 360
+MAX_RUNS = 100
+MIN_INTERVAL_MS = 4_000
+GAP_MS = 90_000
+
+_Sample = dict[str, float | None]
+
+
+@lru_cache(maxsize=MAX_RUNS)
+def _history(task: str, run: int) -> deque[tuple[int, _Sample]]:  # noqa: ARG001 - the cache key
+    """Return the samples of a run with their UTC times. All its open pages share them."""
+    return deque(maxlen=MAX_SAMPLES)
+
+
+async def show_usage(visit: Visit) -> Response:
+    """Take a sample as `intertie task top` does, and plot the samples of the current run."""
+    client, name = client_and_name(visit)
+    task, now_ms = await client.get_task(name), visit.connection.clock.now().utc_ms
+    history, problems = _history(name, task.run.n if task.run else 0), set[str]()
+    age_ms = now_ms - history[-1][0] if history else MIN_INTERVAL_MS
+    if task.run and task.run.state is RunState.RUNNING and age_ms >= MIN_INTERVAL_MS:
+        try:
+            ranks = await client.task_stats(name)
+        except IntertieError as exc:
+            problems.add(exc.message)
+        else:
+            problems |= {each.error for rank in ranks for each in (rank, *rank.devices)} - {""}
+            if age_ms > GAP_MS:
+                history.append((now_ms - 1, {}))
+            if not history or history[-1][0] < now_ms:  # Another page may have been faster.
+                history.append((now_ms, sample_of(ranks)))
+    names = {key for _, sample in history for key, value in sample.items() if value is not None}
+    points = {key: [(at_ms, sample.get(key)) for at_ms, sample in history] for key in names}
+    return visit.render("tasks/usage.html", points=points, problems=sorted(problems))
+
+
+def sample_of(ranks: Sequence[RankStats]) -> _Sample:
+    """Combine the ranks of a run. A value is None unless all ranks or devices report it."""
+
+    def combine(how: Callable[[list[float]], float], values: list[float | None]) -> float | None:
+        known = [value for value in values if value is not None]
+        return how(known) if known and len(known) == len(values) else None
+
+    def cores(millis: list[float]) -> float:
+        return sum(millis) / 1000
+
+    devices = [device for rank in ranks for device in rank.devices]
+    return {
+        "cpu": combine(cores, [rank.cpu_millis for rank in ranks]),
+        "cpu_limit": combine(cores, [rank.cpu_limit_millis or None for rank in ranks]),
+        "memory": combine(sum, [rank.memory_bytes for rank in ranks]),
+        "memory_limit": combine(sum, [rank.memory_limit_bytes or None for rank in ranks]),
+        "devices": combine(fmean, [device.utilization_percent for device in devices]),
+        "device_memory": combine(sum, [device.memory_bytes for device in devices]),
+        "device_memory_limit": combine(sum, [each.memory_total_bytes or None for each in devices]),
+    }
+
+
+async def show_cost(visit: Visit) -> Response:
+    """Show the charges of a task or an array so far, by region."""
+    client, name = client_and_name(visit)
+    task, payer = await client.get_task(name), ""
+    try:
+        if visit.identity.project is None:
+            payer = (await ProjectClient(visit.connection).get(task.project)).payer or task.project
+        statement = json.loads((await client.metering.statement(payer, groups=[task.id])).statement)
+    except IntertieError as exc:
+        return visit.render("tasks/cost.html", problem=exc)
+    regions: dict[tuple[str, str], Decimal] = {}
+    for line in statement["lines"]:
+        key = (line["region"], line["amount"]["currency"])
+        regions[key] = regions.get(key, 0) + Decimal(line["cost"])
+    totals = {each["amount"]["currency"]: Decimal(each["exact"]) for each in statement["totals"]}
+    return visit.render("tasks/cost.html", problem=None, task=task, totals=totals, regions=regions)

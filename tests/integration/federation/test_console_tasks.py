@@ -1,0 +1,183 @@
+"""The console's task list and submit form over HTTP, against a real replica."""
+
+import asyncio
+import html
+import mmap
+import re
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from federation.app import Application
+from federation.console.pages.submit import MAX_UPLOAD_BYTES
+from federation.console.pages.task_files import LOG_WINDOW_BYTES
+from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.model.federation_session import ReadBytes
+from intertie.model.spec import TaskSpec
+from intertie.wire.tasks import task_from_pb
+from tests.integration.federation.test_console import HTML, new_link
+from tests.support.fakes.region_client import FakeRegion
+from tests.support.federation_harness import (
+    PARENT,
+    FederationHarness,
+    make_create,
+    make_request_id,
+    wait_for_state,
+)
+
+PIPELINE = """\
+name: prepare
+run: {command: [a]}
+---
+name: train
+depends_on: [prepare]
+run: {command: [b]}
+"""
+
+
+@pytest.fixture
+async def replica(harness: FederationHarness) -> Application:
+    harness.overrides["console.listen"] = "127.0.0.1:0"
+    return await harness.start()
+
+
+@pytest.fixture
+async def web(harness: FederationHarness, replica: Application) -> AsyncIterator[httpx.AsyncClient]:
+    async with httpx.AsyncClient(trust_env=False, verify=False, timeout=60) as client:
+        form = await new_link(harness, client)
+        await client.post("/login", data=form)
+        yield client
+
+
+async def send(
+    web: httpx.AsyncClient, text: str, action: str = "submit", n: int = 1, **files: bytes
+) -> httpx.Response:
+    data = {"text": text, "action": action, "request_id": make_request_id(n)}
+    parts = [("files", (name, content)) for name, content in (files or {"": b""}).items()]
+    response = await web.post("/tasks/submit", data=data, files=parts)
+    assert response.status_code == 200
+    return response
+
+
+async def stored(tasks: TaskServiceStub) -> list[TaskSpec]:
+    listed = await tasks.ListTasks(pb.ListTasksRequest(parent=PARENT))
+    return [spec for task in listed.tasks if (spec := task_from_pb(task).spec)]
+
+
+async def test_a_task_is_previewed_submitted_once_and_submitted_again(
+    tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
+) -> None:
+    text = f"""
+name: fit
+labels: {{team: "{HTML}"}}
+run: {{command: [sh, script, "${{HOME}}"], workdir: ., python: packages, timeout: 90m}}
+resources: {{cpu: 0.5}}
+data: [{{name: table, uri: "file:table"}}]
+"""
+    files = {"script": b"echo hi", "packages": b"numpy", "table": b"1,2"}
+    await eu.summarise()
+    assert '<td class="text-nowrap">eu<' in (await send(web, text, "preview", 1, **files)).text
+    assert not await stored(tasks)
+    clicks = await asyncio.gather(*(send(web, text, "submit", 1, **files) for _ in range(2)))
+    clicks.append(await send(web, text, "submit", 1, **files))
+    (url,) = {click.headers.get("hx-redirect", click.text) for click in clicks}
+    (spec,) = await stored(tasks)
+    assert [file.path for file in spec.run.files] == ["packages", "script"]
+    assert spec.run.command[2] == "${HOME}"
+    assert "No charges yet" in (await web.get(f"{url}/cost")).text
+
+    form = (await web.get(f"/tasks/submit?from={url.rpartition('/')[2]}")).text
+    assert HTML not in form + (await web.get(url)).text
+    await send(web, html.unescape(re.findall(r"<textarea[^>]*>([^<]*)", form)[0]), n=2)
+    assert await stored(tasks) == [spec, spec]
+
+
+async def test_a_task_file_cannot_reach_the_servers_files_or_network(
+    tasks: TaskServiceStub, web: httpx.AsyncClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "key").write_text("private")
+    monkeypatch.chdir(tmp_path)
+    run = "run: {command: [a]}\n"
+    cases = [(run + "latency: {origin: here, max_rtt: 9ms}", "latency.origin")]
+    for path in ("key", f"{tmp_path}/key", f"../{tmp_path.name}/key", "..", str(tmp_path), "~"):
+        cases += [
+            (f"run: {{command: [a], workdir: '{path}'}}", "run.workdir"),
+            (f"run: {{command: [a], python: {{file: '{path}'}}}}", "run.python.file"),
+            (f"run: {{command: [a], files: [{{path: '{path}'}}]}}", "run.files[0].path"),
+            (f"{run}data: [{{name: d, uri: 'file:{path}'}}]", "data[0].uri"),
+            (f"{run}model_weights: [{{name: d, uri: 'file:{path}/'}}]", "model_weights[0].uri"),
+        ]
+    cases += [(run + "name: !include key", "task.yaml:2"), (f"{run}'{HTML}': 1", "&lt;script")]
+    for text, field in cases:
+        page = (await send(web, text, "submit", 1, other=b"x")).text
+        assert field in page, text
+        assert "alert-danger" in page
+    assert "run.workdir" in (await send(web, "run: {command: [a], workdir: .}")).text
+    assert "run.files" in (await send(web, run, "submit", 1, **{"../key": b"x"})).text
+    assert not await stored(tasks)
+    await send(web, "run: {command: [a], workdir: .}", "submit", 1, other=b"x")
+    assert [file.path for spec in await stored(tasks) for file in spec.run.files] == ["other"]
+    assert (
+        "16 MiB" in (await send(web, run, "submit", 2, big=bytes(MAX_UPLOAD_BYTES + 600_000))).text
+    )
+
+
+async def test_a_restricted_payload_is_neither_stored_nor_logged(
+    harness: FederationHarness,
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
+    web: httpx.AsyncClient,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    text = "run: {command: [patient], env: {patient_PASSWORD: hunter2hunter2}}\n"
+    text += "residency: {within: [DE/DE-HE/fra1]}"
+    page = (await send(web, text, "submit", 1, records=b"patient")).text
+    assert "may not pass through" in page
+    assert "looks like a credential" in page
+    assert not await stored(tasks)
+    assert "patient" not in caplog.text
+    assert not any(b"patient" in f.read_bytes() for f in harness.state.rglob("*") if f.is_file())
+
+
+async def test_tasks_are_grouped_and_a_pipeline_is_one_row(
+    tasks: TaskServiceStub, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    response = await send(web, PIPELINE)
+    assert "hx-redirect" in response.headers, response.text
+    for n in range(49):  # The first page ends between the two steps.
+        await tasks.CreateTask(make_create(100 + n, labels={"team": HTML} if n < 3 else {}))
+    page = (await web.get("/tasks")).text
+    assert page.count('<tr id="pipeline-') == 1
+    assert "0 of 2 steps succeeded" in page
+    (steps,) = re.findall(r'href="([^"]*pipeline%3D[^"]*)"', page)
+    assert (await web.get(html.unescape(steps))).text.count('<tr id="task-') == 2
+
+    page = (await web.get("/tasks?group_by=label:team&state=PENDING")).text
+    assert HTML not in page
+    assert "Tasks in total: 51." in page
+    links = re.findall(r'class="fw-medium" href="([^"]*)"', page)
+    pages = [await web.get(html.unescape(link)) for link in links]
+    assert [each.text.count('<tr id="task-') for each in pages] == [48, 3]
+    assert "Did you mean state?" in (await web.get("/tasks?group_by=stat")).text
+    monkeypatch.setattr("federation.server.task.lists.MAX_PAGE", 10)
+    assert "partial: they cover 10 tasks" in (await web.get("/tasks?group_by=state")).text
+
+
+async def test_only_the_end_of_a_huge_log_is_read(
+    tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
+) -> None:
+    name = (await tasks.CreateTask(make_create())).name
+    await wait_for_state(tasks, name, "RUNNING")
+    with mmap.mmap(-1, 1 << 30) as log:  # Untouched pages take no memory.
+        log[-4:] = b"last"
+        logs: dict[tuple[str, str], Any] = eu.logs
+        logs[name, "stdout"] = log
+        part = (await web.get(f"/{name}/log")).json()
+        logs.clear()
+    assert part["text"].endswith("last")
+    assert (part["start"], part["end"]) == ((1 << 30) - LOG_WINDOW_BYTES, 1 << 30)
+    assert sum(isinstance(message, ReadBytes) for message in eu.received) < 20
