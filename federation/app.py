@@ -291,10 +291,11 @@ class Application(BaseApplication):
         sessions = ConsoleSessions(registry, check, self._clock, self._ids)
         sessions.add_to(server)
         if self.config.console.listen:
-            from federation.console.site import SITE  # slow to import
+            from federation.console.site import make_site  # slow to import
             from intertie.console.server import ConsoleServer
 
-            self._console = ConsoleServer(self.config.console, SITE, sessions, server, self._clock)
+            site = make_site(self.config.oidc, sessions, server, self._clock)
+            self._console = ConsoleServer(self.config.console, site, sessions, server, self._clock)
 
     def _add_status(self, server: Server, deps: ServiceDeps, join_listener: JoinListener) -> None:
         config = self.config

@@ -358,7 +358,7 @@ class ReplicasSection(Section):
 
 
 class OidcSection(Section):
-    """The OpenID Connect provider for `intertie login` (docs/login.md)."""
+    """The OpenID Connect provider for `intertie login` and the console (docs/login.md)."""
 
     issuer: str = Field(
         default="",

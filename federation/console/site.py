@@ -1,10 +1,24 @@
 """The sections of the federation's console."""
 
+from dataclasses import replace
 from pathlib import Path
 
-from federation.console.pages import tasks
+from federation.config import OidcSection
+from federation.console.pages import admin, tasks
+from intertie.console.sessions import ConsoleSessions
 from intertie.console.visit import Section, Site
+from intertie.ports import Clock
+from intertie.transport.server import Server
 
-SECTIONS: tuple[Section, ...] = (tasks.SECTION,)
+SECTIONS: tuple[Section, ...] = (tasks.SECTION, admin.SECTION)
 
 SITE = Site(sections=SECTIONS, templates=Path(__file__).parent / "templates")
+
+
+def make_site(oidc: OidcSection, sessions: ConsoleSessions, api: Server, clock: Clock) -> Site:
+    """Return `SITE`, with single sign-on if a provider is configured."""
+    if not oidc.issuer:
+        return SITE
+    from federation.console.oidc import OidcLogin  # slow to import
+
+    return replace(SITE, login_pages=OidcLogin(oidc, sessions, api, clock).pages)

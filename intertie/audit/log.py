@@ -55,6 +55,18 @@ class AuditLog:
                 return
             after = events[-1].seq
 
+    async def read_backwards(self, before: int) -> AsyncIterator[AuditEntry]:
+        """Yield the entries before a sequence number, newest first."""
+        before = min(before, await self.store.last_seq(AUDIT) + 1)
+        while before > 1:
+            events = await self.store.events(AUDIT, max(0, before - 1 - PAGE), limit=PAGE)
+            if not events or events[0].seq >= before:
+                return  # The rest was purged.
+            for event in reversed(events):
+                if event.seq < before:
+                    yield changed(_read(event.body), seq=event.seq)
+            before = events[0].seq
+
     async def _write_waiting(self) -> None:
         while self._waiting:
             waiting, self._waiting = self._waiting, []

@@ -9,7 +9,7 @@ from google.protobuf.json_format import MessageToJson
 
 from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.api.federation.v1 import audit_service_pb2_grpc as pb_grpc
-from intertie.audit.entry import AUDIT, AuditEntry, AuditFilter, Head, Kind
+from intertie.audit.entry import AUDIT, AuditEntry, AuditFilter, Head, Kind, merge_outcomes
 from intertie.audit.export import ExportHeader
 from intertie.audit.heads import heads_of
 from intertie.audit.log import AuditLog
@@ -23,6 +23,8 @@ from intertie.wire.tokens import Tokens
 MAX_PAGE, PAGE = 1_000, 100
 MAX_SCANNED = 20_000
 """Maximum entries scanned per list call. An empty page may therefore have a next page."""
+MAX_OUTCOME_DISTANCE = 500
+"""How many entries beyond a page are searched for the outcomes of its actions."""
 EXPORT_BATCH = 200
 """Entries per export message."""
 MIN_EXCHANGE_INTERVAL_MS = 2_000
@@ -63,24 +65,41 @@ class AuditServicer(pb_grpc.AuditServiceServicer):
     async def ListAuditEntries(
         self, request: pb.ListAuditEntriesRequest, context: Context
     ) -> pb.ListAuditEntriesResponse:
-        """List matching entries, oldest first."""
+        """List matching entries. A page token holds the sequence number of the last one seen."""
         if not 0 <= request.page_size <= MAX_PAGE:
             raise invalid("page_size", f"{request.page_size} is not between 0 and {MAX_PAGE}")
         entry_filter, query = _filter_from_pb(request), _token_query(request)
         token, next_token = request.page_token, ""
-        after = int(self._tokens.open("audit", query, token, "page_token")) if token else 0
+        last = int(self._tokens.open("audit", query, token, "page_token")) if token else 0
         entries: list[AuditEntry] = []
         scanned = 0
-        async for entry in self._log.read(after):
+        if request.newest_first:
+            source = self._read_newest(last or 2**62, entry_filter.since_ms)
+        else:
+            source = self._log.read(last)
+        async for entry in source:
             if scanned == MAX_SCANNED or len(entries) == (request.page_size or PAGE):
-                next_token = self._tokens.seal("audit", query, str(entry.seq - 1).encode())
+                next_token = self._tokens.seal("audit", query, str(last).encode())
                 break
-            scanned += 1
+            scanned, last = scanned + 1, entry.seq
             if entry_filter.matches(entry):
                 entries.append(entry)
         return pb.ListAuditEntriesResponse(
             entries=[ENTRY.to_pb(entry) for entry in entries], next_page_token=next_token
         )
+
+    async def _read_newest(self, before: int, since_ms: int) -> AsyncIterator[AuditEntry]:
+        """Yield entries newest first, and give each action its outcome, which is written later."""
+        outcomes: dict[int, AuditEntry] = {}
+        async for entry in self._log.read_backwards(before + MAX_OUTCOME_DISTANCE):
+            # Heads are written at once. Other entries can be buffered, and so be out of order.
+            if entry.kind in (Kind.HEADS, Kind.PEER_HEAD) and entry.at_ms < since_ms:
+                return
+            if entry.kind is Kind.OUTCOME:
+                outcomes[entry.of] = entry
+            if entry.seq < before:
+                outcome = outcomes.pop(entry.seq, None)
+                yield merge_outcomes((entry, outcome))[0] if outcome else entry
 
     async def ExportLogs(
         self, request: pb.ExportLogsRequest, context: Context

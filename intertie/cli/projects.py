@@ -1,6 +1,6 @@
 """`intertie project`: payers, weights, entitlements, budgets and quotas."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Annotated
 
 import typer
@@ -16,6 +16,7 @@ from intertie.model.project import MAX_WEIGHT, Project, ProjectSettings, Quotas
 from intertie.model.spec import Priority
 from intertie.model.units import format_milli, format_size, parse_bytes, parse_milli
 from intertie.sdk.protojson import json_of
+from intertie.values import changed
 
 app = typer.Typer(no_args_is_help=True, help="Show and configure projects.")
 
@@ -115,30 +116,17 @@ def set_(
     output: Output = Format.TABLE,
 ) -> None:
     """Create or change a project, depending on the name of the command."""
-    create, quotas, reset = ctx.command.name == "create", {}, []
-    for name, option, text, parse in (
-        ("device_millis", "--max-devices", max_devices, parse_milli),
-        ("queued_tasks", "--max-queued-tasks", max_queued_tasks, _parse_count),
-        ("spec_bytes", "--max-spec-bytes", max_spec_bytes, parse_bytes),
-        ("stored_bytes", "--max-stored-bytes", max_stored_bytes, parse_bytes),
-        ("requests_per_second", "--max-request-rate", max_request_rate, _parse_count),
-    ):
-        if text == "default":
-            reset.append(name)
-        elif text:
-            quotas[name] = parse(text, option)
-    budget = None
-    if monthly_budget == "none":
-        reset.append("monthly_budget")
-    elif monthly_budget:
-        budget = parse_money(monthly_budget, "--monthly-budget", "'500 EUR'")
-    settings = ProjectSettings(
-        payer=payer,
-        weight=weight or 0,
-        max_priority=max_priority,
-        monthly_budget=budget,
-        quotas=Quotas(**quotas),
-        reset=tuple(reset),
+    create = ctx.command.name == "create"
+    limits = {
+        "monthly_budget": ("--monthly-budget", monthly_budget),
+        "device_millis": ("--max-devices", max_devices),
+        "queued_tasks": ("--max-queued-tasks", max_queued_tasks),
+        "spec_bytes": ("--max-spec-bytes", max_spec_bytes),
+        "stored_bytes": ("--max-stored-bytes", max_stored_bytes),
+        "requests_per_second": ("--max-request-rate", max_request_rate),
+    }
+    settings = changed(
+        parse_limits(limits), payer=payer, weight=weight or 0, max_priority=max_priority
     )
     if not create and settings == ProjectSettings():
         raise invalid("options", "name no change", remedy="See: intertie project update --help")
@@ -149,6 +137,25 @@ def set_(
     PROJECTS.print_one(result, output)
 
 
+def parse_limits(limits: Mapping[str, tuple[str, str]]) -> ProjectSettings:
+    """Parse changes of the budget and the quotas. Raises INVALID_FIELD.
+
+    Args:
+        limits: For `monthly_budget` and fields of `Quotas`, the name to use in errors and the
+            text. An empty text keeps the limit, and `default` resets it.
+    """
+    parsers = {"device_millis": parse_milli, "spec_bytes": parse_bytes, "stored_bytes": parse_bytes}
+    budget, quotas, reset = None, {}, []
+    for name, (label, text) in limits.items():
+        if text == "default" or (name, text) == ("monthly_budget", "none"):
+            reset.append(name)
+        elif text and name == "monthly_budget":
+            budget = parse_money(text, label, "'500 EUR'")
+        elif text:
+            quotas[name] = parsers.get(name, parse_count)(text, label)
+    return ProjectSettings(monthly_budget=budget, quotas=Quotas(**quotas), reset=tuple(reset))
+
+
 def parse_money(text: str, option: str, example: str) -> Money:
     """Parse an amount such as `500 EUR`. Raises INVALID_FIELD."""
     if (match := MONEY_TEXT.fullmatch(text)) is None:
@@ -156,7 +163,8 @@ def parse_money(text: str, option: str, example: str) -> Money:
     return Money.parse(match[2], match[1])
 
 
-def _parse_count(text: str, option: str) -> int:
+def parse_count(text: str, option: str) -> int:
+    """Parse a whole number. Raises INVALID_FIELD."""
     if not (text.isascii() and text.isdigit() and len(text) < 16):
-        raise invalid(option, f"{text[:40]!r} is neither a whole number nor 'default'")
+        raise invalid(option, f"{text[:40]!r} is not a whole number")
     return int(text)

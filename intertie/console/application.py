@@ -1,8 +1,11 @@
 """The console's ASGI application: routes, signing in and out, and error pages."""
 
+import re
 from functools import partial
+from urllib.parse import urlencode, urlsplit
 
 from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.requests import Request
@@ -14,8 +17,8 @@ from intertie.console.pacing import POLL_HEADER, Pacer
 from intertie.console.rendering import DIRECTORY, render
 from intertie.console.security import SecurityMiddleware, cookie_name
 from intertie.console.sessions import ConsoleSessions
-from intertie.console.visit import Page, Section, Site, Visit, read_form
-from intertie.errors import IntertieError, Reason
+from intertie.console.visit import LoginPage, Page, Section, Site, Visit, read_form
+from intertie.errors import IntertieError, Reason, error
 from intertie.pki.identity import Identity
 from intertie.ports import Clock
 from intertie.sdk.local import LocalConnection
@@ -31,6 +34,8 @@ _HTTP_STATUS = {
     "DEADLINE_EXCEEDED": 504,
 }
 """By gRPC code. Other errors have the status 400."""
+_LOCAL_PATH = re.compile(r"/(?![/\\])[!-~]{0,1000}")
+"""Browsers read `//host` and `/\\host` as another site, and drop tabs and line breaks first."""
 
 
 def make_application(site: Site, sessions: ConsoleSessions, api: Server, clock: Clock) -> Starlette:
@@ -52,9 +57,12 @@ def make_application(site: Site, sessions: ConsoleSessions, api: Server, clock: 
     routes = [
         Mount("/static", static),
         Route("/", partial(serve, None, _home)),
-        Route("/login", partial(_login, sessions), methods=["GET", "POST"]),
+        Route("/login", _login_form),
         Route("/logout", partial(_logout, sessions), methods=["POST"]),
     ]
+    for route, step in {"POST /login": partial(_redeem, sessions), **site.login_pages}.items():
+        method, path = route.split()
+        routes.append(Route(path, partial(_login_step, step), methods=[method]))
     for section in site.sections:
         for route, page in section.pages.items():
             method, path = route.split()
@@ -62,7 +70,7 @@ def make_application(site: Site, sessions: ConsoleSessions, api: Server, clock: 
     application = Starlette(
         routes=routes,
         middleware=[Middleware(SecurityMiddleware, sessions)],
-        exception_handlers={IntertieError: _error_page, 404: _error_page},
+        exception_handlers=dict.fromkeys((IntertieError, HTTPException, Exception), _error_page),
     )
     application.router.redirect_slashes = False  # Behind a proxy, it would guess the scheme.
     application.state.clock = clock
@@ -70,47 +78,76 @@ def make_application(site: Site, sessions: ConsoleSessions, api: Server, clock: 
     return application
 
 
-async def start_session(sessions: ConsoleSessions, identity: Identity) -> Response:
-    """Start a session, and return a redirect to the home page that sets its cookie."""
-    response = RedirectResponse("/", 303)
-    response.set_cookie(
-        cookie_name(sessions.url),
-        await sessions.start(identity),
-        secure=sessions.url.startswith("https:"),
-        httponly=True,
-        samesite="lax",
-    )
+def local_path(path: str) -> str:
+    """Return `path` if it is a path of this site, or else that of the home page."""
+    return path if _LOCAL_PATH.fullmatch(path) else "/"
+
+
+def set_cookie(
+    response: Response, sessions: ConsoleSessions, name: str, value: str, ttl_s: int | None = None
+) -> None:
+    """Set a cookie that scripts cannot read. A `ttl_s` of 0 deletes it."""
+    secure = sessions.url.startswith("https:")
+    response.set_cookie(name, value, ttl_s, secure=secure, httponly=True, samesite="lax")
+
+
+async def start_session(sessions: ConsoleSessions, identity: Identity, path: str) -> Response:
+    """Start a session, and return a redirect to `local_path(path)` that sets its cookie."""
+    response = RedirectResponse(local_path(path), 303)
+    set_cookie(response, sessions, cookie_name(sessions.url), await sessions.start(identity))
     return response
 
 
 async def _home(visit: Visit) -> Response:
-    return RedirectResponse(visit.request.state.sections[0].path, 303)
+    if not (sections := visit.request.state.sections):
+        message = f"The console has no pages for {visit.identity}."
+        raise error(Reason.PERMISSION_DENIED, message, remedy="Use the command line.")
+    return RedirectResponse(sections[0].path, 303)
 
 
-async def _login(sessions: ConsoleSessions, request: Request) -> Response:
-    if request.method != "POST":
-        return render(request, "login.html", error=None)
+async def _login_form(request: Request) -> Response:
+    return render(request, "login.html", error=None)
+
+
+async def _login_step(step: LoginPage, request: Request) -> Response:
     try:
-        identity = sessions.redeem((await read_form(request)).get("token", ""))
-        return await start_session(sessions, identity)
+        return await step(request)
     except IntertieError as exc:
-        return render(request, "login.html", 403, error=exc)
+        status = _HTTP_STATUS.get(exc.entry.code, 403)
+        return render(request, "login.html", status, error=exc)
+
+
+async def _redeem(sessions: ConsoleSessions, request: Request) -> Response:
+    identity = sessions.redeem((await read_form(request)).get("token", ""))
+    return await start_session(sessions, identity, "/")
 
 
 async def _logout(sessions: ConsoleSessions, request: Request) -> Response:
     name = cookie_name(sessions.url)
     await sessions.end(request.cookies.get(name, ""))
     response = RedirectResponse("/login", 303)
-    response.delete_cookie(name, secure=sessions.url.startswith("https:"))
+    set_cookie(response, sessions, name, "", 0)
     return response
 
 
 async def _error_page(request: Request, exc: Exception) -> Response:
-    if not isinstance(exc, IntertieError):
-        return render(request, "error.html", 404, code=404, error=None)
+    if not isinstance(exc, IntertieError):  # Starlette raises a bug again, so it is logged.
+        status = exc.status_code if isinstance(exc, HTTPException) else 500
+        return render(request, "error.html", status, code=status, error=None)
     if exc.reason in _SIGNED_OUT:
-        if "hx-request" in request.headers:  # Leave the page, instead of updating a part of it.
-            return Response(headers={"HX-Redirect": "/login"})
-        return RedirectResponse("/login", 303)
+        return _redirect_to_login(request)
     status = _HTTP_STATUS.get(exc.entry.code, 400)
     return render(request, "error.html", status, code=status, error=exc)
+
+
+def _redirect_to_login(request: Request) -> Response:
+    """Go to the login page, and afterwards back to the page that the user was on or asked for."""
+    is_update = "hx-request" in request.headers
+    if is_update or request.method != "GET":
+        page = urlsplit(request.headers.get("hx-current-url") or request.headers.get("referer", ""))
+    else:
+        page = urlsplit(str(request.url))
+    path = f"{page.path}?{page.query}".removesuffix("?")
+    url = "/login" if path in ("", "/") else f"/login?{urlencode({'next': path})}"
+    # An update must leave the page, instead of replacing a part of it.
+    return Response(headers={"HX-Redirect": url}) if is_update else RedirectResponse(url, 303)

@@ -1,7 +1,7 @@
 """What a page is given, and how a section of the console declares its pages."""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import parse_qsl
 
@@ -48,6 +48,9 @@ class Visit:
 Page = Callable[[Visit], Awaitable[Response]]
 """Answers a request. An `IntertieError` becomes an error page."""
 
+LoginPage = Callable[[Request], Awaitable[Response]]
+"""Answers a request that needs no session. An `IntertieError` is shown on the login page."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Section:
@@ -73,10 +76,12 @@ class Site:
     Attributes:
         sections: In the order of the navigation. A user starts at the first one for their role.
         templates: The service's own templates. They are searched before the shared ones.
+        login_pages: The routes of single sign-on, if there is any. It starts at `/login/oidc`.
     """
 
     sections: tuple[Section, ...]
     templates: Path
+    login_pages: Mapping[str, LoginPage] = field(default_factory=dict)
 
 
 async def read_form(request: Request) -> dict[str, str]:

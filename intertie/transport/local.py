@@ -28,6 +28,10 @@ class LocalContext:
     def invocation_metadata(self) -> tuple[()]:
         return ()
 
+    def peer(self) -> str:
+        """Return one address for all local callers. Anonymous ones share its rate limits."""
+        return "local:0"
+
     def time_remaining(self) -> None:
         """Return no deadline, so that the server's default applies."""
 

@@ -67,12 +67,12 @@ class IdTokenVerifier:
             raise _refused(f"it was issued over {MAX_AGE_S // 60} minutes ago")
         if claims.get("nonce", nonce) != nonce:
             raise _refused("its nonce belongs to another login")
-        login = str(claims.get("email") or claims.get("preferred_username") or claims["sub"])[:200]
+        login = login_of(claims)
         slug = re.sub(r"[^a-z0-9]+", "-", login.partition("@")[0].lower())[:40].strip("-")
         return User(
             login=login,
             name=f"{slug or 'user'}-{_digest(settings.issuer + ' ' + claims['sub'])[:10]}",
-            roles=self._roles(claims),
+            roles=roles_of(claims, settings),
             # Without the signature, because an ECDSA signature can be changed and stay valid.
             token_id=_digest(token.rpartition(".")[0])[:16],
         )
@@ -114,12 +114,19 @@ class IdTokenVerifier:
                 remedy="Retry, or ask an administrator to check oidc.issuer.",
             ) from exc
 
-    def _roles(self, claims: dict[str, Any]) -> tuple[str, ...]:
-        found = claims.get(self._settings.groups_claim)
-        groups = found if isinstance(found, list) else [found]
-        mapping = self._settings.groups.items()
-        roles = dict.fromkeys(role for group, roles in mapping if group in groups for role in roles)
-        return tuple(sorted(roles, key=lambda role: (role == "admin", role == "billing")))
+
+def login_of(claims: dict[str, Any]) -> str:
+    """Return the user's name at the provider."""
+    return str(claims.get("email") or claims.get("preferred_username") or claims["sub"])[:200]
+
+
+def roles_of(claims: dict[str, Any], settings: OidcSection) -> tuple[str, ...]:
+    """Return the roles that the user's groups grant, least privileged first."""
+    found = claims.get(settings.groups_claim)
+    groups = found if isinstance(found, list) else [found]
+    mapping = settings.groups.items()
+    roles = dict.fromkeys(role for group, roles in mapping if group in groups for role in roles)
+    return tuple(sorted(roles, key=lambda role: (role == "admin", role == "billing")))
 
 
 def _digest(text: str) -> str:

@@ -44,6 +44,15 @@ document.addEventListener("htmx:beforeSwap", ({ detail }) => {
   Object.assign(detail, { target: document.getElementById("main"), swapOverride: "outerHTML" });
 });
 
+document.addEventListener("htmx:beforeSwap", () => {
+  // If an update removes the focused element, the keyboard continues in the content, not the header.
+  const focused = document.activeElement;
+  setTimeout(() => {
+    if (focused === document.body || document.activeElement !== document.body) return;
+    (focused.isConnected ? focused : document.getElementById("main")).focus({ preventScroll: true });
+  });
+});
+
 document.addEventListener("htmx:afterRequest", ({ detail }) => {
   const offline = document.getElementById("offline");
   const hasRecovered = !offline.hidden && detail.successful;

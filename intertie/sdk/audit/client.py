@@ -20,18 +20,22 @@ class AuditClient(ServiceClient):
 
     async def list_entries(self, entry_filter: AuditFilter) -> AsyncIterator[AuditEntry]:
         """Yield the entries that match the filter, oldest first."""
-        request = pb.ListAuditEntriesRequest(
-            page_size=PAGE,
-            kinds=[f"AUDIT_KIND_{kind.name}" for kind in sorted(entry_filter.kinds)],
-            actor=entry_filter.actor,
-            subject=entry_filter.subject,
-            action=entry_filter.action,
-        )
-        fill_timestamp(entry_filter.since_ms, request.start_time)
-        fill_timestamp(entry_filter.before_ms, request.end_time)
+        request = _list_request(entry_filter, PAGE)
         async for page in self.connection.pages(AuditServiceStub, "ListAuditEntries", request):
             for entry in page.entries:
                 yield ENTRY.from_pb(entry)
+
+    async def list_newest(
+        self, entry_filter: AuditFilter, page_token: str = "", page_size: int = PAGE
+    ) -> tuple[list[AuditEntry], str]:
+        """Return one page of matching entries, newest first, and the token of the next page.
+
+        Actions have their outcome. The server limits its search, so an empty page may have a next.
+        """
+        request = _list_request(entry_filter, page_size)
+        request.newest_first, request.page_token = True, page_token
+        page = await self.connection.unary(AuditServiceStub, "ListAuditEntries", request)
+        return [ENTRY.from_pb(entry) for entry in page.entries], page.next_page_token
 
     async def export(
         self, *, audit_only: bool = False
@@ -62,3 +66,16 @@ class AuditClient(ServiceClient):
                 if event.seq in remaining.get(event.shard, ()):
                     remaining[event.shard] = range(event.seq + 1, remaining[event.shard].stop)
                     yield event
+
+
+def _list_request(entry_filter: AuditFilter, page_size: int) -> pb.ListAuditEntriesRequest:
+    request = pb.ListAuditEntriesRequest(
+        page_size=page_size,
+        kinds=[f"AUDIT_KIND_{kind.name}" for kind in sorted(entry_filter.kinds)],
+        actor=entry_filter.actor,
+        subject=entry_filter.subject,
+        action=entry_filter.action,
+    )
+    fill_timestamp(entry_filter.since_ms, request.start_time)
+    fill_timestamp(entry_filter.before_ms, request.end_time)
+    return request

@@ -181,6 +181,8 @@ async def _await_decision(
 ) -> Join | None:
     """Return the approved join request, or None if it is pending and `plan.wait` is false."""
     approve = f"intertie region approve {join.region}"
+    if join.state is JoinState.REQUESTED:
+        notice(f"Send this key fingerprint to the administrator: {join.key_sha256}")
     if join.state is JoinState.REQUESTED and not plan.wait:
         report(
             [

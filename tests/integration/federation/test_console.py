@@ -78,7 +78,7 @@ async def test_a_link_starts_one_session_that_ends_with_its_identity(
     harness: FederationHarness, replica: Application, web: httpx.AsyncClient, clock: ShiftedClock
 ) -> None:
     form = await new_link(harness, web)
-    assert (await web.get("/tasks")).headers["location"] == "/login"
+    assert (await web.get("/tasks")).headers["location"] == "/login?next=%2Ftasks"
     assert (await web.get("/login", params=form)).status_code == 200  # a preview
     cookie = (await web.post("/login", data=form)).headers["set-cookie"]
     assert "HttpOnly" in cookie

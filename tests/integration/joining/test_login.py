@@ -1,111 +1,35 @@
-"""`intertie login` against oidc-provider-mock.
+"""`intertie login` against a mock provider."""
 
-That provider accepts any PKCE verifier and has no device flow, so `Provider` adds both. It also
-signs tokens with arbitrary claims, with a second key that it publishes.
-"""
-
-import base64
-import hashlib
 import io
-import json
-import threading
 import webbrowser
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
-from urllib.parse import parse_qsl, urlsplit
 
-import flask
 import httpx
 import jwt
-import oidc_provider_mock
 import pytest
 from typer.testing import Result
-from werkzeug.serving import make_server
 
 from intertie.cli.joining import oidc
-from intertie.clock import SystemClock
 from intertie.pki.authority import new_key, root_pin
 from intertie.sdk.contexts import load_contexts
 from tests.support.joining_harness import JoinHarness, expire
+from tests.support.oidc import Provider, running_provider
 
 pytestmark = pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning")
 
 DENIED = 6
-GROUPS = {"ops": ["admin", "billing"], "ml": ["project/vision"]}
-CLAIMS = {"email": "Ann.Lee@example.org", "groups": ["ops", "ml", "unmapped"]}
-
-
-class Provider:
-    def __init__(self) -> None:
-        user = oidc_provider_mock.User(sub="u1", claims=dict(CLAIMS))
-        self.app = oidc_provider_mock.app(user_claims=[user])
-        self.app.before_request(self._intercept)
-        self.app.after_request(self._extend)
-        self.server = make_server("127.0.0.1", 0, self.app, threaded=True)
-        self.url = f"http://127.0.0.1:{self.server.server_port}"
-        self.key = new_key()
-        self.challenge = ""
-        self.key_fetches = 0
-        self.device_answers: list[str] = []
-
-    def claims(self, **changes: Any) -> dict[str, Any]:
-        now_s = SystemClock().now().utc_ms // 1000
-        times = {"iat": now_s - changes.pop("age_s", 0), "exp": now_s + changes.pop("ttl_s", 300)}
-        return {"iss": self.url, "aud": "intertie", "sub": "u1", **CLAIMS, **times, **changes}
-
-    def token(self, **changes: Any) -> str:
-        return jwt.encode(self.claims(**changes), self.key, "ES256", {"kid": "extra"})
-
-    def authorize(self, url: str, **form: str) -> str:
-        """Fill in the login form, and return the address to which the browser is redirected."""
-        query = dict(parse_qsl(urlsplit(url).query))
-        assert query["code_challenge_method"] == "S256"
-        self.challenge = query["code_challenge"]
-        return httpx.post(url, data={"sub": "u1", **form}).headers["location"]
-
-    def _intercept(self) -> Any:
-        form = flask.request.form
-        if flask.request.path == "/device":
-            return {"device_code": "d", "user_code": "WXYZ", "verification_uri": "u", "interval": 0}
-        if form.get("device_code") == "d":
-            answer = self.device_answers.pop(0)
-            tokens = {"access_token": "a", "token_type": "Bearer", "id_token": self.token()}
-            return ({"error": answer}, 400) if answer else tokens
-        digest = hashlib.sha256(form.get("code_verifier", "").encode()).digest()
-        if "code" in form and base64.urlsafe_b64encode(digest).decode()[:-1] != self.challenge:
-            return {"error": "invalid_grant"}, 400
-        return None
-
-    def _extend(self, response: flask.Response) -> flask.Response:
-        body = response.get_json(silent=True) or {}
-        if "keys" in body:
-            self.key_fetches += 1
-            key = jwt.algorithms.ECAlgorithm.to_jwk(self.key.public_key(), as_dict=True)
-            body["keys"].insert(0, {**key, "kid": "extra"})
-        elif "issuer" in body and self.device_answers:
-            body["device_authorization_endpoint"] = f"{self.url}/device"
-        if body:
-            response.set_data(json.dumps(body))
-        return response
 
 
 @pytest.fixture
 def provider(monkeypatch: pytest.MonkeyPatch) -> Iterator[Provider]:
-    monkeypatch.setenv("AUTHLIB_INSECURE_TRANSPORT", "1")  # for the provider, which has no TLS
-    monkeypatch.setenv("no_proxy", "127.0.0.1")
-    provider = Provider()
-    thread = threading.Thread(target=provider.server.serve_forever, args=(0.02,))
-    thread.start()
-    yield provider
-    provider.server.shutdown()
-    thread.join()
+    with running_provider(monkeypatch) as running:
+        yield running
 
 
 @pytest.fixture
 def federation_flags(provider: Provider) -> list[str]:
-    groups = (f"oidc.groups.{group}={json.dumps(roles)}" for group, roles in GROUPS.items())
-    return [f"oidc.issuer={provider.url}", "oidc.client_secret=public", *groups]
+    return provider.flags
 
 
 def login(harness: JoinHarness, *arguments: str, expect: int = 0) -> Result:

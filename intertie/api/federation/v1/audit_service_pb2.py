@@ -25,35 +25,35 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.intertie/api/federation/v1/audit_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"3\n\x07LogHead\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0b\n\x03seq\x18\x02 \x01(\x03\x12\x0c\n\x04link\x18\x03 \x01(\t\"\xec\x02\n\nAuditEntry\x12\x0b\n\x03seq\x18\x01 \x01(\x03\x12\x33\n\x04kind\x18\x02 \x01(\x0e\x32%.intertie.api.federation.v1.AuditKind\x12.\n\nevent_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05\x61\x63tor\x18\x04 \x01(\t\x12\x0b\n\x03via\x18\x05 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x06 \x01(\t\x12\x0f\n\x07subject\x18\x07 \x01(\t\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\x0f\n\x07\x64\x65tails\x18\t \x01(\t\x12\x0f\n\x07outcome\x18\n \x01(\t\x12\n\n\x02of\x18\x0b \x01(\x03\x12\r\n\x05\x63ount\x18\x0c \x01(\x03\x12.\n\nuntil_time\x18\r \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x32\n\x05heads\x18\x0e \x03(\x0b\x32#.intertie.api.federation.v1.LogHead\"\x84\x02\n\x17ListAuditEntriesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12.\n\nstart_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x34\n\x05kinds\x18\x05 \x03(\x0e\x32%.intertie.api.federation.v1.AuditKind\x12\r\n\x05\x61\x63tor\x18\x06 \x01(\t\x12\x0f\n\x07subject\x18\x07 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x08 \x01(\t\"l\n\x18ListAuditEntriesResponse\x12\x37\n\x07\x65ntries\x18\x01 \x03(\x0b\x32&.intertie.api.federation.v1.AuditEntry\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\'\n\x11\x45xportLogsRequest\x12\x12\n\naudit_only\x18\x01 \x01(\x08\"\x85\x01\n\x12\x45xportLogsResponse\x12\x38\n\x06header\x18\x01 \x01(\x0b\x32(.intertie.api.federation.v1.ExportHeader\x12\x35\n\x07\x65ntries\x18\x02 \x03(\x0b\x32$.intertie.api.federation.v1.LogEntry\"\x8f\x01\n\x0c\x45xportHeader\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12.\n\nevent_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x32\n\x05heads\x18\x04 \x03(\x0b\x32#.intertie.api.federation.v1.LogHead\"^\n\x08LogEntry\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0b\n\x03seq\x18\x02 \x01(\x03\x12\x0b\n\x03key\x18\x03 \x01(\t\x12\r\n\x05scope\x18\x04 \x01(\t\x12\x0c\n\x04\x62ody\x18\x05 \x01(\x0c\x12\x0c\n\x04link\x18\x06 \x01(\x0c\"I\n\x14\x45xchangeHeadsRequest\x12\x31\n\x04head\x18\x01 \x01(\x0b\x32#.intertie.api.federation.v1.LogHead\"J\n\x15\x45xchangeHeadsResponse\x12\x31\n\x04head\x18\x01 \x01(\x0b\x32#.intertie.api.federation.v1.LogHead*\xb5\x01\n\tAuditKind\x12\x1a\n\x16\x41UDIT_KIND_UNSPECIFIED\x10\x00\x12\x15\n\x11\x41UDIT_KIND_ACTION\x10\x01\x12\x16\n\x12\x41UDIT_KIND_OUTCOME\x10\x02\x12\x16\n\x12\x41UDIT_KIND_REFUSED\x10\x03\x12\x14\n\x10\x41UDIT_KIND_HEADS\x10\x04\x12\x18\n\x14\x41UDIT_KIND_PEER_HEAD\x10\x05\x12\x15\n\x11\x41UDIT_KIND_PURGED\x10\x06\x32\xf2\x02\n\x0c\x41uditService\x12}\n\x10ListAuditEntries\x12\x33.intertie.api.federation.v1.ListAuditEntriesRequest\x1a\x34.intertie.api.federation.v1.ListAuditEntriesResponse\x12m\n\nExportLogs\x12-.intertie.api.federation.v1.ExportLogsRequest\x1a..intertie.api.federation.v1.ExportLogsResponse0\x01\x12t\n\rExchangeHeads\x12\x30.intertie.api.federation.v1.ExchangeHeadsRequest\x1a\x31.intertie.api.federation.v1.ExchangeHeadsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.intertie/api/federation/v1/audit_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"3\n\x07LogHead\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0b\n\x03seq\x18\x02 \x01(\x03\x12\x0c\n\x04link\x18\x03 \x01(\t\"\xec\x02\n\nAuditEntry\x12\x0b\n\x03seq\x18\x01 \x01(\x03\x12\x33\n\x04kind\x18\x02 \x01(\x0e\x32%.intertie.api.federation.v1.AuditKind\x12.\n\nevent_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05\x61\x63tor\x18\x04 \x01(\t\x12\x0b\n\x03via\x18\x05 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x06 \x01(\t\x12\x0f\n\x07subject\x18\x07 \x01(\t\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\x0f\n\x07\x64\x65tails\x18\t \x01(\t\x12\x0f\n\x07outcome\x18\n \x01(\t\x12\n\n\x02of\x18\x0b \x01(\x03\x12\r\n\x05\x63ount\x18\x0c \x01(\x03\x12.\n\nuntil_time\x18\r \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x32\n\x05heads\x18\x0e \x03(\x0b\x32#.intertie.api.federation.v1.LogHead\"\x9a\x02\n\x17ListAuditEntriesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12.\n\nstart_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x34\n\x05kinds\x18\x05 \x03(\x0e\x32%.intertie.api.federation.v1.AuditKind\x12\r\n\x05\x61\x63tor\x18\x06 \x01(\t\x12\x0f\n\x07subject\x18\x07 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x08 \x01(\t\x12\x14\n\x0cnewest_first\x18\t \x01(\x08\"l\n\x18ListAuditEntriesResponse\x12\x37\n\x07\x65ntries\x18\x01 \x03(\x0b\x32&.intertie.api.federation.v1.AuditEntry\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\'\n\x11\x45xportLogsRequest\x12\x12\n\naudit_only\x18\x01 \x01(\x08\"\x85\x01\n\x12\x45xportLogsResponse\x12\x38\n\x06header\x18\x01 \x01(\x0b\x32(.intertie.api.federation.v1.ExportHeader\x12\x35\n\x07\x65ntries\x18\x02 \x03(\x0b\x32$.intertie.api.federation.v1.LogEntry\"\x8f\x01\n\x0c\x45xportHeader\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12.\n\nevent_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x32\n\x05heads\x18\x04 \x03(\x0b\x32#.intertie.api.federation.v1.LogHead\"^\n\x08LogEntry\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0b\n\x03seq\x18\x02 \x01(\x03\x12\x0b\n\x03key\x18\x03 \x01(\t\x12\r\n\x05scope\x18\x04 \x01(\t\x12\x0c\n\x04\x62ody\x18\x05 \x01(\x0c\x12\x0c\n\x04link\x18\x06 \x01(\x0c\"I\n\x14\x45xchangeHeadsRequest\x12\x31\n\x04head\x18\x01 \x01(\x0b\x32#.intertie.api.federation.v1.LogHead\"J\n\x15\x45xchangeHeadsResponse\x12\x31\n\x04head\x18\x01 \x01(\x0b\x32#.intertie.api.federation.v1.LogHead*\xb5\x01\n\tAuditKind\x12\x1a\n\x16\x41UDIT_KIND_UNSPECIFIED\x10\x00\x12\x15\n\x11\x41UDIT_KIND_ACTION\x10\x01\x12\x16\n\x12\x41UDIT_KIND_OUTCOME\x10\x02\x12\x16\n\x12\x41UDIT_KIND_REFUSED\x10\x03\x12\x14\n\x10\x41UDIT_KIND_HEADS\x10\x04\x12\x18\n\x14\x41UDIT_KIND_PEER_HEAD\x10\x05\x12\x15\n\x11\x41UDIT_KIND_PURGED\x10\x06\x32\xf2\x02\n\x0c\x41uditService\x12}\n\x10ListAuditEntries\x12\x33.intertie.api.federation.v1.ListAuditEntriesRequest\x1a\x34.intertie.api.federation.v1.ListAuditEntriesResponse\x12m\n\nExportLogs\x12-.intertie.api.federation.v1.ExportLogsRequest\x1a..intertie.api.federation.v1.ExportLogsResponse0\x01\x12t\n\rExchangeHeads\x12\x30.intertie.api.federation.v1.ExchangeHeadsRequest\x1a\x31.intertie.api.federation.v1.ExchangeHeadsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.audit_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_AUDITKIND']._serialized_start=1475
-  _globals['_AUDITKIND']._serialized_end=1656
+  _globals['_AUDITKIND']._serialized_start=1497
+  _globals['_AUDITKIND']._serialized_end=1678
   _globals['_LOGHEAD']._serialized_start=111
   _globals['_LOGHEAD']._serialized_end=162
   _globals['_AUDITENTRY']._serialized_start=165
   _globals['_AUDITENTRY']._serialized_end=529
   _globals['_LISTAUDITENTRIESREQUEST']._serialized_start=532
-  _globals['_LISTAUDITENTRIESREQUEST']._serialized_end=792
-  _globals['_LISTAUDITENTRIESRESPONSE']._serialized_start=794
-  _globals['_LISTAUDITENTRIESRESPONSE']._serialized_end=902
-  _globals['_EXPORTLOGSREQUEST']._serialized_start=904
-  _globals['_EXPORTLOGSREQUEST']._serialized_end=943
-  _globals['_EXPORTLOGSRESPONSE']._serialized_start=946
-  _globals['_EXPORTLOGSRESPONSE']._serialized_end=1079
-  _globals['_EXPORTHEADER']._serialized_start=1082
-  _globals['_EXPORTHEADER']._serialized_end=1225
-  _globals['_LOGENTRY']._serialized_start=1227
-  _globals['_LOGENTRY']._serialized_end=1321
-  _globals['_EXCHANGEHEADSREQUEST']._serialized_start=1323
-  _globals['_EXCHANGEHEADSREQUEST']._serialized_end=1396
-  _globals['_EXCHANGEHEADSRESPONSE']._serialized_start=1398
-  _globals['_EXCHANGEHEADSRESPONSE']._serialized_end=1472
-  _globals['_AUDITSERVICE']._serialized_start=1659
-  _globals['_AUDITSERVICE']._serialized_end=2029
+  _globals['_LISTAUDITENTRIESREQUEST']._serialized_end=814
+  _globals['_LISTAUDITENTRIESRESPONSE']._serialized_start=816
+  _globals['_LISTAUDITENTRIESRESPONSE']._serialized_end=924
+  _globals['_EXPORTLOGSREQUEST']._serialized_start=926
+  _globals['_EXPORTLOGSREQUEST']._serialized_end=965
+  _globals['_EXPORTLOGSRESPONSE']._serialized_start=968
+  _globals['_EXPORTLOGSRESPONSE']._serialized_end=1101
+  _globals['_EXPORTHEADER']._serialized_start=1104
+  _globals['_EXPORTHEADER']._serialized_end=1247
+  _globals['_LOGENTRY']._serialized_start=1249
+  _globals['_LOGENTRY']._serialized_end=1343
+  _globals['_EXCHANGEHEADSREQUEST']._serialized_start=1345
+  _globals['_EXCHANGEHEADSREQUEST']._serialized_end=1418
+  _globals['_EXCHANGEHEADSRESPONSE']._serialized_start=1420
+  _globals['_EXCHANGEHEADSRESPONSE']._serialized_end=1494
+  _globals['_AUDITSERVICE']._serialized_start=1681
+  _globals['_AUDITSERVICE']._serialized_end=2051
 # @@protoc_insertion_point(module_scope)

@@ -59,7 +59,7 @@ class AuditServiceServicer(object):
     """
 
     def ListAuditEntries(self, request, context):
-        """Lists audit entries, oldest first.
+        """Lists audit entries, by default oldest first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

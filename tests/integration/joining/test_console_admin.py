@@ -1,0 +1,145 @@
+"""The console's Administration section, over HTTP."""
+
+import html
+import re
+from collections.abc import Iterator
+
+import httpx
+import pytest
+
+from intertie.gate import gate as change_gate
+from intertie.scheduling.rehearsal import Metric, Report, Series, StrandedTasks
+from intertie.store.codec import encode
+from tests.support.joining_harness import JoinHarness
+from tests.support.waiting import eventually_sync
+
+HTML = "<script>alert(1)</script>"
+
+
+@pytest.fixture
+def federation_flags(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    monkeypatch.setattr("intertie.audit.trail.EVERY_S", 0.05)
+    return ["console.listen=127.0.0.1:0", "currency=EUR"]
+
+
+@pytest.fixture
+def web(harness: JoinHarness) -> Iterator[httpx.Client]:
+    with httpx.Client(trust_env=False, timeout=60, follow_redirects=True) as client:
+        sign_in(harness, client, "admin.toml")
+        yield client
+
+
+def sign_in(harness: JoinHarness, web: httpx.Client, config: str) -> None:
+    origin, token = harness.json("ui", config=config)["url"].split("/login#")
+    web.base_url, web.headers["origin"] = origin, origin
+    web.post("/login", data={"token": token}, follow_redirects=False)
+
+
+def escapes(response: httpx.Response) -> bool:
+    return html.escape(HTML) in response.text and HTML not in response.text
+
+
+def form_of(response: httpx.Response) -> dict[str, str]:
+    fields = dict(re.findall(r'<input [^>]*name="(\w+)" value="(.*?)"', response.text))
+    return fields | {"max_priority": re.findall(r'value="(\w+)" selected', response.text)[0]}
+
+
+def test_regions_are_invited_approved_and_rejected(harness: JoinHarness, web: httpx.Client) -> None:
+    for region, decision, state in (("eu", "approve", "APPROVED"), ("us", "reject", "REJECTED")):
+        page = web.post("/admin/joins/token", data={"role": "region", "region": region}).text
+        (token,) = re.findall(r"intertie join (\S+)", page)
+        printed = harness.join_region(token, harness.path / region, "--no-wait").output
+        page = web.get("/admin/joins").text
+        assert re.findall(r"fingerprint.*: (\w{64})", printed)[0] in page
+        (url,) = set(re.findall(r'action="(/admin/joins/.*?)"', page))
+        assert escapes(web.post(url, data={"decision": decision, "reason": HTML}))
+        joins = harness.json("region", "requests", "--all")["joins"]
+        assert joins[0]["state"].endswith(state)
+    refused = web.post("/admin/joins/token", data={"role": "region", "region": HTML})
+    assert refused.status_code == 400
+    assert escapes(refused)
+
+    harness.join_user()
+    sign_in(harness, web, "ann.toml")
+    for path in ("joins", "rehearsals", "audit"):
+        assert web.get(f"/admin/{path}").status_code == 403
+    assert web.post(url, data={"decision": "approve"}).status_code == 403
+    assert web.post("/admin/joins/token", data={"role": "admin", "member": "x"}).status_code == 403
+    assert web.post("/admin/projects/demo/edit", data={"weight": "9"}).status_code == 403
+
+
+def test_a_project_form_changes_only_what_was_edited(
+    harness: JoinHarness, web: httpx.Client
+) -> None:
+    new = form_of(web.get("/admin/projects/new"))
+    new |= {"id": "vision", "monthly_budget": "500 EUR", "stored_bytes": "1234567"}
+    assert "500.00 EUR" in web.post("/admin/projects/new", data=new).text
+    assert "already exists" in web.post("/admin/projects/new", data=new | {"weight": "2"}).text
+
+    url = "/admin/projects/vision/edit"
+    form = form_of(web.get(url))
+    harness.cli("project", "update", "vision", "--weight", "7")  # while the form is open
+    for name in ("monthly_budget", "device_millis", "queued_tasks", "weight", "payer"):
+        refused = web.post(url, data=form | {name: HTML})
+        assert refused.status_code == 400, name
+        assert escapes(refused)
+    web.post(url, data=form | {"device_millis": "2.5", "monthly_budget": ""})
+    project = harness.json("project", "show", "vision")
+    assert project["weight"] == 7
+    assert "monthly_budget" not in project
+    assert int(project["quotas"]["device_millis"]) == 2500
+    assert int(project["quotas"]["stored_bytes"]) == 1234567
+
+
+def test_the_audit_log_is_filtered_and_paged_newest_first(
+    web: httpx.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("federation.console.pages.admin.AUDIT_PAGE_SIZE", 2)
+    monkeypatch.setattr("intertie.audit.log.PAGE", 3)
+    for weight, n in enumerate((1, 2, 3, 4, 4), 1):
+        web.post("/admin/projects/new", data={"id": f"p{n}", "weight": str(weight), "reason": HTML})
+
+    def read_pages() -> list[tuple[str, str]]:
+        rows, links = [], ["?action=CreateProject"]
+        while links:
+            page = web.get(f"/admin/audit{html.unescape(links[0])}")
+            assert HTML not in page.text
+            rows += re.findall(r'status-(\w+)">.*?"projects/(p\d)"', page.text, re.DOTALL)
+            links = re.findall(r'rel="next" href="(.*?)"', page.text)
+        return rows
+
+    expected = [("red", "p4"), *(("green", f"p{n}") for n in (4, 3, 2, 1))]
+    eventually_sync(lambda: read_pages() == expected, what="all outcomes")
+    assert escapes(web.get("/admin/audit?subject=p1&since=2020-01-01"))
+    for query in ("until=2020-01-01", "since=2999-01-01", "kind=refused&subject=p1", "actor=eve"):
+        assert "No matching entries" in web.get(f"/admin/audit?{query}").text, query
+    for query in ("since=x", "kind=x", "page=x", "since=2021-01-01&until=2020-01-01"):
+        assert web.get(f"/admin/audit?{query}").status_code == 400, query
+
+
+def test_a_rehearsal_is_shown_with_and_without_a_report(
+    harness: JoinHarness, web: httpx.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    texts = (HTML,)
+    report = Report(
+        source=HTML,
+        duration_ms=60_000,
+        tasks=1,
+        seeds=2,
+        changes=texts,
+        harms=texts,
+        notes=texts,
+        summary=HTML,
+        metrics=(Metric(HTML, "s", 1, 2, 0.5),),
+        stranded=(StrandedTasks(HTML, HTML, 1, texts),),
+        series=(Series(HTML, (1, 2), (3, 4)),),
+    )
+    for script in ("exit 1", 'cat >/dev/null; echo "$0"'):
+        monkeypatch.setattr(change_gate, "COMMAND", ("sh", "-c", script, encode(report).decode()))
+        harness.cli("router", "set", "router.risk_penalty=20", "--reason", "x", "--force", HTML)
+    links = re.findall(r'href="(/admin/rehearsals/.*?)"', web.get("/admin/rehearsals").text)
+    complete, failed = map(web.get, links)
+    assert escapes(complete)
+    assert "+1s ± 0.5s *" in complete.text
+    assert escapes(failed)
+    assert "rehearsal failed" in failed.text
