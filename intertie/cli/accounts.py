@@ -78,7 +78,10 @@ ACCOUNTS: View[AccountStatus] = View(
 
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List accounts. A user sees only the one that pays for their project."""
+    """List accounts. A user sees only the one that pays for their project.
+
+    Example: intertie account list
+    """
     ACCOUNTS.print_list(fetch_all(open_projects(ctx), lambda client: client.accounts()), output)
 
 
@@ -88,7 +91,10 @@ def show(
     account: Annotated[str, typer.Argument(help="Account ID. Default: your project's payer.")] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Show an account's balance, packages and events."""
+    """Show an account's balance, packages and events.
+
+    Example: intertie account show acme
+    """
     ACCOUNTS.print_one(call_api(open_projects(ctx), lambda client: client.account(account)), output)
 
 

@@ -80,7 +80,7 @@ COMMANDS: Mapping[str, Entry] = {
         "intertie.cli.billing.tariff", "app", "Validate, publish and compare tariffs.", _BILLING
     ),
     "bill": Entry(
-        "intertie.cli.billing.bill", "app", "Show statements, invoices and prices.", _BILLING
+        "intertie.cli.billing.bill", "app", "Show charges, invoices and reports.", _BILLING
     ),
     "demo": Entry(
         "intertie.cli.setup.demo", "demo", "Run the end-to-end demo from a checkout.", _SETUP
@@ -146,7 +146,7 @@ class Root(LazyGroup):
     def invoke(self, ctx: Any) -> Any:  # noqa: ANN401 - as in typer
         """Run the command."""
         try:
-            with _reject_non_utf8(), _explain_missing_extra():
+            with _reject_non_utf8(), _explain_missing_extra(), _explain_file_error():
                 return super().invoke(ctx)
         except IntertieError as exc:
             if isinstance(ctx.obj, GlobalOptions) and ctx.obj.traceback:
@@ -179,6 +179,17 @@ def _explain_missing_extra() -> Iterator[None]:
         raise missing_extra(str(exc.name)) from exc
 
 
+@contextmanager
+def _explain_file_error() -> Iterator[None]:
+    try:
+        yield
+    except OSError as exc:
+        if exc.filename is None:
+            raise
+        remedy = "Check the path and its permissions."
+        raise invalid(str(exc.filename), str(exc.strerror), remedy=remedy) from exc
+
+
 def _context_in_use(ctx: Any) -> str:  # noqa: ANN401 - as in typer
     """Return the name of the context that the command used, or an empty string."""
     selected = ctx.obj.context if isinstance(ctx.obj, GlobalOptions) else ""
@@ -200,7 +211,7 @@ app = typer.Typer(
     cls=Root,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
-    context_settings={"help_option_names": ["-h", "--help"]},
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     rich_markup_mode=None,
 )
 
@@ -217,6 +228,7 @@ def root(
         typer.Option(
             "--retry-timeout",
             "--patience",
+            metavar="DURATION",
             envvar=["INTERTIE_RETRY_TIMEOUT", "INTERTIE_PATIENCE"],
             help="How long to retry when the server is unavailable, such as 30s. Default: 3s.",
         ),

@@ -1,18 +1,19 @@
 """Format timestamps, durations, sizes and percentages for tables."""
 
 from datetime import UTC, datetime
+from decimal import Decimal
 
 from intertie.clock import SystemClock
 from intertie.model.units import format_milli, format_millis
 from intertie.model.units import format_size as format_size
 
 
-def format_time(ms: int) -> str:
-    """Format a timestamp in UTC with milliseconds. Empty for 0."""
+def format_time(ms: int, *, precise: bool = False) -> str:
+    """Format a timestamp in UTC, with milliseconds if `precise`. Empty for 0."""
     if not ms:
         return ""
     at = datetime.fromtimestamp(ms / 1000, UTC)
-    return at.strftime("%Y-%m-%dT%H:%M:%S.") + f"{ms % 1000:03d}Z"
+    return at.strftime("%Y-%m-%dT%H:%M:%S") + (f".{ms % 1000:03d}Z" if precise else "Z")
 
 
 def format_age(ms: int) -> str:
@@ -47,8 +48,22 @@ def format_coarse_duration(ms: int) -> str:
 
 
 def format_duration(ms: int) -> str:
-    """Format a duration exactly. Empty for 0."""
-    return format_millis(ms) if ms else ""
+    """Format a duration such as `312ms`, `2.3s` or `1h30m5s`. Empty for 0."""
+    if 1_000 <= ms < 60_000:
+        return f"{ms / 1000:.1f}".removesuffix(".0") + "s"
+    return format_millis(ms if ms < 1_000 else round(ms, -3)) if ms else ""
+
+
+def format_decimal(number: Decimal) -> str:
+    """Round an amount to two decimal places or, below 0.1, to two significant digits."""
+    rounded = f"{number:.{max(2, 1 - number.adjusted()) if number else 2}f}"
+    whole, _, places = rounded.partition(".")
+    return f"{whole}.{places.rstrip('0').ljust(2, '0')}"
+
+
+def trim_zeros(number: str) -> str:
+    """Remove the zeros at the end of a decimal number's fraction."""
+    return number.rstrip("0").rstrip(".") if "." in number else number
 
 
 def format_cores(milli: int) -> str:

@@ -118,7 +118,7 @@ def reports(
 ) -> None:
     """List the rehearsals of changes with their decisions, or show one with its report.
 
-    Example: intertie twin reports --region
+    Example: intertie twin reports --pool
     """
     client = open_changes(ctx, region=region)
     if name:

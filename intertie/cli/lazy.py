@@ -14,10 +14,12 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 from typer.main import get_command, get_group
 
+from intertie.cli.help import Command, write_parameters
+
 _COMMAND = "intertie.command"
 
 
-class _WithCommand(TyperCommand):
+class _WithCommand(Command):
     """A command whose arguments after `--` are a program to run. See `command_of`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401 - as in typer
@@ -58,14 +60,23 @@ class Entry:
         """Import the command."""
         target = getattr(import_module(self.module), self.attribute)
         if isinstance(target, typer.Typer):
-            target.rich_markup_mode = None
+            _use_plain_help(target)
             command: Any = get_group(target)
         else:
             single = typer.Typer(add_completion=False, rich_markup_mode=None)
-            single.command(name, cls=_WithCommand if self.takes_command else None)(target)
+            single.command(name, cls=_WithCommand if self.takes_command else Command)(target)
             command = get_command(single)
         command.name = name
         return command
+
+
+def _use_plain_help(app: typer.Typer) -> None:
+    app.rich_markup_mode = None
+    for command in app.registered_commands:
+        command.cls = Command
+    for group in app.registered_groups:
+        assert group.typer_instance is not None, "set by add_typer"
+        _use_plain_help(group.typer_instance)
 
 
 class LazyGroup(TyperGroup):
@@ -91,6 +102,11 @@ class LazyGroup(TyperGroup):
         """Write the help without importing the commands."""
         with self._only_listing():
             super().format_help(ctx, formatter)
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - as in typer
+        """Write the options and the commands."""
+        write_parameters(self, ctx, formatter)
+        self.format_commands(ctx, formatter)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - as in typer
         """List the commands, grouped by panel."""

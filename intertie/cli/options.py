@@ -1,10 +1,15 @@
 """Options shared by many commands. Imports only typer, to keep startup fast."""
 
+import sys
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from enum import StrEnum
+from pathlib import Path
 from typing import Annotated
 
 import typer
+
+from intertie.errors import IntertieError, invalid
 
 
 class Format(StrEnum):
@@ -16,10 +21,15 @@ class Format(StrEnum):
     YAML = "yaml"
     NAME = "name"
 
+    @property
+    def is_structured(self) -> bool:
+        """Whether this is JSON or YAML."""
+        return self in (Format.JSON, Format.YAML)
+
 
 Output = Annotated[
     Format,
-    typer.Option("-o", "--output", help="Output format. `name` prints one name per line."),
+    typer.Option("-o", "--output", metavar="FORMAT", help="One of: table, wide, json, yaml, name."),
 ]
 
 Project = Annotated[
@@ -58,12 +68,26 @@ PropagateExitCode = Annotated[
     typer.Option("--propagate-exit-code", help="Exit with the exit code of the task's program."),
 ]
 
+NoWait = Annotated[bool, typer.Option("--no-wait", "--detach", help="Return without waiting.")]
+
+Yes = Annotated[bool, typer.Option("-y", "--yes", help="Do not ask for confirmation.")]
+
+TrustFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--trust",
+        "--policy",
+        metavar="FILE",
+        help="Trust file to verify against. Default: trust.policy in the directory of the logs.",
+    ),
+]
+
 Quiet = Annotated[bool, typer.Option("-q", "--quiet", help="Print names only.")]
 
 AuditReason = Annotated[str, typer.Option("--reason", help="Reason, for the audit log.")]
 
 AtRegion = Annotated[
-    bool, typer.Option("--region", help="Use the context's region, not the federation.")
+    bool, typer.Option("--pool", "--region", help="Use your region's pool, not the federation.")
 ]
 Rehearse = Annotated[
     bool, typer.Option("--rehearse", help="Simulate the change first, and refuse it if harmful.")
@@ -90,6 +114,30 @@ class GlobalOptions:
     context: str = ""
     traceback: bool = False
     retry_timeout: str = ""
+
+
+def confirm(question: str, *, yes: bool) -> None:
+    """Ask before an action that cannot be undone. Without a terminal, require `--yes`."""
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise invalid("--yes", "is required without a terminal", remedy=f"{question} Add --yes.")
+    typer.confirm(question, abort=True, err=True)
+
+
+def parse_time(text: str, option: str, now_ms: int) -> int:
+    """Parse a time in UTC, such as `2026-11-01`, or a duration before `now_ms`, such as `7d`."""
+    from intertie.model.units import parse_millis
+
+    try:
+        at = datetime.fromisoformat(text)
+    except ValueError:
+        try:
+            return max(0, now_ms - parse_millis(text, option))
+        except IntertieError:
+            remedy = "Write a time in UTC, such as 2026-11-01T08:00, or a duration, such as 7d."
+            raise invalid(option, f"{text[:40]!r} is not a date", remedy=remedy) from None
+    return max(0, int((at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp() * 1000))
 
 
 def is_given(ctx: typer.Context, parameter: str) -> bool:

@@ -1,18 +1,21 @@
 """All output of the CLI: aligned columns, JSON, YAML, lines, notices on stderr, and task logs.
 
 Every function here escapes its text (`intertie.terminal`), so commands pass untrusted text as it
-is and never write to stdout or stderr themselves. Piped output has no colour and its lines are
-not shortened; NO_COLOR is honoured.
+is and never write to stdout or stderr themselves. Results fit the terminal, or 100 columns
+in a pipe. Piped output has no colour and is never shortened; NO_COLOR is honoured.
 """
 
 import atexit
 import json
 import os
+import re
 import shutil
 import sys
 import textwrap
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import Any, Generic, TextIO, TypeVar
 
 import typer
@@ -24,7 +27,9 @@ T = TypeVar("T")
 
 _GAP = 2
 _BRIEF_WIDTH = 60
-_MIN_WRAP_WIDTH = 24
+_MIN_WRAP_WIDTH = 32
+_PIPE_WIDTH = 100
+_COMMAND = re.compile(r"`[^`]{1,80}`|\bintertie [a-z-][^,;()]*?(?=[,;()]|\. |\.?$)")
 _log_filters: dict[TextIO, LogFilter] = {}
 _STYLES = {
     "SUCCEEDED": "green",
@@ -94,7 +99,7 @@ class View(Generic[T]):
                 columns = [c for c in self.columns if output is Format.WIDE or not c.wide]
                 shorten = output is Format.TABLE and sys.stdout.isatty()
                 rows = [[c.cell(value, shorten=shorten) for c in columns] for value in values]
-                print_table([column.title for column in columns], rows)
+                print_table([c.title for c in columns], rows, wide=output is Format.WIDE)
 
     def print_one(self, value: T, output: Format) -> None:
         """Print one value. The table formats show every column on its own line."""
@@ -120,6 +125,26 @@ def print_structured(value: object, output: Format) -> None:
     _write(text.rstrip("\n"))
 
 
+def print_result(fields: Mapping[str, object], output: Format, lines: Iterable[str]) -> None:
+    """Print the result of an action: `fields` as JSON or YAML, or else `lines`.
+
+    `-o name` prints the first of the fields.
+    """
+    if output.is_structured:
+        print_structured(dict(fields), output)
+    elif output is Format.NAME:
+        print_lines([str(next(iter(fields.values())))])
+    else:
+        print_text(lines)
+
+
+@contextmanager
+def progress_to_stderr(output: Format) -> Iterator[None]:
+    """Keep stdout free for a result that programs read: send the block's output to stderr."""
+    with redirect_stdout(sys.stdout if output in (Format.TABLE, Format.WIDE) else sys.stderr):
+        yield
+
+
 def print_json_line(value: object) -> None:
     """Print one JSON object on a single line, for streaming output."""
     _write(escape_json(json.dumps(value, ensure_ascii=False)))
@@ -131,31 +156,59 @@ def print_lines(texts: Iterable[str]) -> None:
         _write(escape(text))
 
 
+def print_text(paragraphs: Iterable[str]) -> None:
+    """Print paragraphs of prose, wrapped to fit."""
+    for text in paragraphs:
+        _write("\n".join(_wrap(escape(text), _max_width(), rest="  ")))
+
+
 def print_document(text: str) -> None:
     """Print a file's content. Piped output is not escaped, because it may be signed."""
     sys.stdout.write(escape(text, keep="\n\t") if sys.stdout.isatty() else text)
     sys.stdout.flush()
 
 
-def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Print aligned columns under their titles."""
-    _print_grid([titles, *rows], is_title=lambda row, _: row == 0)
+def print_table(
+    titles: Sequence[str], rows: Sequence[Sequence[str]], *, wide: bool = False
+) -> None:
+    """Print aligned columns under their titles.
+
+    If the table is too wide, empty columns are omitted, and those that still do not fit follow
+    each row on an indented line. A `wide` table in a pipe always has one line per row. Rich's
+    tables are not used: on a narrow terminal they split IDs and drop columns.
+    """
+    cells = [[escape(cell) for cell in row] for row in (titles, *rows)]
+    max_width = sys.maxsize if wide and not sys.stdout.isatty() else _max_width()
+    if sum(_column_widths(cells)) - _GAP > max_width:
+        used = [at for at in range(len(titles)) if any(row[at] for row in cells[1:] or cells)]
+        cells = [[row[at] for at in used] for row in cells]
+    count, widths, (heading, *body) = _count_fitting(cells, max_width), _column_widths(cells), cells
+    _print_row(heading[:count], widths, max_width, bold=range(count))
+    for row in body:
+        _print_row(row[:count], widths, max_width, bold=())
+        others = zip(heading[count:], row[count:], strict=True)
+        _print_below([f"{title.lower()}: {cell}" for title, cell in others if cell], max_width)
 
 
 def print_fields(pairs: Sequence[tuple[str, str]]) -> None:
     """Print `name  value` lines, omitting empty values."""
     rows = [
-        ("" if number else name.lower(), line.expandtabs())
+        ("" if number else escape(name.lower()), escape(line.expandtabs()))
         for name, value in pairs
         if value
         for number, line in enumerate(value.rstrip("\n").split("\n"))
     ]
-    _print_grid(rows, is_title=lambda _, column: column == 0)
+    widths, max_width = _column_widths(rows), _max_width()
+    for row in rows:
+        _print_row(row, widths, max_width, bold=(0,))
 
 
 def print_notice(text: str) -> None:
-    """Print one message on stderr, with continuation lines indented."""
-    _write(escape_message(text), err=True)
+    """Print one message on stderr, with continuation lines indented. A terminal wraps it."""
+    message = escape_message(text)
+    if sys.stderr.isatty() and "\n" not in message and not message.startswith(" "):
+        message = "\n".join(_wrap(message, _max_width(), rest="    "))
+    _write(message, err=True)
 
 
 def write_log(data: bytes, *, err: bool = False) -> None:
@@ -197,30 +250,72 @@ def _finish_logs() -> None:
         stream.write(log.feed(b"", final=True) + log.interrupt())
 
 
-def _print_grid(rows: Sequence[Sequence[str]], is_title: Callable[[int, int], bool]) -> None:
-    """Align cells, and wrap the last column on a terminal.
+def _max_width() -> int:
+    """Return the width that output must fit, or `sys.maxsize` if there is no limit."""
+    chosen = os.environ.get("INTERTIE_WIDTH", "")
+    if chosen.isdecimal():
+        return int(chosen) or sys.maxsize
+    return shutil.get_terminal_size().columns if sys.stdout.isatty() else _PIPE_WIDTH
 
-    Rich's tables are not used: on a narrow terminal they split IDs and drop columns.
-    """
-    cells = [[escape(cell) for cell in row] for row in rows]
-    widths = [max(map(_width, column)) + _GAP for column in zip(*cells, strict=True)]
-    is_terminal = sys.stdout.isatty()
-    has_colour = is_terminal and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
-    indent = sum(widths[:-1])
-    available = shutil.get_terminal_size().columns - indent if is_terminal else 0
-    for number, row in enumerate(cells):
-        if _MIN_WRAP_WIDTH <= available < len(row[-1]):
-            parts = textwrap.wrap(
-                row[-1], available, break_long_words=False, break_on_hyphens=False
-            )
-            row[-1] = ("\n" + " " * indent).join(parts)
-        line = ""
-        for column, cell in enumerate(row):
-            bold, colour = is_title(number, column), _STYLES.get(cell)
-            is_styled = has_colour and (bold or colour)
-            line += typer.style(cell, fg=colour, bold=bold or None) if is_styled else cell
-            line += " " * (widths[column] - _width(cell))
-        _write(line.rstrip())
+
+def _wrap(text: str, width: int, first: str = "", rest: str = "") -> list[str]:
+    """Wrap text at spaces, but not inside a word or a command that the user may want to copy."""
+    if len(first + text) <= width:
+        return [first + text]
+    joined = _COMMAND.sub(lambda command: command[0].replace(" ", "\0"), text)
+    lines = textwrap.wrap(
+        joined,
+        width,
+        initial_indent=first,
+        subsequent_indent=rest,
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+    return [line.replace("\0", " ") for line in lines] or [""]
+
+
+def _column_widths(cells: Sequence[Sequence[str]]) -> list[int]:
+    return [max(map(_width, column)) + _GAP for column in zip(*cells, strict=True)]
+
+
+def _print_row(
+    row: Sequence[str], widths: Sequence[int], max_width: int, bold: Container[int]
+) -> None:
+    """Print aligned cells, wrapping the last one. The columns in `bold` are titles."""
+    indent = sum(widths[: len(row) - 1])
+    last = f"\n{' ' * indent}".join(_wrap(row[-1], max(_MIN_WRAP_WIDTH, max_width - indent)))
+    has_colour = (
+        sys.stdout.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+    )
+    line = ""
+    for column, cell in enumerate((*row[:-1], last)):
+        is_bold, colour = column in bold, _STYLES.get(cell)
+        is_styled = has_colour and (is_bold or colour)
+        line += typer.style(cell, fg=colour, bold=is_bold or None) if is_styled else cell
+        line += " " * (widths[column] - _width(cell))
+    _write(line.rstrip())
+
+
+def _print_below(items: Sequence[str], max_width: int) -> None:
+    """Print indented `title: value` items, with as many on a line as fit."""
+    lines: list[str] = []
+    for item in items:
+        if lines and len(lines[-1]) + _GAP + len(item) <= max_width:
+            lines[-1] += " " * _GAP + item
+        else:
+            lines += _wrap(item, max_width, " " * 4, " " * 6)
+    for line in lines:
+        _write(line)
+
+
+def _count_fitting(cells: Sequence[Sequence[str]], max_width: int) -> int:
+    """Return how many leading columns fit. The last column also fits if it can be wrapped."""
+    ends = list(accumulate(_column_widths(cells)))
+    count = max(1, sum(end - _GAP <= max_width for end in ends))
+    if count == len(ends) - 1:
+        longest_word = max(len(word) for row in cells for word in row[-1].split(" "))
+        count += max_width - ends[-2] >= max(_MIN_WRAP_WIDTH, longest_word)
+    return count
 
 
 def _width(text: str) -> int:

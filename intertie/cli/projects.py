@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.clients import call_api, fetch_all, open_projects
-from intertie.cli.formatting import format_time
+from intertie.cli.formatting import format_decimal, format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View
 from intertie.errors import invalid
@@ -50,7 +50,10 @@ def _used(name: str, text: Callable[[int], str] = str) -> Callable[[Project], st
 
 
 def _spent(project: Project) -> str:
-    return f"{project.spent}" + (f" of {project.monthly_budget}" if project.monthly_budget else "")
+    spent = (
+        project.spent and f"{format_decimal(project.spent.to_decimal())} {project.spent.currency}"
+    )
+    return (spent or "0") + (f" of {project.monthly_budget}" if project.monthly_budget else "")
 
 
 PROJECTS: View[Project] = View(
@@ -63,8 +66,8 @@ PROJECTS: View[Project] = View(
         Column("THIS MONTH", _spent),
         Column("DEVICES", _used("device_millis", format_milli)),
         Column("QUEUED TASKS", _used("queued_tasks")),
-        Column("SPEC BYTES", _used("spec_bytes", format_size), wide=True),
-        Column("STORED BYTES", _used("stored_bytes", format_size), wide=True),
+        Column("SPECS", _used("spec_bytes", format_size), wide=True),
+        Column("STORED FILES", _used("stored_bytes", format_size), wide=True),
         Column("REQUEST RATE", lambda p: f"up to {p.quotas.requests_per_second}/s", wide=True),
         Column("RECENT USAGE", lambda p: f"{p.usage_ms / 3.6e6:.2f} device-hours", wide=True),
         Column("CREATED", lambda project: format_time(project.created_ms), wide=True),
@@ -76,13 +79,19 @@ PROJECTS: View[Project] = View(
 
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List projects. A user sees only their own."""
+    """List projects. A user sees only their own.
+
+    Example: intertie project list -o wide
+    """
     PROJECTS.print_list(fetch_all(open_projects(ctx), lambda client: client.list()), output)
 
 
 @app.command()
 def show(ctx: typer.Context, project: Id, output: Output = Format.TABLE) -> None:
-    """Show a project's settings, and how much of its budget and quotas it uses."""
+    """Show a project's settings, and how much of its budget and quotas it uses.
+
+    Example: intertie project show vision
+    """
     PROJECTS.print_one(call_api(open_projects(ctx), lambda client: client.get(project)), output)
 
 

@@ -13,7 +13,7 @@ _WIDTH = 100
 
 def print_report(report: Report, output: Format) -> None:
     """Print a report as JSON, as YAML, or as text of at most 100 columns."""
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured(report_json(report), output)
         return
     for title, items in sections(report).items():

@@ -16,7 +16,7 @@ from intertie.cli.errors import print_error
 from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output, Project, WaitTimeout
 from intertie.cli.pools.forecast import forecast_text
-from intertie.cli.printing import Column, View, print_lines, print_notice
+from intertie.cli.printing import Column, View, print_lines, print_notice, print_result
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.files import member_log
 from intertie.cli.tasks.log_tail import show_stderr_tail
@@ -110,7 +110,7 @@ def deploy(
             raise
 
     service, key = call_api(open_client(ctx, project), call)
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         printing.print_structured(json_of(service) | ({"key": key} if key else {}), output)
     elif output is Format.NAME:
         print_lines([name, key] if key else [name])
@@ -211,7 +211,10 @@ def _save_ca(trust_pem: str) -> str:
 
 @app.command("list")
 def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TABLE) -> None:
-    """List the services of a project."""
+    """List the services of a project.
+
+    Example: intertie service list
+    """
     SERVICES.print_list(call_api(open_client(ctx, project), Client.list_services), output)
 
 
@@ -219,7 +222,10 @@ def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TAB
 def show(
     ctx: typer.Context, name: Name, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """Show a service's revisions, replicas and URLs, and why its last replica failed."""
+    """Show a service's revisions, replicas and URLs, and why its last replica failed.
+
+    Example: intertie service show classify
+    """
 
     async def call(client: Client) -> None:
         service = await client.get_service(name)
@@ -240,7 +246,10 @@ def logs(
     tail: Annotated[int, typer.Option(min=0, help="Print only the last N lines of each log.")] = 0,
     project: Project = "",
 ) -> None:
-    """Print the logs of the live replicas, and of the last one that failed."""
+    """Print the logs of the live replicas, and of the last one that failed.
+
+    Example: intertie service logs classify --tail 50
+    """
     if follow and tail:
         raise invalid("--tail", "cannot be combined with --follow")
 
@@ -298,7 +307,10 @@ def rollback(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Return to the previous revision, or abandon an update that is in progress."""
+    """Return to the previous revision, or abandon an update that is in progress.
+
+    Example: intertie service rollback classify --to 3
+    """
 
     async def call(client: Client) -> Service:
         service = await client.rollback_service(name, revision)
@@ -312,33 +324,55 @@ def rollback(
 def delete(
     ctx: typer.Context, name: Name, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """Stop a service and delete its keys. `intertie task delete` removes its files and logs."""
+    """Stop a service and delete its keys. `intertie task delete` removes its files and logs.
+
+    Example: intertie service delete classify
+    """
     service = call_api(open_client(ctx, project), lambda client: client.delete_service(name))
     _print_change(service, f"deleted {name}", output)
 
 
 @keys.command("create")
-def create_key(ctx: typer.Context, name: Name, key: KeyName, project: Project = "") -> None:
+def create_key(
+    ctx: typer.Context,
+    name: Name,
+    key: KeyName,
+    project: Project = "",
+    output: Output = Format.TABLE,
+) -> None:
     """Create an API key and print it. It cannot be shown again.
 
     Example: export INTERTIE_API_KEY=$(intertie service key create classify camera-1)
     """
-    print_lines([call_api(open_client(ctx, project), lambda c: c.create_service_key(name, key))])
+    secret = call_api(open_client(ctx, project), lambda c: c.create_service_key(name, key))
+    print_result({"key": secret, "id": key}, output, [secret])
 
 
 @keys.command("list")
 def list_keys(
     ctx: typer.Context, name: Name, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """List the names of a service's API keys."""
+    """List the names of a service's API keys.
+
+    Example: intertie service key list classify
+    """
     KEYS.print_list(call_api(open_client(ctx, project), lambda c: c.get_service(name)).keys, output)
 
 
 @keys.command("revoke")
-def revoke_key(ctx: typer.Context, name: Name, key: KeyName, project: Project = "") -> None:
-    """Revoke an API key."""
+def revoke_key(
+    ctx: typer.Context,
+    name: Name,
+    key: KeyName,
+    project: Project = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """Revoke an API key.
+
+    Example: intertie service key revoke classify camera-1
+    """
     service = call_api(open_client(ctx, project), lambda c: c.revoke_service_key(name, key))
-    _print_change(service, f"revoked {key}", Format.TABLE)
+    _print_change(service, f"revoked {key}", output)
 
 
 def _print_change(service: Service, text: str, output: Format) -> None:

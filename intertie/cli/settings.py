@@ -26,7 +26,9 @@ _SETTINGS: View[Setting] = View(
     lambda setting: setting.name,
     json_of,
 )
-_Items = Annotated[list[str], typer.Argument(help="NAME=VALUE to set, or NAME to reset.")]
+_Items = Annotated[
+    list[str], typer.Argument(metavar="SETTING", help="NAME=VALUE to set, or NAME to reset.")
+]
 
 
 def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
@@ -38,7 +40,11 @@ def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
             client = open_changes(ctx, region=region)
             _SETTINGS.print_list(call_api(client, lambda client: client.get_settings()), output)
 
-    @app.command("reset", help="Remove overrides, so that the configuration applies again.")
+    @app.command(
+        "reset",
+        help="Remove overrides, so that the configuration applies again.\n\n"
+        f"Example: {example.replace(' set ', ' reset ').partition('=')[0]}",
+    )
     @app.command("set", help=f"Override settings without a restart.\n\nExample: {example}")
     def update(
         ctx: typer.Context,

@@ -86,7 +86,9 @@ def _read(path: Path) -> bytes:
         with path.open("rb") as file:
             return file.read(MAX_BYTES + 1)
     except OSError as exc:
-        raise error(Reason.NOT_FOUND, f"{path}: {exc.strerror}.") from None
+        raise error(
+            Reason.NOT_FOUND, f"{path}: {exc.strerror}.", remedy="Check the path."
+        ) from None
 
 
 def parse_spec(

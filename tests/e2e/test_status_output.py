@@ -15,7 +15,7 @@ from tests.support.waiting import eventually_sync
         ("--context dev-billing bill statement --payer dmeo", "unknown payer 'dmeo'"),
         ("--context dev-admin task list --project dmeo", "unknown project 'dmeo'"),
         ("task list --filter region=suzhou-cor", "the nearest is suzhou-core"),
-        ("bill statement --from 2026-02-01 --to 2026-01-01", "is not before --to"),
+        ("bill statement --since 2026-02-01 --until 2026-01-01", "is not before --until"),
     ],
 )
 def test_a_mistyped_query_is_an_error(cluster: RealCluster, command: str, message: str) -> None:

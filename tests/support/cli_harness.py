@@ -8,7 +8,7 @@ import asyncio
 import hashlib
 import json
 import threading
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from itertools import count
@@ -50,7 +50,21 @@ from tests.support.waiting import WAIT_TIMEOUT_S, eventually_sync, let_pass
 
 T = TypeVar("T")
 HEARTBEAT_S = 0.5
+_VERBATIM = frozenset({"logs", "--follow", "export", "receipt", "trace", "trust", "watch"})
+"""Arguments of commands that print logs, files or a stream of lines unchanged."""
 NOOP = 'name: {name}\nrun: {{command: ["true"]}}\n'
+
+
+def check_output(arguments: Sequence[str], stdout: str) -> None:
+    """Assert that `-o json` prints only JSON, and that tables and text fit 100 columns."""
+    output = arguments[arguments.index("-o") + 1] if "-o" in arguments else "table"
+    if output == "json" and stdout:
+        for document in [stdout] if stdout.startswith("{\n") else stdout.splitlines():
+            json.loads(document)
+    elif output == "table" and not _VERBATIM.intersection(arguments):
+        for line in stdout.splitlines():
+            has_long_word = max(map(len, line.split()), default=0) > 60  # a path, digest or token
+            assert len(line) <= 100 or has_long_word, f"{arguments} is too wide:\n{line}"
 
 
 class BackgroundLoop:
@@ -289,12 +303,14 @@ class CliHarness:
         """Run the CLI in this process, with an identity or a configuration file."""
         default_config = self.path / f"config-{identity.replace('/', '-').replace(':', '-')}.toml"
         Contexts(default_config, "test", self.contexts(identity).by_name).save()
-        environment = {"INTERTIE_CONFIG": str(config or default_config)}
+        environment = {"INTERTIE_CONFIG": str(config or default_config), "INTERTIE_WIDTH": None}
         # Use a thread, because asyncio.run would unset pytest-asyncio's loop in the main thread.
         invoked = self.commands.submit(
             CliRunner().invoke, app, list(arguments), input=stdin, env=environment
         )
-        return invoked.result(60)
+        result = invoked.result(60)
+        check_output(arguments, result.stdout)
+        return result
 
     def ok(self, *arguments: str, **options: Any) -> str:
         """Run the CLI, assert that it succeeds and return its stdout."""

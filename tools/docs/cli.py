@@ -6,6 +6,7 @@ from typing import Any
 from typer.main import get_command
 
 from intertie.cli.app import COMMANDS, app
+from intertie.cli.help import argument_name, help_rows
 
 INTRODUCTION = """# The command line
 
@@ -19,6 +20,11 @@ identity (`intertie context list`). Select another context with `--context NAME`
 - Results go to stdout, and everything else goes to stderr. `-o json` prints ProtoJSON with the
   protocol's field names; `-o name` prints one name per line. Piped output has no colour and no
   truncated columns.
+- Results fit the terminal, or 100 columns in a pipe. Long text is wrapped, and columns that do not
+  fit follow their row on an indented line. IDs, tokens and commands are never split. For one line
+  per row, pipe `-o wide`. `INTERTIE_WIDTH` sets another width; 0 means no limit.
+- A `DURATION` is written as `90s`, `5m` or `1h30m`, a `SIZE` as `512MiB`, and an `AMOUNT` as
+  `'500 EUR'`. A `TIME` is in UTC, such as `2026-11-01T08:00`, or is a duration.
 - Control characters in names, paths and messages are shown as escapes (`\\x1b`, `\\n`,
   `\\u202e`); JSON and YAML keep the exact value. Piped task logs are unchanged. On a terminal they
   keep colours and progress bars, and other control sequences are shown as escapes.
@@ -50,12 +56,14 @@ def _global_options(root: Any) -> Iterator[str]:  # noqa: ANN401 - typer's own c
 
 
 def _command(command: Any, path: str) -> Iterator[str]:  # noqa: ANN401 - typer's own copy of click
+    if command.hidden:
+        return
     if hasattr(command, "commands"):
         yield f"## {path}\n\n{_text(command)}\n"
         for name in command.list_commands(None):
             yield from _command(command.get_command(None, name), f"{path} {name}")
         return
-    arguments = [_argument(p) for p in command.params if p.param_type_name == "argument"]
+    arguments = [argument_name(p) for p in command.params if p.param_type_name == "argument"]
     level = "##" if path.count(" ") == 1 else "###"
     yield f"{level} {path}\n"
     yield f"    {' '.join([path, *arguments])}\n"
@@ -65,18 +73,16 @@ def _command(command: Any, path: str) -> Iterator[str]:  # noqa: ANN401 - typer'
 
 def _options(command: Any) -> Iterator[str]:  # noqa: ANN401 - typer's own copy of click
     context = command.make_context(command.name, [], resilient_parsing=True)
-    records = [param.get_help_record(context) for param in command.params]
-    rows = [f"| `{_cell(record[0])}` | {_cell(record[1])} |" for record in records if record]
+    records = help_rows(command, context, "argument") + help_rows(command, context, "option")
+    rows = [
+        f"| `{_cell(name)}` | {_cell(text)} |" for name, text in records if "--help" not in name
+    ]
     if rows:
         yield "| argument or option | meaning |\n|---|---|\n" + "\n".join(rows) + "\n"
 
 
 def _cell(text: str) -> str:
     return " ".join(text.split()).replace("|", "\\|")
-
-
-def _argument(param: Any) -> str:  # noqa: ANN401 - typer's own copy of click
-    return str(param.metavar or param.name.upper())
 
 
 def _text(command: Any) -> str:  # noqa: ANN401 - typer's own copy of click

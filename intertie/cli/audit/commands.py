@@ -1,6 +1,6 @@
 """`intertie audit list|export|verify`: read audit logs and check their integrity.
 
-The commands use the federation's logs, or with --region the logs of the context's region. `verify`
+The commands use the federation's logs, or with --pool the logs of the context's region. `verify`
 works offline on an export.
 """
 
@@ -23,19 +23,19 @@ from intertie.audit.export import (
 from intertie.audit.verify import Report, Verifier
 from intertie.cli.clients import fetch_all, open_audit, run
 from intertie.cli.formatting import format_time
-from intertie.cli.options import AtRegion, Format, Output, is_given, reject_options
+from intertie.cli.options import AtRegion, Format, Output, is_given, parse_time, reject_options
 from intertie.cli.printing import (
     Column,
     View,
     print_fields,
     print_lines,
     print_notice,
+    print_result,
     print_structured,
     print_table,
 )
 from intertie.clock import SystemClock
 from intertie.errors import Exit, Reason, error, invalid
-from intertie.model.units import parse_millis
 from intertie.pki.files import write_private
 from intertie.ports import StoredEvent
 from intertie.sdk.protojson import json_of
@@ -49,10 +49,10 @@ _ENTRIES: View[AuditEntry] = View(
         Column("SEQ", lambda entry: str(entry.seq)),
         Column("TIME", lambda entry: format_time(entry.at_ms)),
         Column("KIND", lambda entry: entry.kind.value),
-        Column("ACTOR", lambda entry: entry.actor),
         Column("ACTION", lambda entry: entry.action),
-        Column("SUBJECT", lambda entry: entry.subject),
         Column("OUTCOME", lambda entry: _outcome(entry)),
+        Column("ACTOR", lambda entry: entry.actor),
+        Column("SUBJECT", lambda entry: entry.subject),
         Column("REASON", lambda entry: entry.reason),
         Column("DETAILS", lambda entry: entry.details, wide=True),
         Column("VIA", lambda entry: entry.via, wide=True),
@@ -68,11 +68,9 @@ def list_(
     ctx: typer.Context,
     region: AtRegion = False,
     since: Annotated[
-        str, typer.Option("--since", help="How far back to look, such as 2h or 30d.")
+        str, typer.Option(metavar="TIME", help="Start, as a time in UTC or a duration ago: 30d.")
     ] = "1d",
-    until: Annotated[
-        str, typer.Option("--until", help="Omit entries newer than this, such as 1h.")
-    ] = "",
+    until: Annotated[str, typer.Option(help="End, in the form of --since. Default: now.")] = "",
     kind: Annotated[
         list[Kind] | None, typer.Option("--kind", help="Only this kind of entry. Repeatable.")
     ] = None,
@@ -80,7 +78,9 @@ def list_(
     subject: Annotated[
         str, typer.Option("--subject", help="Only subjects that contain this text.")
     ] = "",
-    act: Annotated[str, typer.Option("--act", help="Only actions that contain this text.")] = "",
+    act: Annotated[
+        str, typer.Option("--action", "--act", help="Only actions that contain this text.")
+    ] = "",
     output: Output = Format.TABLE,
 ) -> None:
     """List actions and refused requests, oldest first.
@@ -92,23 +92,25 @@ def list_(
     now_ms = SystemClock().now().utc_ms
     kinds = frozenset(kind or (Kind.ACTION, Kind.REFUSED))
     entry_filter = AuditFilter(
-        since_ms=max(0, now_ms - parse_millis(since, "--since")),
-        before_ms=now_ms - parse_millis(until, "--until") if until else 0,
+        since_ms=parse_time(since, "--since", now_ms),
+        before_ms=parse_time(until, "--until", now_ms) if until else 0,
         kinds=kinds | {Kind.OUTCOME} if Kind.ACTION in kinds else kinds,
         actor=actor,
         subject=subject,
         action=act,
     )
     if until and entry_filter.before_ms <= entry_filter.since_ms:
-        problem = f"{until} ago is not after --since, {since} ago"
-        raise invalid("--until", problem, remedy="Use a longer --since.")
+        problem = f"{until} is not after --since {since}"
+        raise invalid("--until", problem, remedy="Use an earlier --since.")
     items = fetch_all(
         open_audit(ctx, region=region), lambda client: client.list_entries(entry_filter)
     )
     entries = [e for e in merge_outcomes(items) if e.kind in kinds]
     _ENTRIES.print_list(entries, output)
     if not entries:
-        print_notice(f"No matching entries in the last {since}.")
+        print_notice(
+            f"No matching entries since {format_time(entry_filter.since_ms) or 'the start'}."
+        )
     elif not is_given(ctx, "since"):
         print_notice(f"Showing the last {since}. Use --since 30d to look further back.")
 
@@ -122,8 +124,12 @@ def export(
         bool,
         typer.Option("--audit-only", help="Export only the audit log, without the event logs."),
     ] = False,
+    output: Output = Format.TABLE,
 ) -> None:
-    """Export the hash-chained logs to a file for `audit verify`. Only you can read the file."""
+    """Export the hash-chained logs to a file for `audit verify`. Only you can read the file.
+
+    Example: intertie audit export audit.jsonl
+    """
     if file.exists():
         raise invalid(
             "FILE", f"{file} already exists", remedy="Choose another path, or move the file."
@@ -144,7 +150,10 @@ def export(
         part.replace(file)
         return count
 
-    print_lines([f"wrote {run(call())} entries to {file}"])
+    count = run(call())
+    print_result(
+        {"file": str(file), "entries": count}, output, [f"wrote {count} entries to {file}"]
+    )
 
 
 @app.command()
@@ -158,7 +167,7 @@ def verify(
     against: Annotated[
         list[Path] | None,
         typer.Option(
-            "--against", metavar="EXPORT", help="A peer's export to compare with. Repeatable."
+            "--against", metavar="FILE", help="A peer's export to compare with. Repeatable."
         ),
     ] = None,
     output: Output = Format.TABLE,
@@ -168,9 +177,11 @@ def verify(
     The federation and its regions record the heads of each other's audit logs. With the peer's
     export, --against also detects a log that was rewritten completely. Exits with 1 if verification
     fails.
+
+    Example: intertie audit verify federation.jsonl --against region.jsonl
     """
     if file is not None:
-        reject_options(ctx, "--region", why="with FILE")
+        reject_options(ctx, "--pool", why="with FILE")
         header, report, peer_heads = _verify_file(file, against or [])
     else:
         header, report, peer_heads = run(_verify_service(ctx, region, against or []))
@@ -236,7 +247,7 @@ def _events(text: Iterator[str]) -> Iterator[StoredEvent]:
 
 def _print_report(header: ExportHeader, report: Report, peer_heads: int, output: Format) -> None:
     findings = [{"log": _log(f.shard), "seq": f.seq, "problem": f.problem} for f in report.findings]
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         result: dict[str, Any] = {
             "ok": not findings,
             "service": header.service,

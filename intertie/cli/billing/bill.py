@@ -2,7 +2,8 @@
 
 import json
 from base64 import b64encode
-from datetime import UTC, datetime
+from decimal import Decimal
+from operator import itemgetter
 from typing import Annotated, Any
 
 import typer
@@ -10,21 +11,28 @@ import typer
 from intertie.cli.billing import reports, tariff
 from intertie.cli.billing.invoices import close, invoice, invoices, trace, verify
 from intertie.cli.clients import call_api, open_client
-from intertie.cli.formatting import format_time
-from intertie.cli.options import Format, Output
-from intertie.cli.printing import print_fields, print_lines, print_structured, print_table
+from intertie.cli.formatting import format_decimal, format_duration, format_time, trim_zeros
+from intertie.cli.options import Format, Output, parse_time
+from intertie.cli.printing import (
+    Column,
+    View,
+    print_fields,
+    print_lines,
+    print_structured,
+    print_table,
+)
 from intertie.clock import SystemClock
 from intertie.errors import invalid
+from intertie.model.meters import HOUR_MS
 from intertie.model.money import Money
-from intertie.model.units import format_millis
 from intertie.sdk.calls.names import quoted
 from intertie.sdk.client import Client
 from intertie.sdk.metering.client import SignedStatement
 
-app = typer.Typer(no_args_is_help=True, help="Show statements, invoices and prices.")
+app = typer.Typer(no_args_is_help=True, help="Show charges, invoices and reports.")
 
 
-app.command("prices")(tariff.show)
+app.command("prices", hidden=True)(tariff.show)  # the name in version 0.1
 for _command in (close, invoices, invoice, verify, trace):
     app.command()(_command)
 
@@ -32,30 +40,35 @@ for _command in (close, invoices, invoice, verify, trace):
 app.add_typer(reports.app)
 
 
-@app.callback()
-def bill() -> None:
-    """Show statements, invoices and prices."""
-
-
 @app.command()
 def statement(
     ctx: typer.Context,
     payer: Annotated[str, typer.Option("--payer", help="The payer. Default: your project.")] = "",
     start: Annotated[
-        str, typer.Option("--from", help="Start date or hour in UTC, such as 2026-11-01.")
+        str,
+        typer.Option(
+            "--since",
+            "--from",
+            metavar="TIME",
+            help="Start, as a date or full hour in UTC, or a duration ago: 7d.",
+        ),
     ] = "",
-    end: Annotated[str, typer.Option("--to", help="End date or hour in UTC, exclusive.")] = "",
+    end: Annotated[
+        str, typer.Option("--until", "--to", help="End, in the form of --since. Exclusive.")
+    ] = "",
     service: Annotated[str, typer.Option(help="Only the replicas of this service.")] = "",
     output: Output = Format.TABLE,
 ) -> None:
     """Show the charges so far, whether or not they are invoiced.
 
-    Example: intertie bill statement --from 2026-11-01 --to 2026-12-01
+    Example: intertie bill statement --since 2026-11-01 --until 2026-12-01
     """
-    span = (_parse_time("--from", start), _parse_time("--to", end))
+    span = (_parse_hour("--since", start), _parse_hour("--until", end))
     if span[0] >= (span[1] if end else SystemClock().now().utc_ms):
-        problem = f"is not before --to {end}" if end else "is in the future"
-        raise invalid("--from", problem, remedy="The period includes --from and excludes --to.")
+        problem = f"is not before --until {end}" if end else "is in the future"
+        raise invalid(
+            "--since", problem, remedy="The period includes --since and excludes --until."
+        )
 
     async def fetch(client: Client) -> SignedStatement:
         query = f"kind = service AND display_name = {quoted(service)}"
@@ -68,24 +81,18 @@ def statement(
 
     signed = call_api(open_client(ctx, payer if service else ""), fetch)
     body = json.loads(signed.statement)
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         envelope = b64encode(signed.envelope).decode()
         print_structured({"statement": body, "envelope": envelope}, output)
     else:
         _print(body, output)
 
 
-def _parse_time(option: str, text: str) -> int:
-    if not text:
-        return 0
-    try:
-        at = datetime.fromisoformat(text)
-    except ValueError:
-        raise invalid(
-            option, f"{text[:40]!r} is not a date", remedy="Use the format 2026-11-01."
-        ) from None
-    at = at if at.tzinfo else at.replace(tzinfo=UTC)
-    return int(at.timestamp() * 1000)
+def _parse_hour(option: str, text: str) -> int:
+    """Parse a bound of the period. Charges are hourly, so a duration is rounded to a full hour."""
+    now_ms = SystemClock().now().utc_ms
+    at_ms = parse_time(text, option, now_ms) if text else 0
+    return at_ms if "-" in text else at_ms - at_ms % HOUR_MS
 
 
 def _money(amount: dict[str, Any]) -> Money:
@@ -110,10 +117,7 @@ def _print(body: dict[str, Any], output: Format) -> None:
         ]
     )
     print_lines([""])
-    wide = output is Format.WIDE
-    titles = ["PROJECT", "REGION", "MONTH", "KIND", "SKU", "QUANTITY", "UNIT", "PRICE", "AMOUNT"]
-    rows = _rows(body, digits, wide=wide)
-    print_table(titles + (["RECORDS", "SEQS", "PRICES"] if wide else []), rows)
+    _lines_view(body["lines"], digits).print_list(body["lines"], output)
     if body["times"]:
         print_lines([""])
         titles = ["PROJECT", "RUNS", "USEFUL", "LOST", "LOST TO RECLAIM"]
@@ -137,24 +141,27 @@ def _print_unbilled(body: dict[str, Any]) -> None:
         print_lines(["", *messages])
 
 
-def _rows(body: dict[str, Any], digits: dict[str, int], *, wide: bool) -> list[list[str]]:
-    rows = []
-    for line in body["lines"]:
-        amount = _money(line["amount"])
-        row = [line[name] for name in ("project", "region", "month", "kind", "sku")]
-        row += [
-            line["pricing_quantity"],
-            line["pricing_unit"],
-            line["price"],
-            amount.text(digits[amount.currency]),
-        ]
-        if wide:
-            span = f"{line['first_seq']}-{line['last_seq']}"
-            row += [str(line["records"]), span, line["price_version"]]
-        rows.append(row)
-    return rows
+def _lines_view(lines: list[dict[str, Any]], digits: dict[str, int]) -> View[dict[str, Any]]:
+    def amount(line: dict[str, Any]) -> str:
+        return _money(line["amount"]).text(digits[line["amount"]["currency"]])
+
+    columns: list[Column[dict[str, Any]]] = [
+        Column("PROJECT", itemgetter("project")),
+        Column("REGION", itemgetter("region")),
+        Column("MONTH", itemgetter("month"), wide=len({line["month"] for line in lines}) < 2),
+        Column("KIND", itemgetter("kind"), wide=all(line["kind"] == "usage" for line in lines)),
+        Column("SKU", itemgetter("sku")),
+        Column("AMOUNT", amount),
+        Column("QUANTITY", lambda line: format_decimal(Decimal(line["pricing_quantity"]))),
+        Column("UNIT", itemgetter("pricing_unit")),
+        Column("PRICE", lambda line: trim_zeros(line["price"])),
+        Column("RECORDS", lambda line: str(line["records"]), wide=True),
+        Column("SEQS", lambda line: f"{line['first_seq']}-{line['last_seq']}", wide=True),
+        Column("PRICES", itemgetter("price_version"), wide=True),
+    ]
+    return View("lines", columns, itemgetter("sku"), dict)
 
 
 def _times(time: dict[str, Any]) -> list[str]:
-    spent = [format_millis(time[key]) for key in ("useful_ms", "lost_ms", "reclaimed_ms")]
+    spent = [format_duration(time[key]) or "0s" for key in ("useful_ms", "lost_ms", "reclaimed_ms")]
     return [time["project"], str(time["ranks"]), *spent]

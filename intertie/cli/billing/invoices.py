@@ -13,8 +13,8 @@ from intertie.billing.charges import Charge
 from intertie.billing.invoice import Invoice, Line
 from intertie.charges.usage import Record
 from intertie.cli.clients import call_api, fetch_all, open_client, run
-from intertie.cli.formatting import format_time
-from intertie.cli.options import Format, Output
+from intertie.cli.formatting import format_time, trim_zeros
+from intertie.cli.options import Format, Output, TrustFile
 from intertie.cli.printing import (
     print_fields,
     print_json_line,
@@ -22,6 +22,7 @@ from intertie.cli.printing import (
     print_notice,
     print_structured,
     print_table,
+    print_text,
     should_show_progress,
 )
 from intertie.clock import SystemClock
@@ -35,13 +36,9 @@ from intertie.sdk.metering.invoices import Verifier, read_invoice
 
 File = Annotated[Path, typer.Argument(metavar="FILE", help="From `bill invoice NUMBER -o json`.")]
 Logs = Annotated[Path, typer.Option("--logs", metavar="DIR", help="From `metering pull`.")]
-Policy = Annotated[
-    Path | None, typer.Option(metavar="TRUST", help="Trust file. Default: DIR/trust.policy.")
-]
 Keys = Annotated[
-    Path | None, typer.Option(metavar="KEYS", help="Signing keys. Default: DIR/grant.keys.")
+    Path | None, typer.Option(metavar="FILE", help="Signing keys. Default: DIR/grant.keys.")
 ]
-_STRUCTURED = (Format.JSON, Format.YAML)
 
 
 def close(
@@ -91,14 +88,14 @@ def invoices(
 def _print_list(found: Sequence[Invoice], output: Format, extra: dict[str, object]) -> None:
     names = ("number", "period", "payer", "currency", "total", "prepaid", "due", "exact")
     rows = [[getattr(each.close if n == "period" else each, n) for n in names] for each in found]
-    if output in _STRUCTURED:
+    if output.is_structured:
         print_structured(
             extra | {"invoices": [dict(zip(names, r, strict=True)) for r in rows]}, output
         )
     elif output is Format.NAME:
         print_lines(each.number for each in found)
     else:
-        print_table([name.upper() for name in names], [[*r[:-1], _trim(r[-1])] for r in rows])
+        print_table([name.upper() for name in names], [[*r[:-1], trim_zeros(r[-1])] for r in rows])
 
 
 def invoice(
@@ -117,14 +114,14 @@ def invoice(
     if html is not None:
         html.write_text(_render_html(found, envelope), encoding="utf-8")
         print_notice(f"wrote {html}")
-    if output in _STRUCTURED:
+    if output.is_structured:
         print_structured({"invoice": to_builtins(found), "envelope": json.loads(envelope)}, output)
     elif output is Format.NAME:
         print_lines([found.number])
     elif html is None:
         print_fields(_heading(found))
         print_lines([""])
-        print_table(*_line_table(found, wide=output is Format.WIDE))
+        _print_lines(found, wide=output is Format.WIDE)
         print_lines([""])
         print_fields(_totals(found))
 
@@ -147,7 +144,12 @@ def _line_table(of: Invoice, *, wide: bool) -> tuple[list[str], list[list[str]]]
     rows = [
         [
             *(str(number), line.project, line.region, line.month, line.kind.value, line.sku),
-            *(_trim(line.pricing_quantity), line.pricing_unit, _trim(line.price), line.amount),
+            *(
+                trim_zeros(line.pricing_quantity),
+                line.pricing_unit,
+                trim_zeros(line.price),
+                line.amount,
+            ),
             *(line.price_version, str(line.records)),
             f"{line.first_seq}-{line.last_seq}" if line.records else "",
         ]
@@ -157,14 +159,20 @@ def _line_table(of: Invoice, *, wide: bool) -> tuple[list[str], list[list[str]]]
     return titles[:width], [row[:width] for row in rows]
 
 
+def _print_lines(of: Invoice, *, wide: bool) -> None:
+    """Print the lines. Unless `wide`, omit the month and kind if all are usage of the period."""
+    table = _line_table(of, wide=wide)
+    is_plain = all((line.month, line.kind.value) == (of.close.period, "usage") for line in of.lines)
+    omitted = ("MONTH", "KIND") if is_plain and not wide else ()
+    shown = [at for at, title in enumerate(table[0]) if title not in omitted]
+    titles, *rows = ([row[at] for at in shown] for row in (table[0], *table[1]))
+    print_table(titles, rows, wide=wide)
+
+
 def _totals(of: Invoice) -> list[tuple[str, str]]:
-    amounts = [("before rounding", _trim(of.exact)), ("total", of.total)]
+    amounts = [("before rounding", trim_zeros(of.exact)), ("total", of.total)]
     amounts += [("prepaid", of.prepaid)] if of.packages else []
     return [(name, f"{amount} {of.currency}") for name, amount in (*amounts, ("due", of.due))]
-
-
-def _trim(number: str) -> str:
-    return number.rstrip("0").rstrip(".") if "." in number else number
 
 
 def _render_html(of: Invoice, envelope: bytes) -> str:
@@ -180,7 +188,7 @@ def _render_html(of: Invoice, envelope: bytes) -> str:
 def verify(
     file: File,
     logs: Logs,
-    policy: Policy = None,
+    policy: TrustFile = None,
     grant_keys: Keys = None,
     output: Output = Format.TABLE,
 ) -> None:
@@ -190,12 +198,12 @@ def verify(
     """
     verifier = _verifier(file, logs, policy, grant_keys)
     verdict, of = run(verifier.verify()), verifier.invoice
-    if output in _STRUCTURED:
+    if output.is_structured:
         result = {"ok": not verdict.errors, "number": of.number, **to_builtins(verdict)}
         print_structured(result, output)
     else:
         confirmed = f"OK: {of.number} matches the logs; its total is {of.total} {of.currency}"
-        print_lines([*verdict.refused, *verdict.errors, "NOT OK" if verdict.errors else confirmed])
+        print_text([*verdict.refused, *verdict.errors, "NOT OK" if verdict.errors else confirmed])
     raise typer.Exit(Exit.ERROR if verdict.errors else Exit.OK)
 
 
@@ -203,7 +211,7 @@ def trace(
     file: File,
     line: Annotated[int, typer.Argument(metavar="LINE", min=1, help="Number of the line.")],
     logs: Logs,
-    policy: Policy = None,
+    policy: TrustFile = None,
     grant_keys: Keys = None,
 ) -> None:
     """Print the records behind a line of an invoice, one JSON object each, and verify the invoice.

@@ -8,11 +8,12 @@ import typer
 
 from intertie.cli.billing.verify import check_receipt, verify
 from intertie.cli.clients import call_api, open_client, open_pool, run
-from intertie.cli.options import Format, Output
+from intertie.cli.options import Format, Output, TrustFile
 from intertie.cli.printing import (
     print_document,
     print_lines,
     print_notice,
+    print_result,
     print_structured,
     print_table,
     should_show_progress,
@@ -39,15 +40,13 @@ def pull_(
         Path, typer.Argument(metavar="DIR", help="Directory that stores the logs.")
     ],
     origin: Annotated[str, typer.Option("--origin", help="Pull only this log.")] = "",
-    policy: Annotated[
-        Path | None, typer.Option("--policy", metavar="TRUST", help="Trust file to verify against.")
-    ] = None,
+    policy: TrustFile = None,
     output: Output = Format.TABLE,
 ) -> None:
     """Download new entries of every log that you may read, and verify their cosigned root.
 
     The grants that the records refer to are downloaded too. Verification uses DIR/trust.policy (or
-    --policy) and DIR/grant.keys. The first pull downloads both files from the federation, so
+    --trust) and DIR/grant.keys. The first pull downloads both files from the federation, so
     confirm their fingerprints (intertie metering trust) with the operators.
 
     Example: intertie metering pull ./logs
@@ -64,7 +63,7 @@ def pull_(
             return results
 
     pulled = run(call())
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         logs = [
             {"origin": p.cursor.origin, "size": p.cursor.size, "pulled": p.entries} for p in pulled
         ]
@@ -143,19 +142,25 @@ def receipt(
     out: Annotated[
         Path | None, typer.Option("--out", metavar="FILE", help="Write the receipt to this file.")
     ] = None,
+    output: Output = Format.TABLE,
 ) -> None:
-    """Get the receipt of a record: a proof of inclusion that you can check offline."""
+    """Get the receipt of a record: a proof of inclusion that you can check offline.
+
+    Example: intertie metering receipt 42 --out receipt.txt
+    """
 
     async def call() -> bytes:
         async with open_client(ctx) as client:
             return await client.metering.receipt(origin or await _only_origin(client), seq)
 
     data = run(call())
-    if out is None:
-        print_document(data.decode())
-    else:
+    if out is not None:
         out.write_bytes(data)
-        print_lines([f"wrote {out}"])
+        print_result({"file": str(out)}, output, [f"wrote {out}"])
+    elif output.is_structured:
+        print_structured({"receipt": data.decode()}, output)
+    else:
+        print_document(data.decode())
 
 
 async def _only_origin(client: Client) -> str:
@@ -178,8 +183,12 @@ def trust(
             "--grant-keys", help="Print the keys that sign grants and statements instead."
         ),
     ] = False,
+    output: Output = Format.TABLE,
 ) -> None:
-    """Print the federation's trust file with the fingerprints of its keys."""
+    """Print the federation's trust file with the fingerprints of its keys.
+
+    Example: intertie metering trust > trust.policy
+    """
 
     async def call() -> bytes:
         async with open_client(ctx) as client:
@@ -187,7 +196,11 @@ def trust(
                 return await client.metering.grant_keys()
             return await client.metering.trust_file()
 
-    print_document(run(call()).decode())
+    text = run(call()).decode()
+    if output.is_structured:
+        print_structured({"grant_keys" if grant_keys else "trust": text}, output)
+    else:
+        print_document(text)
 
 
 @app.command()
@@ -202,12 +215,12 @@ def adjust(
     reason: Annotated[str, typer.Option("--reason", help="Reason, stored in the new record.")],
     output: Output = Format.TABLE,
 ) -> None:
-    """Correct a usage record in your region by appending an adjustment record."""
+    """Correct a usage record in your region by appending an adjustment record.
+
+    Example: intertie metering adjust 42 --by -60000 --reason "the node was idle"
+    """
     rid = call_api(open_pool(ctx), lambda client: client.create_adjustment(seq, quantity, reason))
-    if output in (Format.JSON, Format.YAML):
-        print_structured({"rid": rid}, output)
-    else:
-        print_lines([rid])
+    print_result({"rid": rid}, output, [rid])
 
 
 @app.command()
@@ -221,7 +234,7 @@ def archive(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     if should_show_progress():
         print_notice("archiving closed periods; the federation's log shows the progress")
     logs = call_api(open_client(ctx), lambda client: client.metering.archive())
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         items = [{"origin": name, "size": size, "archived": n} for name, size, n in logs]
         print_structured({"logs": items}, output)
     elif output is Format.NAME:
@@ -240,7 +253,7 @@ def rotate_key(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     Example: intertie metering rotate-key
     """
     key = Key.parse(call_api(open_pool(ctx), lambda client: client.rotate_log_key()))
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured({"vkey": key.vkey, "fingerprint": key.fingerprint}, output)
     else:
         print_lines([f"# current key of {key.name}  {key.fingerprint}", f"log {key.vkey}"])

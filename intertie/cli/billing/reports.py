@@ -3,6 +3,7 @@
 import csv
 import io
 from collections.abc import AsyncIterator
+from decimal import Decimal
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, BinaryIO, Literal
@@ -11,6 +12,7 @@ import typer
 
 from intertie.billing.reports.table import Page, Row, spreadsheet_row
 from intertie.cli.clients import call_api, open_reports
+from intertie.cli.formatting import format_decimal
 from intertie.cli.options import Format
 from intertie.cli.printing import print_document, print_notice, print_structured, print_table
 from intertie.errors import invalid
@@ -28,7 +30,10 @@ class ReportFormat(StrEnum):
     YAML = "yaml"
 
 
-Output = Annotated[ReportFormat, typer.Option("-o", "--output", help="Output format.")]
+Output = Annotated[
+    ReportFormat,
+    typer.Option("-o", "--output", metavar="FORMAT", help="One of: table, csv, json, yaml."),
+]
 Month = Annotated[str, typer.Option(help="Billing period as YYYY-MM. Default: this month in UTC.")]
 Payer = Annotated[str, typer.Option(help="Only this payer. Default: all that you may read.")]
 
@@ -37,11 +42,13 @@ Payer = Annotated[str, typer.Option(help="Only this payer. Default: all that you
 def usage(
     ctx: typer.Context,
     month: Month = "",
-    by: Annotated[str, typer.Option(help="project, task, region or label:KEY.")] = "project",
+    by: Annotated[
+        str, typer.Option(metavar="GROUP", help="project, task, region or label:KEY.")
+    ] = "project",
     payer: Payer = "",
     output: Output = ReportFormat.TABLE,
 ) -> None:
-    """Show a month's hours and exact cost by project, task, region or label.
+    """Show a month's hours and cost by project, task, region or label. The table is rounded.
 
     Example: intertie bill usage --month 2026-11 --by label:team -o csv > teams.csv
     """
@@ -58,7 +65,12 @@ def export(
     payer: Payer = "",
     output: Annotated[
         Literal["csv", "parquet"] | None,
-        typer.Option("-o", "--output", help="File type. Default: by the name of --out, or csv."),
+        typer.Option(
+            "-o",
+            "--output",
+            metavar="FORMAT",
+            help="csv or parquet. Default: by the name of --out.",
+        ),
     ] = None,
     out: Annotated[Path | None, typer.Option(help="File to write. Default: stdout.")] = None,
 ) -> None:
@@ -100,7 +112,9 @@ def export(
 def settlement(
     ctx: typer.Context,
     month: Month = "",
-    by: Annotated[str, typer.Option(help="operator, or pair for mutual lending.")] = "operator",
+    by: Annotated[
+        str, typer.Option(metavar="GROUP", help="operator, or pair for mutual lending.")
+    ] = "operator",
     output: Output = ReportFormat.TABLE,
 ) -> None:
     """Show each operator's earnings, the federation's fee, and the net payment.
@@ -159,13 +173,20 @@ def _show(ctx: typer.Context, kind: ReportKind, output: ReportFormat, **query: s
     call_api(open_reports(ctx), read)
     if output is ReportFormat.TABLE and rows:
         used = [at for at in range(len(names)) if any(row[at] for row in rows)]
-        print_table([names[at].upper() for at in used], [[r[at] for at in used] for r in rows])
+        titles = [names[at].upper().replace("_", " ") for at in used]
+        print_table(titles, [[_readable(names[at], row[at]) for at in used] for row in rows])
     elif output in (ReportFormat.JSON, ReportFormat.YAML):
         objects = [{n: cell or None for n, cell in zip(names, row, strict=True)} for row in rows]
         print_structured({"rows": objects}, Format(output))
     if not count:
         print_notice("No differences." if kind == "reconcile" else "The report has no rows.")
     return count
+
+
+def _readable(column: str, cell: str) -> str:
+    """Round a cost or a quantity for a table. The other formats have the exact value."""
+    is_amount = column == "cost" or column.endswith(("_hours", "_kwh", "_gib"))
+    return format_decimal(Decimal(cell)) if is_amount and cell else cell
 
 
 async def _with_notices(pages: AsyncIterator[Page]) -> AsyncIterator[Page]:

@@ -45,7 +45,7 @@ def validate(file: _File, output: Output = Format.TABLE) -> None:
     Example: intertie tariff validate examples/tariffs/frankfurt.yaml
     """
     tariff = parse_tariff(file.read_bytes(), str(file))
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured(tariff.to_fields(), output)
         return
     _print_rates([(tariff, "-")])
@@ -72,7 +72,7 @@ def publish(
     published = call_api(
         open_client(ctx), lambda client: client.metering.publish_tariff(data, region)
     )
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured(_json(tariff, published), output)
     else:
         print_lines([f"tariff {tariff.version} is in force (regions: {_regions(published)})"])
@@ -89,17 +89,20 @@ def show(
     ] = "",
     grant_keys: Annotated[
         Path | None,
-        typer.Option("--grant-keys", metavar="KEYS", help="File of trusted signing keys."),
+        typer.Option("--grant-keys", metavar="FILE", help="File of trusted signing keys."),
     ] = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Show the tariffs of the federation and its regions, and verify their signatures."""
+    """Show the tariffs of the federation and its regions, and verify their signatures.
+
+    Example: intertie tariff show frankfurt-1
+    """
     tariffs = _fetch(ctx, version, grant_keys)
     if grant_keys is None:
         print_notice(
             "the signing keys came from the federation; to use your own, pass --grant-keys."
         )
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured({"prices": [_json(*each) for each in tariffs]}, output)
     elif output is Format.NAME:
         print_lines(tariff.version for tariff, _ in tariffs)
@@ -136,7 +139,7 @@ def compare(
         raise invalid("currency", f"{found}. Compare tariffs in one currency: none is converted")
     spec = load_spec(task) if task else None
     columns = [dict(_column(tariff, tariffs, spec)) for tariff in tariffs]
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         named = [{"version": t.version} | c for t, c in zip(tariffs, columns, strict=True)]
         print_structured({"tariffs": named}, output)
     else:

@@ -27,8 +27,8 @@ from intertie.model.units import parse_millis
 from intertie.sdk.metering.directory import LogDirectory, list_logs, read_file
 from intertie.sdk.metering.grants import KEYS, load_grants, read_keys
 
-Policy = Annotated[
-    Path, typer.Option("--policy", metavar="TRUST", help="Trust file to verify against.")
+RequiredTrustFile = Annotated[
+    Path, typer.Option("--trust", "--policy", metavar="FILE", help="Trust file to verify against.")
 ]
 _MAX_PRINTED_FINDINGS = 20
 
@@ -55,7 +55,7 @@ def verify(
     directory: Annotated[
         Path, typer.Argument(metavar="DIR", help="Directory from `metering pull`, or an archive.")
     ],
-    policy: Policy,
+    policy: RequiredTrustFile,
     max_age: Annotated[
         str, typer.Option("--max-age", help="Maximum age of the checkpoint, such as 2h.")
     ] = "",
@@ -63,7 +63,7 @@ def verify(
         Path | None,
         typer.Option(
             "--grant-keys",
-            metavar="KEYS",
+            metavar="FILE",
             help="File of trusted grant keys. Default: DIR/grant.keys.",
         ),
     ] = None,
@@ -71,7 +71,7 @@ def verify(
 ) -> None:
     """Verify pulled logs offline: signatures, completeness, each record and the grant caps.
 
-    Example: intertie metering verify ./logs --policy ./logs/trust.policy
+    Example: intertie metering verify ./logs --trust ./logs/trust.policy
     """
     trust = _trust(policy)
     grants = _grants(directory, grant_keys)
@@ -82,7 +82,7 @@ def verify(
         Verified(log, _verify(log, trust, grants, freshness)) for log in list_logs(directory)
     ]
     ok = all(result.report.ok for result in verified)
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         logs = [_json(result) for result in verified]
         print_structured({"ok": ok, "grants_checked": len(grants), "logs": logs}, output)
     elif output is Format.NAME:
@@ -177,11 +177,14 @@ def _print(verified: list[Verified], grants: Mapping[str, Observation]) -> None:
 
 def check_receipt(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="Receipt file.")],
-    policy: Policy,
+    policy: RequiredTrustFile,
     output: Output = Format.TABLE,
 ) -> None:
-    """Check offline that a receipt's record is included in a trusted log."""
-    structure = output in (Format.JSON, Format.YAML)
+    """Check offline that a receipt's record is included in a trusted log.
+
+    Example: intertie metering check-receipt receipt.txt --trust ./logs/trust.policy
+    """
+    structure = output.is_structured
     try:
         checked = check(read_file(file), _trust(policy))
         record = dict(parse_record(checked.record))

@@ -22,7 +22,7 @@ CREDENTIALS: View[Credential] = View(
         Column("KIND", lambda credential: credential.kind),
         Column("SUBJECT", lambda credential: credential.subject),
         Column("STATE", lambda credential: credential.state),
-        Column("LAST USED", lambda credential: format_time(credential.issued_ms)),
+        Column("LAST USED", lambda credential: format_time(credential.issued_ms), wide=True),
         Column("EXPIRES", lambda credential: format_time(credential.expires_ms)),
         Column("CREATOR", lambda credential: credential.creator, wide=True),
         Column("REASON", lambda credential: credential.reason, wide=True),
@@ -54,7 +54,10 @@ def create(
 
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List logins and service accounts. Only an administrator sees those of others."""
+    """List logins and service accounts. Only an administrator sees those of others.
+
+    Example: intertie credential list
+    """
     CREDENTIALS.print_list(fetch_all(open_admin(ctx), lambda c: c.list_credentials()), output)
 
 
@@ -65,6 +68,9 @@ def revoke(
     reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
-    """Revoke a credential. Its certificates stop working at once, and its tasks keep running."""
+    """Revoke a credential. Its certificates stop working at once, and its tasks keep running.
+
+    Example: intertie credential revoke bdeec3add68dcdda --reason "the laptop was lost"
+    """
     revoked = call_api(open_admin(ctx), lambda client: client.revoke_credential(id_, reason))
     CREDENTIALS.print_one(revoked, output)

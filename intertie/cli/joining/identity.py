@@ -17,10 +17,10 @@ IDENTITIES: View[IssuedIdentity] = View(
     "identities",
     (
         Column("ID", lambda identity: identity.subject),
-        Column("SERIAL", lambda identity: identity.serial),
-        Column("ISSUED", lambda identity: format_time(identity.issued_ms)),
+        Column("ISSUED", lambda identity: format_time(identity.issued_ms), wide=True),
         Column("EXPIRES", lambda identity: format_time(identity.expires_ms)),
         Column("BANNED", lambda identity: "yes" if identity.banned else "no"),
+        Column("SERIAL", lambda identity: identity.serial),
         Column("KEY", lambda identity: identity.key_sha256, wide=True),
     ),
     lambda identity: identity.subject,
@@ -47,7 +47,10 @@ def root() -> None:
 
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the identities that have joined, with their newest certificates."""
+    """List the identities that have joined, with their newest certificates.
+
+    Example: intertie identity list
+    """
     items = fetch_all(open_admin(ctx), lambda client: client.list_identities())
     IDENTITIES.print_list(items, output)
 
@@ -65,7 +68,10 @@ def revoke(
     reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
-    """Ban an identity. New calls are refused at once, and open streams close within seconds."""
+    """Ban an identity. New calls are refused at once, and open streams close within seconds.
+
+    Example: intertie identity revoke spiffe://example.org/project/vision/ann --reason left
+    """
     is_id = target.startswith("spiffe://")
 
     async def call() -> Ban:

@@ -11,8 +11,8 @@ from intertie.cli.clients import run
 from intertie.cli.joining.checks import JoinOptions, check_join
 from intertie.cli.joining.terms import Terms, apply_terms
 from intertie.cli.joining.user import join_as_user
-from intertie.cli.options import reject_options
-from intertie.cli.printing import print_lines, print_notice
+from intertie.cli.options import Format, Output, reject_options
+from intertie.cli.printing import print_lines, print_notice, print_result, progress_to_stderr
 from intertie.cli.setup.extras import require_server_extra
 from intertie.cli.setup.init import Systemd
 from intertie.enrollment.join_string import Purpose, parse_join_string
@@ -104,6 +104,7 @@ def join(
     context: Annotated[str, typer.Option("--context", help="Name of the new context.")] = "",
     no_wait: NoWait = False,
     systemd: Systemd = False,
+    output: Output = Format.TABLE,
 ) -> None:
     """Join as a region, node or user with a token. It is safe to run the command again.
 
@@ -147,9 +148,12 @@ def join(
                 await join_as_user(joiner, directory, context)
         return None
 
-    if approved := run(call(), lambda: INTERRUPTED):
-        apply_terms(terms, approved)
-        _start("regional", approved.region, terms.directory, systemd=systemd)
+    with progress_to_stderr(output):
+        if approved := run(call(), lambda: INTERRUPTED):
+            apply_terms(terms, approved)
+            _start("regional", approved.region, terms.directory, systemd=systemd)
+    has_joined = not check and (purpose is not Purpose.REGION or approved is not None)
+    print_result({"role": purpose.value, "joined": has_joined}, output, ())
 
 
 def _start(service: units.Service, name: str, directory: Path, *, systemd: bool) -> None:

@@ -11,7 +11,7 @@ from cryptography import x509
 
 from intertie.cli.clients import call_api, open_admin
 from intertie.cli.options import Format, GlobalOptions, Output
-from intertie.cli.printing import print_lines, print_structured
+from intertie.cli.printing import print_lines, print_result, print_structured
 from intertie.errors import invalid
 from intertie.pki.authority import root_pin
 from intertie.pki.load import CREDENTIAL_VARIABLE, load, read_join_endpoints
@@ -67,7 +67,7 @@ def login(
     directory = config_path().parent / "identities" / f"login-{role.replace('/', '-')}-{pin[:8]}"
     write_leaf(directory, client.key, issued.credentials)
     messages = write_context(name, directory, issued.federation)
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         fields = {"subject": issued.subject, "credential": issued.credential, "context": name}
         print_structured({**fields, "user": issued.user, "roles": list(issued.roles)}, output)
         return
@@ -75,15 +75,18 @@ def login(
     print_lines([f"{issued.user} logged in as {issued.subject}", *messages, *others])
 
 
-def logout(ctx: typer.Context) -> None:
-    """Revoke the credential of the current context, with all its certificates."""
+def logout(ctx: typer.Context, output: Output = Format.TABLE) -> None:
+    """Revoke the credential of the current context, with all its certificates.
+
+    Example: intertie logout
+    """
     client = open_admin(ctx)
     id_ = credential_of(client.connection.identity.current.identity.serial)
     if not id_ or id_ in os.environ.get(CREDENTIAL_VARIABLE, ""):
         remedy = "Use intertie identity revoke, or intertie credential revoke."
         raise invalid("context", "is not from `intertie login` or a user's token.", remedy=remedy)
     revoked = call_api(client, lambda client: client.revoke_credential(id_, "logged out"))
-    print_lines([f"logged out {revoked.subject}"])
+    print_result({"subject": revoked.subject}, output, [f"logged out {revoked.subject}"])
 
 
 def _last_login(ctx: typer.Context) -> tuple[list[str], str, str]:

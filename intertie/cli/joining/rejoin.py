@@ -8,7 +8,8 @@ import typer
 from cryptography import x509
 
 from intertie.cli.clients import run
-from intertie.cli.printing import print_lines
+from intertie.cli.options import Format, Output
+from intertie.cli.printing import print_result
 from intertie.clock import SystemClock
 from intertie.enrollment.proof import prove
 from intertie.enrollment.public_keys import key_digest
@@ -39,12 +40,15 @@ def rejoin(
     force: Annotated[
         bool, typer.Option("--force", help="Retire the old CA key although members may need it.")
     ] = False,
+    output: Output = Format.TABLE,
 ) -> None:
     """Get a new CA certificate for a region, without a token.
 
     The region authenticates by signing with its metering key. If the CA key was lost too, its nodes
     must join again. This also finishes `intertie ca rotate`, and fetches the federation's roots.
     A running scheduler uses the result without a restart.
+
+    Example: intertie rejoin --endpoint fed.example.net:7444 --dir ./region
     """
     config = _config(directory / "config.toml")
     region, host_names = str(config["region"]), tuple(hosts or ())
@@ -73,11 +77,13 @@ def rejoin(
             issue_identities(directory, ca, host_names)
 
     run(call())
-    print_lines(
+    print_result(
+        {"region": region, "directory": str(directory)},
+        output,
         [
             (f"region {region} has a new CA certificate and new scheduler and operator identities"),
             f"unless it is running: intertie regional serve --config {directory / 'config.toml'}",
-        ]
+        ],
     )
 
 

@@ -87,7 +87,9 @@ def create(
     ] = 1,
     networks: Annotated[
         list[str] | None,
-        typer.Option("--network", help="CIDR that nodes may join from. Repeatable."),
+        typer.Option(
+            "--network", metavar="CIDR", help="CIDR that nodes may join from. Repeatable."
+        ),
     ] = None,
     output: Output = Format.TABLE,
 ) -> None:
@@ -138,7 +140,10 @@ async def _create_node_token(
 
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the node tokens of the context's region."""
+    """List the node tokens of the context's region.
+
+    Example: intertie token list
+    """
     items = fetch_all(open_operator(ctx), lambda client: client.list_node_tokens())
     TOKENS.print_list(items, output)
 
@@ -150,7 +155,10 @@ def revoke(
     reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
-    """Revoke a node token. Nodes that already joined with it are not affected."""
+    """Revoke a node token. Nodes that already joined with it are not affected.
+
+    Example: intertie token revoke TOKEN_ID --reason "it was posted in a chat"
+    """
     result = call_api(open_operator(ctx), lambda client: client.revoke_node_token(token, reason))
     TOKENS.print_one(result, output)
 

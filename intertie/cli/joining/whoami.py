@@ -25,6 +25,9 @@ _VIEW: View[WhoAmI] = View(
 
 
 def whoami(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show your identity, role and certificate as the federation sees them."""
+    """Show your identity, role and certificate as the federation sees them.
+
+    Example: intertie whoami
+    """
     result = call_api(open_admin(ctx), lambda client: client.who_am_i())
     _VIEW.print_one(result, output)

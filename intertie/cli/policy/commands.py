@@ -96,7 +96,10 @@ def get(
     ] = "",
     output: Output = Format.YAML,
 ) -> None:
-    """Print the policy in the format of `policy set`. -o json adds its author and etag."""
+    """Print the policy in the format of `policy set`. -o json adds its author and etag.
+
+    Example: intertie policy get > policy.yaml
+    """
 
     async def call(client: PolicyClient) -> PolicyVersion:
         async with client:
@@ -146,7 +149,10 @@ def replace(
 
 @app.command()
 def history(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the versions of the policy, newest first."""
+    """List the versions of the policy, newest first.
+
+    Example: intertie policy history
+    """
 
     async def call(client: PolicyClient) -> list[PolicyVersion]:
         async with client:

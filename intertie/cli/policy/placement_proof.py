@@ -12,6 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
+from intertie.cli.billing.verify import RequiredTrustFile
 from intertie.cli.formatting import format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View, print_notice
@@ -53,7 +54,7 @@ _PLACED: View[ProvenPlacement] = View(
         Column("JURISDICTION", lambda placed: str(placed.record["jurisdiction"])),
         Column("VERDICT", lambda placed: str(placed.record["verdict"])),
         Column("RELAY", lambda placed: str(placed.record.get("relay", ""))),
-        Column("POLICY", lambda placed: placed.policy),
+        Column("POLICY", lambda placed: placed.policy, wide=True),
         Column("PROOF", lambda placed: placed.proof),
     ),
     lambda placed: str(placed.record["jurisdiction"]),
@@ -63,11 +64,10 @@ _PLACED: View[ProvenPlacement] = View(
 
 def residency(
     task_id: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the task.")],
-    trust: Annotated[
-        Path, typer.Option("--policy", metavar="TRUST", help="Trust file to verify against.")
-    ],
+    trust: RequiredTrustFile,
     directory: Annotated[
-        Path | None, typer.Option("--dir", metavar="DIR", help="Directory from `metering pull`.")
+        Path | None,
+        typer.Option("--logs", "--dir", metavar="DIR", help="Directory from `metering pull`."),
     ] = None,
     receipts: Annotated[
         list[Path] | None,
@@ -79,9 +79,11 @@ def residency(
 
     Exits with 1 if a log fails verification, a billed run has no placement record, or no placement
     is found.
+
+    Example: intertie task residency TASK_ID --logs ./logs --trust ./logs/trust.policy
     """
     if directory is None and not receipts:
-        message = "Pass a directory of pulled logs (--dir) or receipts (--receipt)."
+        message = "Pass a directory of pulled logs (--logs) or receipts (--receipt)."
         raise error(Reason.INVALID_FIELD, message)
     trusted = parse_trust(read_file(trust).decode("utf-8", "replace"))
     id_ = task_id.rpartition("/")[2]

@@ -36,6 +36,8 @@ def revoke(
 
     The region can no longer reach the node, so its runs continue until their leases expire. Power
     off the machine, then run `intertie node remove`.
+
+    Example: intertie node revoke gpu-7 --reason "the machine was stolen"
     """
     if bool(node) == bool(serial):
         raise invalid("ID", "or --serial is required, but not both.")
@@ -57,6 +59,9 @@ def revoke(
 
 
 def bans(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the bans that this region issued. The federation's bans apply too."""
+    """List the bans that this region issued. The federation's bans apply too.
+
+    Example: intertie node bans
+    """
     items = fetch_all(open_operator(ctx), lambda client: client.list_bans())
     BANS.print_list(items, output)

@@ -55,27 +55,39 @@ def _resume_condition(breaker: CircuitBreakerStatus) -> str:
 
 @regions.command("show")
 def show_regions(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show whether rescheduling between regions is paused, and why."""
+    """Show whether rescheduling between regions is paused, and why.
+
+    Example: intertie region guard show
+    """
     result = call_api(open_admin(ctx), lambda client: client.get_circuit_breaker())
     CIRCUIT_BREAKER.print_one(result, output)
 
 
 @regions.command("ack")
 def ack_regions(ctx: typer.Context, reason: ReasonOption, output: Output = Format.TABLE) -> None:
-    """Confirm that the unreachable regions are down, and resume rescheduling."""
+    """Confirm that the unreachable regions are down, and resume rescheduling.
+
+    Example: intertie region guard ack --reason "the site has no power"
+    """
     result = call_api(open_admin(ctx), lambda client: client.acknowledge_circuit_breaker(reason))
     CIRCUIT_BREAKER.print_one(result, output)
 
 
 @nodes.command("show")
 def show_nodes(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show whether rescheduling between nodes is paused, and why."""
+    """Show whether rescheduling between nodes is paused, and why.
+
+    Example: intertie node guard show
+    """
     result = call_api(open_pool(ctx), lambda client: client.get_circuit_breaker())
     CIRCUIT_BREAKER.print_one(result, output)
 
 
 @nodes.command("ack")
 def ack_nodes(ctx: typer.Context, reason: ReasonOption, output: Output = Format.TABLE) -> None:
-    """Confirm that the unreachable nodes are down, and resume rescheduling."""
+    """Confirm that the unreachable nodes are down, and resume rescheduling.
+
+    Example: intertie node guard ack --reason "the rack has no power"
+    """
     result = call_api(open_pool(ctx), lambda client: client.acknowledge_circuit_breaker(reason))
     CIRCUIT_BREAKER.print_one(result, output)

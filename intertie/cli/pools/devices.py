@@ -109,12 +109,12 @@ DEVICES: View[PoolDevice] = View(
         Column("INDEX", lambda row: str(row.device.index)),
         Column("MODEL", _model),
         Column("MEMORY", lambda row: format_size(row.device.memory)),
-        Column("TFLOPS", _tflops),
+        Column("TFLOPS", _tflops, wide=True),
         Column("STATE", lambda row: row.state),
         Column("USED", lambda row: f"{sum(user.share for user in row.users) / WHOLE:g}"),
-        Column("LINK", _link),
-        Column("NUMA", lambda row: _position(row.device.numa)),
-        Column("RACK", lambda row: row.location.rack),
+        Column("LINK", _link, wide=True),
+        Column("NUMA", lambda row: _position(row.device.numa), wide=True),
+        Column("RACK", lambda row: row.location.rack, wide=True),
         Column("TASKS", _users),
         Column("PCIE SWITCH", lambda row: _position(row.device.pcie_group), wide=True),
         Column("BLOCK", lambda row: row.location.block, wide=True),
@@ -127,7 +127,7 @@ DEVICES: View[PoolDevice] = View(
 
 
 def list_devices(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the accelerators of the pool, their topology and the tasks that use them.
+    """List the accelerators of the pool and the tasks that use them. `-o wide` adds topology.
 
     Example: intertie pool devices -o wide
     """

@@ -10,8 +10,17 @@ from rich.progress import BarColumn, Progress, TextColumn
 from intertie.cli.clients import open_admin, run
 from intertie.cli.formatting import format_age, format_time
 from intertie.cli.gate import GatedChange
-from intertie.cli.options import AuditReason, DryRun, Force, Format, Output, RegionId, Rehearse
-from intertie.cli.printing import Column, View, print_lines, print_notice
+from intertie.cli.options import (
+    AuditReason,
+    DryRun,
+    Force,
+    Format,
+    NoWait,
+    Output,
+    RegionId,
+    Rehearse,
+)
+from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.model.units import parse_millis
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.values import Drain, DrainState
@@ -68,7 +77,7 @@ def drain(
         bool,
         typer.Option("--leave", help="Remove the region from the federation once it is empty."),
     ] = False,
-    detach: Annotated[bool, typer.Option("--detach", help="Return without waiting.")] = False,
+    no_wait: NoWait = False,
     rehearse: Rehearse = False,
     force: Force = None,
     dry_run: DryRun = False,
@@ -90,7 +99,7 @@ def drain(
                     region, reason, deadline_ms=wait_ms, leave=leave, gate=gated.gate
                 )
             )
-            return created if detach else await _wait_with_progress(client, created)
+            return created if no_wait else await _wait_with_progress(client, created)
 
     ended = run(call(), lambda: f"The drain continues: intertie region drains {region}")
     gated.view(DRAINS).print_one(ended, output)
@@ -104,7 +113,10 @@ def drains(
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """List the drains of a region, newest first. Ctrl-C leaves a drain running."""
+    """List the drains of a region, newest first. Ctrl-C leaves a drain running.
+
+    Example: intertie region drains eu --wait
+    """
 
     async def call() -> list[Drain]:
         async with open_admin(ctx) as client:
@@ -129,7 +141,10 @@ def cancel_drain(
     reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
-    """Cancel the running drain. The region stays cordoned."""
+    """Cancel the running drain. The region stays cordoned.
+
+    Example: intertie region cancel-drain eu --reason "maintenance postponed"
+    """
 
     async def call() -> Drain | None:
         async with open_admin(ctx) as client:
@@ -140,7 +155,7 @@ def cancel_drain(
 
     ended = run(call())
     if ended is None:
-        print_lines([f"{target}: no drain is running"])
+        print_result({"name": ""}, output, [f"{target}: no drain is running"])
     else:
         DRAINS.print_one(ended, output)
         print_notice(

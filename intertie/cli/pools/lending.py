@@ -18,7 +18,7 @@ from intertie.cli.formatting import (
     format_time,
 )
 from intertie.cli.gate import GatedChange
-from intertie.cli.options import AuditReason, DryRun, Force, Format, Output, Rehearse
+from intertie.cli.options import AuditReason, DryRun, Force, Format, NoWait, Output, Rehearse
 from intertie.cli.printing import Column, View, print_notice, should_show_progress
 from intertie.errors import invalid
 from intertie.model.lending import Hours, Lending, Quantity, Reclaim, ReclaimState
@@ -85,12 +85,12 @@ LENDING: View[Lending] = View(
 RECLAIMS: View[Reclaim] = View(
     "reclaims",
     (
-        Column("RECLAIM", lambda reclaim: reclaim.name),
+        Column("RECLAIM", lambda reclaim: reclaim.name.removeprefix("reclaims/")),
         Column("STATE", lambda reclaim: reclaim.state.value),
         Column("AMOUNT", lambda reclaim: format_quantity(reclaim.quantity)),
         Column("REMAINING", lambda reclaim: f"{reclaim.guests_left} of {reclaim.guests}"),
-        Column("DEADLINE", lambda reclaim: format_duration(reclaim.deadline_ms)),
-        Column("AGE", lambda reclaim: format_age(reclaim.created_ms)),
+        Column("DEADLINE", lambda reclaim: format_duration(reclaim.deadline_ms), wide=True),
+        Column("AGE", lambda reclaim: format_age(reclaim.created_ms), wide=True),
         Column("UNTIL", lambda reclaim: format_time(reclaim.until_ms) or "give-back"),
         Column("REASON", lambda reclaim: reclaim.reason),
         Column("RECLAIMED", lambda reclaim: format_time(reclaim.reclaimed_ms), wide=True),
@@ -117,7 +117,10 @@ def _with_region_column(ctx: typer.Context, view: View[T]) -> View[T]:
 
 
 def lending(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show the region's lending policy."""
+    """Show the region's lending policy.
+
+    Example: intertie pool lending
+    """
     view = _with_region_column(ctx, LENDING)
     result = call_api(open_pool(ctx), lambda client: client.get_lending_policy())
     view.print_one(result, output)
@@ -172,7 +175,7 @@ def reclaim(
     duration: Annotated[
         str, typer.Option("--for", help="Lend it again after this time. Default: until give-back.")
     ] = "",
-    detach: Annotated[bool, typer.Option("--detach", help="Return without waiting.")] = False,
+    no_wait: NoWait = False,
     output: Output = Format.TABLE,
 ) -> None:
     """Reclaim capacity from guests. They receive notice, checkpoint and move elsewhere.
@@ -196,7 +199,7 @@ def reclaim(
             created = await client.create_reclaim(
                 quantity, reason, deadline_ms=deadline_ms, lasts_ms=duration_ms
             )
-            return created if detach else await _wait_with_progress(client, created)
+            return created if no_wait else await _wait_with_progress(client, created)
 
     view.print_one(run(call(), lambda: "The reclaim continues: intertie pool reclaims"), output)
 
@@ -237,7 +240,10 @@ async def _wait_with_progress(client: PoolClient, created: Reclaim) -> Reclaim:
 
 
 def reclaims(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List reclaims, newest first."""
+    """List reclaims, newest first.
+
+    Example: intertie pool reclaims
+    """
     view = _with_region_column(ctx, RECLAIMS)
     items = fetch_all(open_pool(ctx), lambda client: client.list_reclaims())
     view.print_list(items, output)
@@ -248,7 +254,10 @@ def give_back(
     name: Annotated[str, typer.Argument(metavar="RECLAIM", help="ID or full name of the reclaim.")],
     output: Output = Format.TABLE,
 ) -> None:
-    """End a reclaim and lend its capacity again."""
+    """End a reclaim and lend its capacity again.
+
+    Example: intertie pool give-back RECLAIM_ID
+    """
     view = _with_region_column(ctx, RECLAIMS)
     result = call_api(open_pool(ctx), lambda client: client.cancel_reclaim(name))
     view.print_one(result, output)

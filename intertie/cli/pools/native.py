@@ -79,6 +79,8 @@ def submit_native(
 
     Files are uploaded only to the region. With --wait, the exit code is 0 (succeeded), 10 (failed),
     11 (cancelled or evicted) or 13 (timed out). Ctrl-C leaves the task running.
+
+    Example: intertie pool submit-native task.yaml --wait
     """
     if not wait:
         reject_options(ctx, "--timeout", "--propagate-exit-code", why="without --wait")

@@ -5,12 +5,12 @@ from typing import Annotated
 import typer
 
 from intertie.cli.clients import call_api, fetch_all, open_pool, run
-from intertie.cli.options import Attestation, AuditReason, Format, Output
+from intertie.cli.options import Attestation, AuditReason, Format, Output, confirm
 from intertie.cli.pools import bans, circuit_breaker, devices, lending, native, pilots, queue
 from intertie.cli.pools.forecast import forecast
 from intertie.cli.pools.health import health_details
 from intertie.cli.pools.views import NODES, RUNS, natural_order
-from intertie.cli.printing import print_fields, print_notice
+from intertie.cli.printing import print_fields, print_result
 from intertie.cli.settings import scheduler
 from intertie.errors import Reason, error, invalid
 from intertie.sdk.resources import Node, PoolRun
@@ -30,7 +30,12 @@ pool.command("devices")(devices.list_devices)
 
 NodeId = Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the node.")]
 DeviceId = Annotated[
-    str, typer.Option("--device", help="Index or UUID of one device, instead of the whole node.")
+    str,
+    typer.Option(
+        "--device",
+        metavar="INDEX|UUID",
+        help="Index or UUID of one device, instead of the whole node.",
+    ),
 ]
 RunTask = Annotated[
     str, typer.Argument(metavar="TASK", help="Task ID, a unique prefix of it, or full name.")
@@ -39,7 +44,10 @@ RunTask = Annotated[
 
 @nodes.command("list")
 def list_nodes(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the nodes of the region."""
+    """List the nodes of the region.
+
+    Example: intertie node list -o wide
+    """
     items = fetch_all(open_pool(ctx), lambda client: client.list_nodes())
     NODES.print_list(sorted(items, key=natural_order), output)
 
@@ -50,7 +58,10 @@ def show_node(
     node: NodeId,
     output: Output = Format.TABLE,
 ) -> None:
-    """Show one node, with the reasons for its health and that of its devices."""
+    """Show one node, with the reasons for its health and that of its devices.
+
+    Example: intertie node show gpu-7
+    """
     result = call_api(open_pool(ctx), lambda client: client.get_node(node))
     _print_node(result, output)
 
@@ -67,26 +78,26 @@ def remove_node(
     ctx: typer.Context,
     node: NodeId,
     reason: Annotated[str, typer.Option("--reason", help="How you verified that it is down.")],
-    dead: Annotated[
+    yes: Annotated[
         bool,
         typer.Option(
-            "--it-is-dead", help="Confirm that the machine is off or was rebooted. Required."
+            "-y", "--yes", "--it-is-dead", help="Confirm that the machine is off or was rebooted."
         ),
     ] = False,
+    output: Output = Format.TABLE,
 ) -> None:
     """Remove a dead node, so that its runs can be rescheduled.
 
     If a task is still running on the node, it will run twice. Intertie ignores the
     results of the old run, but cannot prevent its side effects, such as writes to other systems.
+
+    Example: intertie node remove gpu-7 --reason "the machine is off"
     """
-    if not dead:
-        raise invalid(
-            "--it-is-dead",
-            "is required",
-            remedy="Power off or reboot the machine, then confirm with --it-is-dead.",
-        )
+    confirm(f"Is {node} switched off, or was it rebooted?", yes=yes)
     run_count = call_api(open_pool(ctx), lambda client: client.remove_node(node, reason))
-    print_notice(f"removed {node}, which had {run_count} runs")
+    print_result(
+        {"node": node, "runs": run_count}, output, [f"removed {node}, which had {run_count} runs"]
+    )
 
 
 @nodes.command()
@@ -127,7 +138,10 @@ def list_runs(
     live: Annotated[bool, typer.Option("--live", help="Only runs that have not ended.")] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """List the runs in the pool, native and guest, newest first."""
+    """List the runs in the pool, native and guest, newest first.
+
+    Example: intertie run list --live
+    """
     items = fetch_all(open_pool(ctx), lambda client: client.list_runs(live_only=live))
     RUNS.print_list(items, output)
 
@@ -139,7 +153,10 @@ def evict(
     reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
-    """Stop a run. A guest task returns to the federation for rescheduling."""
+    """Stop a run. A guest task returns to the federation for rescheduling.
+
+    Example: intertie run evict 2a-01a2b204 --reason "it overloads the network"
+    """
 
     async def call() -> PoolRun:
         async with open_pool(ctx) as client:
@@ -161,6 +178,8 @@ def fence(
     Your attestation is stored with the run. If the run is still alive, the task runs twice.
     Intertie ignores the results of the old run, but cannot prevent its side effects, such as writes
     to other systems.
+
+    Example: intertie run fence 2a-01a2b204 --attest "the machine is off"
     """
 
     async def call() -> PoolRun:

@@ -14,7 +14,14 @@ from intertie.cli.formatting import (
 )
 from intertie.cli.options import Format, Output
 from intertie.cli.pools.devices import pool_devices
-from intertie.cli.printing import Column, View, print_lines, print_notice, print_table
+from intertie.cli.printing import (
+    Column,
+    View,
+    print_lines,
+    print_notice,
+    print_structured,
+    print_table,
+)
 from intertie.model.names import TaskName
 from intertie.model.pool import ResourceRequest
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
@@ -44,7 +51,7 @@ QUEUE: View[QueuedRun] = View(
         Column("PROJECT", lambda run: TaskName.parse(run.task).project),
         Column("PRIORITY", lambda run: run.priority),
         Column("NEEDS", lambda run: _needs(run.resources)),
-        Column("WAITED", lambda run: format_age(run.queued_ms)),
+        Column("WAITED", lambda run: format_age(run.queued_ms), wide=True),
         Column("START", lambda run: f"in about {format_time_left(run.next_ms)}"),
         Column("DEVICE HOURS", lambda run: _hours(run.attained_ms), wide=True),
     ),
@@ -98,17 +105,23 @@ def queue(ctx: typer.Context, output: Output = Format.TABLE) -> None:
 
 
 def reservations(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the nodes that are kept for blocked runs."""
+    """List the nodes that are kept for blocked runs.
+
+    Example: intertie pool reservations
+    """
     RESERVATIONS.print_list(_status(ctx).reservations, output)
 
 
 def shares(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show each project's weight and recent usage, which decide its place in the queue."""
+    """Show each project's weight and recent usage, which decide its place in the queue.
+
+    Example: intertie pool shares
+    """
     status = _status(ctx)
     _shares_view(status).print_list(status.shares, output)
 
 
-def overview(ctx: typer.Context) -> None:
+def overview(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """Show the pool and its queue; lend and reclaim capacity.
 
     Without a command, print an overview of the devices, queue, reservations and shares.
@@ -117,6 +130,12 @@ def overview(ctx: typer.Context) -> None:
         return
     nodes, status = fetch_all(open_pool(ctx), lambda client: client.list_nodes()), _status(ctx)
     counts = Counter((row.device.model, row.state) for row in pool_devices(nodes))
+    if output.is_structured:
+        devices = [{"model": m, "state": state, "count": n} for (m, state), n in counts.items()]
+        print_structured(
+            {"nodes": len(nodes), "devices": devices, "queue": json_of(status)}, output
+        )
+        return
     print_lines([f"Devices: {counts.total()} on {len(nodes)} nodes"])
     if counts:
         rows = [[model, state, str(count)] for (model, state), count in sorted(counts.items())]

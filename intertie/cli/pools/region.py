@@ -22,7 +22,10 @@ app.add_typer(circuit_breaker.regions, name="guard")
 
 @app.command("list")
 def list_(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the regions. Administrators also see regions that are waiting for approval."""
+    """List the regions. Administrators also see regions that are waiting for approval.
+
+    Example: intertie region list -o wide
+    """
 
     async def call() -> list[Region]:
         async with open_client(ctx) as client:
@@ -57,7 +60,10 @@ def show(
     region: RegionId,
     output: Output = Format.TABLE,
 ) -> None:
-    """Show one region."""
+    """Show one region.
+
+    Example: intertie region show eu
+    """
     result = call_api(open_client(ctx), lambda client: client.get_region(region))
     REGIONS.print_one(result, output)
 
@@ -78,6 +84,8 @@ def rtt(
     The table shows the 95th percentiles that `latency.max_rtt` is checked against. `-o wide` and
     `-o json` show all measurements. With --from here, this machine probes the regions, as it does
     for a task with `latency.origin: here`.
+
+    Example: intertie region rtt --from here
     """
     origin = origin.removeprefix("regions/")
 
@@ -90,5 +98,9 @@ def rtt(
 
     pairs = run(call())
     if origin and not pairs:
-        raise invalid("--from", f"there is no region {origin[:60]!r}")
+        raise invalid(
+            "--from",
+            f"there is no region {origin[:60]!r}",
+            remedy="List them: intertie region list.",
+        )
     show_rtts(pairs, output, is_list=bool(origin))

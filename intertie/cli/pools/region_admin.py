@@ -1,6 +1,5 @@
 """`intertie region requests|approve|reject|cordon|uncordon|remove`: administrator commands."""
 
-import sys
 from collections.abc import Awaitable, Callable
 from typing import Annotated
 
@@ -8,7 +7,7 @@ import typer
 
 from intertie.cli.clients import call_api, fetch_all, open_admin, run
 from intertie.cli.formatting import format_age, format_time
-from intertie.cli.options import AuditReason, Format, Output, RegionId
+from intertie.cli.options import AuditReason, Format, Output, RegionId, Yes, confirm
 from intertie.cli.pools.drains import cancel_drain, drain, drains
 from intertie.cli.pools.views import REGIONS
 from intertie.cli.printing import Column, View
@@ -66,7 +65,10 @@ def requests(
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """List pending join requests."""
+    """List pending join requests.
+
+    Example: intertie region requests --all
+    """
     items = fetch_all(open_admin(ctx), lambda client: client.list_joins(decided=decided))
     JOINS.print_list(items, output)
 
@@ -77,7 +79,10 @@ def approve(
     reason: AuditReason = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Approve a join request. The region gets its CA certificate and can connect."""
+    """Approve a join request. The region gets its CA certificate and can connect.
+
+    Example: intertie region approve eu
+    """
 
     async def call() -> Join:
         async with open_admin(ctx) as client:
@@ -89,7 +94,10 @@ def approve(
 def reject(
     ctx: typer.Context, request: RequestId, reason: AuditReason, output: Output = Format.TABLE
 ) -> None:
-    """Reject a join request. The region's name becomes available again."""
+    """Reject a join request. The region's name becomes available again.
+
+    Example: intertie region reject eu --reason "unknown operator"
+    """
 
     async def call() -> Join:
         async with open_admin(ctx) as client:
@@ -102,20 +110,29 @@ def cordon(
     ctx: typer.Context,
     region: RegionId,
     reason: AuditReason,
-    until: Annotated[
-        str, typer.Option("--until", help="Uncordon automatically after this time, such as 2h.")
+    duration: Annotated[
+        str,
+        typer.Option(
+            "--for", "--until", help="Uncordon automatically after this time, such as 2h."
+        ),
     ] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Stop routing new tasks to a region. Its current runs continue."""
-    for_ms = parse_millis(until, "--until") if until else 0
+    """Stop routing new tasks to a region. Its current runs continue.
+
+    Example: intertie region cordon eu --for 2h --reason "network upgrade"
+    """
+    for_ms = parse_millis(duration, "--for") if duration else 0
     _update_region(ctx, output, lambda client: client.cordon(region, reason, for_ms=for_ms))
 
 
 def uncordon(
     ctx: typer.Context, region: RegionId, reason: AuditReason, output: Output = Format.TABLE
 ) -> None:
-    """Resume routing tasks to a region."""
+    """Resume routing tasks to a region.
+
+    Example: intertie region uncordon eu --reason "upgrade finished"
+    """
     _update_region(ctx, output, lambda client: client.uncordon(region, reason))
 
 
@@ -123,22 +140,17 @@ def remove(
     ctx: typer.Context,
     region: RegionId,
     reason: AuditReason,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    yes: Yes = False,
     output: Output = Format.TABLE,
 ) -> None:
     """Remove a region permanently. Its session is closed and its name cannot be reused.
 
     Tasks that allow moving are rescheduled after all leases have expired. The others must be
     force-fenced with `intertie task fence`. To avoid this, drain the region first.
+
+    Example: intertie region remove eu --reason "contract ended"
     """
-    if not yes and not sys.stdin.isatty():
-        raise invalid(
-            "--yes",
-            f"is required without a terminal, because {region} would be removed permanently",
-            remedy="Add --yes; the name can never be used again.",
-        )
-    if not yes:
-        typer.confirm(f"Remove {region} permanently? Its name can never be used again", abort=True)
+    confirm(f"Remove {region} permanently? Its name can never be used again.", yes=yes)
     _update_region(ctx, output, lambda client: client.remove(region, reason))
 
 

@@ -6,7 +6,7 @@ import typer
 
 from intertie.cli.clients import open_client, open_pool, run
 from intertie.cli.formatting import format_age
-from intertie.cli.options import Format, Output
+from intertie.cli.options import AtRegion, Format, Output
 from intertie.cli.printing import print_lines, print_structured, print_table
 from intertie.errors import Exit
 from intertie.model.condition import Condition, ServiceStatus
@@ -15,9 +15,7 @@ from intertie.sdk.protojson import json_of
 
 def status(
     ctx: typer.Context,
-    region: Annotated[
-        bool, typer.Option("--region", help="Query the context's region, not the federation.")
-    ] = False,
+    region: AtRegion = False,
     check: Annotated[
         bool, typer.Option("--check", help="Exit with 1 if any condition fails.")
     ] = False,
@@ -65,13 +63,15 @@ def _show(result: ServiceStatus, output: Format) -> None:
     passing = [condition for condition in result.conditions if condition.passed]
     print_table(
         ["SUBJECT", "CONDITION", "PASSED", "ACTUAL", "REQUIRED"],
-        [_row(c) for c in (*failing, *passing)],
+        [_row(c, wide=output is Format.WIDE) for c in (*failing, *passing)],
+        wide=output is Format.WIDE,
     )
     pages = dict.fromkeys(condition.runbook for condition in failing if condition.runbook)
     if pages:
         print_lines(["", *(f"runbook: docs/operations.md, {page}" for page in pages)])
 
 
-def _row(condition: Condition) -> list[str]:
+def _row(condition: Condition, *, wide: bool) -> list[str]:
     passed = "yes" if condition.passed else "no"
-    return [condition.subject, condition.name, passed, condition.have, condition.need]
+    required = condition.need if wide or not condition.passed else ""
+    return [condition.subject, condition.name, passed, condition.have, required]

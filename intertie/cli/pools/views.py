@@ -15,6 +15,7 @@ from intertie.cli.formatting import (
 )
 from intertie.cli.pools.health import health_summary
 from intertie.cli.printing import Column, View
+from intertie.model.names import TaskName
 from intertie.model.pool import NodeClass
 from intertie.model.states import Reachability
 from intertie.model.units import format_millis
@@ -102,9 +103,9 @@ REGIONS: View[Region] = View(
         Column("JURISDICTION", lambda region: region.jurisdiction),
         Column("NODES", _if_reachable(_nodes)),
         Column("FREE CPU", _if_reachable(_free_cpu)),
-        Column("FREE MEMORY", _if_reachable(_free_memory)),
         Column("FREE DEVICES", _if_reachable(_free_devices)),
-        Column("LAST SEEN", lambda region: format_age(region.seen_ms)),
+        Column("FREE MEMORY", _if_reachable(_free_memory)),
+        Column("LAST SEEN", lambda region: format_age(region.seen_ms), wide=True),
         Column("ASSIGNED", lambda region: str(region.assigned_runs), wide=True),
         Column("REASON", lambda region: region.state_reason, wide=True),
         Column("BY", lambda region: region.state_actor, wide=True),
@@ -198,13 +199,13 @@ NODES: View[Node] = View(
     (
         Column("NODE", lambda node: node.id),
         Column("STATUS", lambda node: node.reachability),
+        Column("HEALTH", health_summary),
+        Column("RUNS", _runs),
         Column("FREE CPU", _if_reachable(_cpu)),
         Column("FREE MEMORY", _if_reachable(_memory)),
-        Column("FREE DISK", _if_reachable(_disk)),
+        Column("FREE DISK", _if_reachable(_disk), wide=True),
         Column("FREE DEVICES", _if_reachable(_devices)),
-        Column("RUNS", _runs),
-        Column("LAST SEEN", lambda node: format_age(node.seen_ms)),
-        Column("HEALTH", health_summary),
+        Column("LAST SEEN", lambda node: format_age(node.seen_ms), wide=True),
         Column("NOTE", _note),
         Column("ARCHITECTURE", _architecture, wide=True),
         Column("SOFTWARE", _software, wide=True),
@@ -226,14 +227,15 @@ def _run_reason(run: PoolRun) -> str:
 RUNS: View[PoolRun] = View(
     "runs",
     (
-        Column("TASK", lambda run: run.task),
-        Column("TOKEN", lambda run: str(run.token)),
+        Column("TASK", lambda run: TaskName.parse(run.task).id),
+        Column("PROJECT", lambda run: TaskName.parse(run.task).project),
+        Column("TOKEN", lambda run: str(run.token), wide=True),
         Column("STATE", lambda run: run.state),
         Column("OUTCOME", lambda run: run.outcome.value if run.outcome else ""),
-        Column("NATIVE", lambda run: "yes" if run.native else "no"),
+        Column("NATIVE", lambda run: "yes" if run.native else "no", wide=True),
         Column("NODE", lambda run: run.node),
         Column("RANK", lambda run: str(run.rank), wide=True),
-        Column("EXIT", lambda run: format_number(run.exit_code)),
+        Column("EXIT", lambda run: format_number(run.exit_code), wide=True),
         Column("AGE", lambda run: format_age(run.queued_ms)),
         Column("REASON", _run_reason, brief=True),
         Column("STARTED", lambda run: format_time(run.started_ms), wide=True),

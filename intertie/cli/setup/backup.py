@@ -24,7 +24,7 @@ State = Annotated[
     Path,
     typer.Option("--state", metavar="DIR", help="The service's state_dir.", show_default=False),
 ]
-Backup = Annotated[Path, typer.Argument(metavar="FILE", show_default=False)]
+Backup = Annotated[Path, typer.Argument(metavar="FILE", help="The backup file.")]
 
 _NEXT_STEPS = {
     "federation": (
@@ -56,13 +56,19 @@ def save(target: Backup, state: State, output: Output = Format.TABLE) -> None:
 
 @app.command()
 def inspect(backup: Backup, output: Output = Format.TABLE) -> None:
-    """Verify every file in a backup and show a summary."""
+    """Verify every file in a backup and show a summary.
+
+    Example: intertie backup inspect federation.backup
+    """
     _VIEW.print_one(read_backup(backup), output)
 
 
 @app.command()
 def restore(backup: Backup, state: State, output: Output = Format.TABLE) -> None:
-    """Create a new state directory from a backup."""
+    """Create a new state directory from a backup.
+
+    Example: intertie backup restore federation.backup --state /var/lib/intertie
+    """
     manifest = restore_files(backup, state)
     _VIEW.print_one(manifest, output)
     print_notice(_NEXT_STEPS[manifest.service])

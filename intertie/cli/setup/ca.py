@@ -11,7 +11,8 @@ from typing import Annotated
 import typer
 
 from intertie.cli.formatting import format_time
-from intertie.cli.printing import print_lines
+from intertie.cli.options import Format, Output
+from intertie.cli.printing import print_result
 from intertie.clock import SystemClock
 from intertie.errors import invalid
 from intertie.model.units import parse_millis
@@ -59,6 +60,7 @@ def init(
     ] = False,
     hosts: Hosts = None,
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
+    output: Output = Format.TABLE,
 ) -> None:
     """Create a federation's root CA, a region's CA or an intermediate CA.
 
@@ -72,18 +74,23 @@ def init(
     if intermediate and root is not None:
         signer = create_intermediate(load_authority(root, trust_domain), now)
         write_authority(ca, signer)
-        print_lines([f"wrote an intermediate CA of {trust_domain} to {ca}"])
+        print_result(
+            _fields(ca, signer), output, [f"wrote an intermediate CA of {trust_domain} to {ca}"]
+        )
         return
     if root is None:
         authority = create_root(trust_domain, now)
         write_authority(ca, authority)
-        pin = root_pin(authority.cert)
-        print_lines([f"wrote the root CA of {trust_domain} to {ca}; pin sha256:{pin}"])
+        fields = _fields(ca, authority)
+        lines = [f"wrote the root CA of {trust_domain} to {ca}", f"pin {fields['pin']}"]
+        print_result(fields, output, lines)
         return
     root_ca = load_authority(root, trust_domain)
     regional = create_regional(root_ca, region, now, hosts=tuple(hosts or ()))
     write_authority(ca, regional)
-    print_lines([f"wrote the CA of {regional.trust_domain} to {ca}"])
+    print_result(
+        _fields(ca, regional), output, [f"wrote the CA of {regional.trust_domain} to {ca}"]
+    )
 
 
 @app.command()
@@ -104,8 +111,12 @@ def issue(
         typer.Option("--join-endpoint", help="Join port that renews it after it has expired."),
     ] = None,
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
+    output: Output = Format.TABLE,
 ) -> None:
-    """Issue an identity: key.pem, cert.pem and trust.pem in one directory."""
+    """Issue an identity: key.pem, cert.pem and trust.pem in one directory.
+
+    Example: intertie ca issue ./ca ./ann spiffe://intertie.example/project/vision/ann
+    """
     authority = load_authority(ca, trust_domain, region or None)
     identity = parse(spiffe_id, trust_domain)
     key = new_key()
@@ -118,20 +129,32 @@ def issue(
         ttl_ms=parse_millis(ttl, "--ttl") if ttl else None,
     )
     write_identity(out, key, replace(issued, join_endpoints=tuple(join_endpoints or ())))
-    print_lines([f"wrote {identity} to {out}; it expires at {format_time(issued.not_after_ms)}"])
+    expiry = format_time(issued.not_after_ms)
+    fields = {"directory": str(out), "subject": str(identity), "expire_time": expiry}
+    print_result(fields, output, [f"wrote {identity} to {out}; it expires at {expiry}"])
 
 
 @app.command()
-def show(ca: CaDirectory, region: Region = "", trust_domain: Domain = DEFAULT_TRUST_DOMAIN) -> None:
-    """Show when a CA expires, and the pins of the keys that it trusts."""
+def show(
+    ca: CaDirectory,
+    region: Region = "",
+    trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
+    output: Output = Format.TABLE,
+) -> None:
+    """Show when a CA expires, and the pins of the keys that it trusts.
+
+    Example: intertie ca show ./ca
+    """
     authority = load_authority(ca, trust_domain, region or None)
     old = (*authority.old_roots, *authority.old_anchors)
-    print_lines(
+    print_result(
+        _fields(ca, authority),
+        output,
         [
             f"expires: {authority.cert.not_valid_after_utc:%Y-%m-%d}",
             f"pin of the root: sha256:{root_pin(authority.root)}",
             *(f"not yet retired: sha256:{root_pin(cert)}" for cert in old),
-        ]
+        ],
     )
 
 
@@ -143,6 +166,7 @@ def rotate(
         Path | None, typer.Option("--root", metavar="DIR", help="The root, for an intermediate CA.")
     ] = None,
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
+    output: Output = Format.TABLE,
 ) -> None:
     """Give a CA a new key. Running servers load it, and old certificates stay valid.
 
@@ -155,11 +179,13 @@ def rotate(
         new = create_intermediate(_load_root(root, trust_domain), now)
         if old.root not in (new.root, *new.old_roots):
             raise invalid("--root", f"is neither the root of {ca} nor its successor.")
-        _replace(ca, new, "copy it to every replica")
+        _replace(ca, new, "copy it to every replica", output)
     elif region:
-        _replace(ca, rotate_region(old, now), "after all nodes have renewed: intertie rejoin")
+        _replace(
+            ca, rotate_region(old, now), "after all nodes have renewed: intertie rejoin", output
+        )
     else:
-        _replace(ca, rotate_root(old, now), f"intertie ca rotate INTERMEDIATE --root {ca}")
+        _replace(ca, rotate_root(old, now), f"intertie ca rotate INTERMEDIATE --root {ca}", output)
 
 
 @app.command()
@@ -167,6 +193,7 @@ def retire(
     ca: CaDirectory,
     force: Annotated[bool, typer.Option("--force", help="Do not wait for 24 hours.")] = False,
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
+    output: Output = Format.TABLE,
 ) -> None:
     """Stop trusting the earlier keys of a rotated root. Members that know only those are cut off.
 
@@ -177,7 +204,17 @@ def retire(
         raise invalid("CA", "has no earlier key.", remedy="Run intertie ca rotate first.")
     if not force:
         check_retirable(root.cert, SystemClock().now())
-    _replace(ca, retire_roots(root), f"intertie ca rotate INTERMEDIATE --root {ca}")
+    _replace(ca, retire_roots(root), f"intertie ca rotate INTERMEDIATE --root {ca}", output)
+
+
+def _fields(path: Path, authority: Authority) -> dict[str, object]:
+    old = (*authority.old_roots, *authority.old_anchors)
+    return {
+        "directory": str(path),
+        "pin": f"sha256:{root_pin(authority.root)}",
+        "old_pins": [f"sha256:{root_pin(cert)}" for cert in old],
+        "expire_time": f"{authority.cert.not_valid_after_utc:%Y-%m-%dT%H:%M:%SZ}",
+    }
 
 
 def _load_root(path: Path, trust_domain: str) -> Authority:
@@ -187,6 +224,10 @@ def _load_root(path: Path, trust_domain: str) -> Authority:
     return root
 
 
-def _replace(path: Path, authority: Authority, next_step: str) -> None:
+def _replace(path: Path, authority: Authority, next_step: str, output: Format) -> None:
     backup = replace_authority(path, authority, str(SystemClock().now().utc_ms))
-    print_lines([f"wrote {path}; delete its old files in {backup}", f"next: {next_step}"])
+    print_result(
+        _fields(path, authority) | {"backup": str(backup)},
+        output,
+        [f"wrote {path}; delete its old files in {backup}", f"next: {next_step}"],
+    )

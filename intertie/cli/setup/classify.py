@@ -62,7 +62,7 @@ def classify(
         "action": "none" if found.rule is _NO_FAILURE else f"Intertie {action}",
         "advice": "" if found.rule is _NO_FAILURE else found.rule.action or advice,
     }
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured({key: getattr(v, "value", v) for key, v in result.items()}, output)
     elif output is Format.NAME:
         print_lines([name])

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.options import Format, Output
-from intertie.cli.printing import Column, View, print_lines
+from intertie.cli.printing import Column, View, print_result
 from intertie.errors import invalid
 from intertie.pki.load import load
 from intertie.sdk.contexts import (
@@ -18,6 +18,8 @@ from intertie.sdk.contexts import (
 )
 
 app = typer.Typer(no_args_is_help=True, help="Select the federation and identity to use.")
+
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the context.")]
 
 
 def _fields(context: Context) -> dict[str, object]:
@@ -47,7 +49,7 @@ def _view(current: str) -> View[Context]:
             Column("ENDPOINT", lambda context: context.endpoint),
             Column("PROJECT", lambda context: context.project or "-"),
             Column("REGION", lambda context: context.region.id if context.region else "-"),
-            Column("IDENTITY", lambda context: context.identity),
+            Column("IDENTITY", lambda context: context.identity, wide=True),
             Column("TRUST DOMAIN", lambda context: context.trust_domain, wide=True),
         ),
         lambda context: context.name,
@@ -57,23 +59,29 @@ def _view(current: str) -> View[Context]:
 
 @app.command("list")
 def list_(output: Output = Format.TABLE) -> None:
-    """List the contexts; * marks the current one."""
+    """List the contexts; * marks the current one.
+
+    Example: intertie context list
+    """
     contexts = load_contexts()
     listed = [contexts.by_name[name] for name in sorted(contexts.by_name)]
     _view(contexts.current).print_list(listed, output)
 
 
 @app.command()
-def use(name: Annotated[str, typer.Argument(metavar="NAME")]) -> None:
-    """Switch the current context."""
+def use(name: Name, output: Output = Format.TABLE) -> None:
+    """Switch the current context.
+
+    Example: intertie context use prod
+    """
     contexts = load_contexts()
     contexts.with_context(contexts.get(name), use=True).save()
-    print_lines([f"now using {name}"])
+    print_result({"name": name}, output, [f"now using {name}"])
 
 
 @app.command()
 def add(
-    name: Annotated[str, typer.Argument(metavar="NAME")],
+    name: Name,
     endpoint: Annotated[str, typer.Option(metavar="HOST:PORT", help="Address of the federation.")],
     identity: Annotated[
         Path, typer.Option(metavar="DIR", help="Directory with key.pem, cert.pem and trust.pem.")
@@ -94,6 +102,7 @@ def add(
         Path | None, typer.Option(metavar="DIR", help="Operator identity for that region.")
     ] = None,
     no_use: Annotated[bool, typer.Option("--no-use", help="Keep the current context.")] = False,
+    output: Output = Format.TABLE,
 ) -> None:
     """Add or replace a context and switch to it. The identity files are validated first.
 
@@ -111,7 +120,7 @@ def add(
         region=access,
     )
     load_contexts(missing_ok=True).with_context(context, use=not no_use).save()
-    print_lines([f"wrote context {name} to {config_path()}"])
+    print_result(_fields(context), output, [f"wrote context {name} to {config_path()}"])
 
 
 def _access(

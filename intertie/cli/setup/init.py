@@ -5,7 +5,8 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.printing import print_lines
+from intertie.cli.options import Format, Output
+from intertie.cli.printing import print_result, print_text, progress_to_stderr
 from intertie.cli.setup.extras import require_server_extra
 from intertie.errors import invalid
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN
@@ -44,11 +45,11 @@ def init(
         str, typer.Option("--context", help="Name of the administrator's context.")
     ] = "root",
     systemd: Systemd = False,
+    output: Output = Format.TABLE,
 ) -> None:
     """Create a federation: its CAs, keys, configuration and first administrator.
 
-    Example: intertie federation init --dir /var/lib/intertie --host fed.example.net
-    --jurisdiction DE --currency EUR --systemd
+    Example: intertie federation init --dir fed --host a.example --jurisdiction DE --currency EUR
     """
     # The other commands of this group exec a service, and must not wait for these imports.
     from intertie.sdk.membership import federation_setup
@@ -71,17 +72,18 @@ def init(
     )
     config = federation_setup.create_federation(settings)
     access = FederationAccess(trust_domain=trust_domain, endpoints=(settings.advertised(listen),))
-    print_lines(
-        [
-            f"created the federation {trust_domain} in {directory}",
-            f"move {directory / 'root'} off this machine, and back up {directory / 'keys'}",
-            *write_context(context, directory / "admin", access),
-        ]
-    )
+    lines = [
+        f"created the federation {trust_domain} in {directory}",
+        f"move {directory / 'root'} off this machine, and back up {directory / 'keys'}",
+        *write_context(context, directory / "admin", access),
+    ]
     if systemd:
-        print_lines(units.install_unit("federation", federation_setup.REPLICA, config))
+        with progress_to_stderr(output):
+            print_text(lines)  # before the installation, which can fail
+        lines = list(units.install_unit("federation", federation_setup.REPLICA, config))
     else:
-        print_lines(units.start_hint("federation", config))
+        lines += units.start_hint("federation", config)
+    print_result({"config": str(config), "context": context}, output, lines)
 
 
 def _check(hosts: list[str], jurisdiction: str, currency: str, listeners: dict[str, str]) -> None:

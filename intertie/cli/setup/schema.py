@@ -3,7 +3,7 @@
 import typer
 
 from intertie.billing.prices import prices_schema
-from intertie.cli.options import Format
+from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_structured
 from intertie.sdk.policy.file import policy_schema
 from intertie.sdk.taskschema import task_schema
@@ -12,18 +12,27 @@ app = typer.Typer(no_args_is_help=True, help="Print JSON Schemas.")
 
 
 @app.command()
-def task() -> None:
-    """Print the JSON Schema of task files."""
-    print_structured(task_schema(), Format.JSON)
+def task(output: Output = Format.JSON) -> None:
+    """Print the JSON Schema of task files.
+
+    Example: intertie schema task > task.schema.json
+    """
+    print_structured(task_schema(), output)
 
 
 @app.command()
-def prices() -> None:
-    """Print the JSON Schema of price lists."""
-    print_structured(prices_schema(), Format.JSON)
+def prices(output: Output = Format.JSON) -> None:
+    """Print the JSON Schema of price lists.
+
+    Example: intertie schema prices > prices.schema.json
+    """
+    print_structured(prices_schema(), output)
 
 
 @app.command()
-def policy() -> None:
-    """Print the JSON Schema of residency policies."""
-    print_structured(policy_schema(), Format.JSON)
+def policy(output: Output = Format.JSON) -> None:
+    """Print the JSON Schema of residency policies.
+
+    Example: intertie schema policy > policy.schema.json
+    """
+    print_structured(policy_schema(), output)

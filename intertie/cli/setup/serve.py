@@ -14,6 +14,7 @@ from typing import Annotated, Any
 
 import typer
 
+from intertie.cli.formatting import format_size
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_fields, print_structured
 from intertie.cli.setup.classify import classify
@@ -54,7 +55,10 @@ def regional_group() -> None:
 
 @federation.command("serve")
 def serve_federation(config: Config, check: Check = False, settings: Settings = None) -> None:
-    """Run a federation replica in the foreground, logging JSON to stderr."""
+    """Run a federation replica in the foreground, logging JSON to stderr.
+
+    Example: intertie federation serve --config config.toml
+    """
     _exec_service("federation", config, settings or [], check=check)
 
 
@@ -67,6 +71,8 @@ def restore(
 
     Stop all replicas first. Tasks acknowledged after the backup are lost, and their runs are
     stopped when their regions reconnect.
+
+    Example: intertie federation restore --config config.toml --reason "disk failure"
     """
     require_server_extra()
     command = [sys.executable, "-m", "federation.adapters.restore"]
@@ -78,13 +84,19 @@ def restore(
 
 @regional.command("serve")
 def serve_region(config: Config, check: Check = False, settings: Settings = None) -> None:
-    """Run a regional scheduler in the foreground, logging JSON to stderr."""
+    """Run a regional scheduler in the foreground, logging JSON to stderr.
+
+    Example: intertie regional serve --config config.toml --check
+    """
     _exec_service("regional", config, settings or [], check=check)
 
 
 @agent.command("serve")
 def serve_agent(config: Config, check: Check = False, settings: Settings = None) -> None:
-    """Run a node agent in the foreground, logging JSON to stderr."""
+    """Run a node agent in the foreground, logging JSON to stderr.
+
+    Example: intertie agent serve --config config.toml
+    """
     _exec_service("edge_agent", config, settings or [], check=check)
 
 
@@ -98,6 +110,8 @@ def pilot(
     """Run a short-lived agent inside a job of another scheduler, such as Slurm or Kubernetes.
 
     Providers do this for you. INTERTIE_PILOT_* variables describe the job (docs/providers.md).
+
+    Example: intertie agent pilot --config agent.toml
     """
     _exec_service("edge_agent.pilot", config, settings or [], check=False)
 
@@ -108,7 +122,6 @@ def _exec_service(
     command = [sys.executable, "-m", module, *(("--config", str(config)) if config else ())]
 
     require_server_extra()
-    command = [sys.executable, "-m", module, "--config", str(config)]
     for setting in settings:
         command += ["--set", setting]
     if check:
@@ -129,12 +142,14 @@ def doctor(
 
     `isolation` is the level that tasks would get from an agent of the current user. Each part of
     the sandbox that does not work is listed with its remedy.
+
+    Example: intertie agent doctor --dir /scratch
     """
     require_server_extra()
     probes = _probe(directory) | _isolation(sandbox_problems(directory))
     problem = installation_problem()
     probes["haproxy"] = {"value": f"unavailable: {problem}" if problem else "works"}
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured(probes, output)
     else:
         print_fields(
@@ -181,9 +196,24 @@ def _probe(directory: Path) -> dict[str, Any]:
 
 
 def _format_probe(probe: Any, *, wide: bool) -> str:  # noqa: ANN401 - any JSON value
-    if not isinstance(probe, dict) or "value" not in probe:
-        return json.dumps(probe, ensure_ascii=False)
-    value = probe["value"]
-    text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-    source = probe.get("source", "")
-    return f"{text}  ({source})" if source and (wide or value in (None, [], {})) else text
+    """Format the result of a probe, or a mapping of results, with one line for each."""
+    if "absence" in probe:
+        text = f"none ({probe['reason']})"
+    elif "value" not in probe:
+        return "\n".join(f"{name}: {_format_probe(one, wide=wide)}" for name, one in probe.items())
+    elif probe["value"] in (None, [], {}):
+        return f"none ({probe.get('source', '').removeprefix('ABSENT: ')})"
+    else:
+        text = _format_value(probe["value"])
+    return f"{text}  ({probe['source']})" if wide and probe.get("source") else text
+
+
+def _format_value(value: object, key: str = "") -> str:
+    if isinstance(value, dict):
+        known = ((name, each) for name, each in value.items() if each is not None)
+        return ", ".join(f"{k.removesuffix('_mib')} {_format_value(v, k)}" for k, v in known)
+    if isinstance(value, list):
+        separator = "\n" if any(isinstance(each, dict) for each in value) else " "
+        return separator.join(map(_format_value, value))
+    is_size = key.endswith("_mib") and isinstance(value, int)
+    return format_size(int(str(value)) << 20) if is_size else str(value)

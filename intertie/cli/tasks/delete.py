@@ -28,7 +28,7 @@ def delete(
         return names, await client.delete_tasks(names)
 
     names, pending = call_api(open_client(ctx, project), call)
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured({"deleted": names, "pending_regions": pending}, output)
     else:
         print_lines(name if output is Format.NAME else f"deleted {name}" for name in names)

@@ -137,7 +137,9 @@ def outputs(
     ] = None,
     only: Annotated[
         list[str] | None,
-        typer.Option("--path", help="Only this file, directory or glob. Repeatable."),
+        typer.Option(
+            "--path", metavar="GLOB", help="Only this file, directory or glob. Repeatable."
+        ),
     ] = None,
     force: Annotated[
         bool,

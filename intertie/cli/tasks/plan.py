@@ -79,9 +79,7 @@ def plan(
     changes: Changes = None,
     project: Project = "",
     what_if: WhatIf = None,
-    wide: Annotated[
-        bool, typer.Option("--wide", help="Show all checks and factors, like -o wide.")
-    ] = False,
+    wide: Annotated[bool, typer.Option("--wide", hidden=True, help="The same as -o wide.")] = False,
     output: Output = Format.TABLE,
 ) -> None:
     """Show where a task could run, when it would start and what it would cost.
@@ -116,7 +114,7 @@ def plan(
 
 
 def _show_plans(plans: list[tuple[TaskSpec, Plan]], output: Format) -> None:
-    if len(plans) > 1 and output in (Format.JSON, Format.YAML):
+    if len(plans) > 1 and output.is_structured:
         named = [{"name": spec.name, **json_of(plan)} for spec, plan in plans]
         print_structured({"plans": named}, output)
         return

@@ -15,6 +15,7 @@ from intertie.cli.printing import (
     print_notice,
     print_structured,
     print_table,
+    print_text,
 )
 from intertie.model.decision import Decision
 from intertie.model.states import TaskState
@@ -50,22 +51,22 @@ def show_plan(plan: Plan, output: Format) -> None:
         _show_all(plan)
     assumptions = _assumed(plan.verdicts)
     if assumptions:
-        print_lines(["", *assumptions])
+        print_text(["", *assumptions])
     if plan.remedy:
-        print_lines(["", f"remedy: {plan.remedy}"])
+        print_text(["", f"remedy: {plan.remedy}"])
     if plan.verdicts and output is not Format.WIDE:
-        print_lines(["", "To see all checks and factors, use -o wide."])
+        print_text(["", "To see all checks and factors, use -o wide."])
 
 
 def _show_summary(plan: Plan) -> None:
     for warning in plan.warnings:
         print_notice(f"warning: {warning}")
     if plan.refusal:
-        print_lines([f"Submission would be refused. {plan.refusal}", "", "If it were accepted:"])
+        print_text([f"Submission would be refused. {plan.refusal}", "", "If it were accepted:"])
     if plan.state is not None:
         _show_state(plan)
     elif plan.verdicts:
-        print_lines([_headline(plan), ""])
+        print_text([_headline(plan), ""])
 
 
 def warn_about(plan: Plan) -> None:
@@ -179,10 +180,10 @@ def _failed_checks_text(verdict: Verdict) -> str:
 
 
 def _show_all(plan: Plan) -> None:
-    print_lines([""])
+    print_text([""])
     print_table(["REGION", "CHECK", "REQUIRED", "ACTUAL", "PASSED"], list(_checks(plan)))
     if any(verdict.weights for verdict in plan.verdicts):
-        print_lines([""])
+        print_text([""])
         print_table(["REGION", "FACTOR", "VALUE", "SOURCE"], list(_weights(plan)))
 
 
@@ -220,7 +221,7 @@ def _show_state(plan: Plan) -> None:
     for rank, reason in enumerate(plan.placement_reasons):
         fields.append((f"rank {rank}" if len(plan.placement_reasons) > 1 else "placed on", reason))
     print_fields(fields)
-    print_lines([""])
+    print_text([""])
 
 
 def _start(verdict: Verdict) -> str:
@@ -292,7 +293,7 @@ def _show_decision(plan: Plan, decision: Decision) -> None:
             ("inputs", decision.inputs),
         ]
     )
-    print_lines(["", *(f"differs: {text}" for text in plan.differences)])
+    print_text(["", *(f"differs: {text}" for text in plan.differences)])
     sampled = frozenset(decision.sampled)
     print_table(
         ["REGION", "WEIGHT", "SUMMARY", "SAMPLED"],
@@ -301,7 +302,7 @@ def _show_decision(plan: Plan, decision: Decision) -> None:
             for c in decision.candidates
         ],
     )
-    print_lines([""])
+    print_text([""])
     print_table(
         ["REGION", "UNITS", "START", "DONE", "SUCCESS", "LOST", "ASSIGNED"],
         [
@@ -318,7 +319,7 @@ def _show_decision(plan: Plan, decision: Decision) -> None:
         ],
     )
     if plan.changed_inputs:
-        print_lines(["", *(f"changed since: {text}" for text in plan.changed_inputs)])
+        print_text(["", *(f"changed since: {text}" for text in plan.changed_inputs)])
 
 
 def _mark(is_sampled: bool) -> str:

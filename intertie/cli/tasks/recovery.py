@@ -5,7 +5,17 @@ from typing import Annotated
 import typer
 
 from intertie.cli.clients import open_client, run
-from intertie.cli.options import Attestation, Format, Output, Project, TaskId, TaskReason, Wait
+from intertie.cli.options import (
+    Attestation,
+    Format,
+    Output,
+    Project,
+    TaskId,
+    TaskReason,
+    Wait,
+    WaitTimeout,
+    reject_options,
+)
 from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.views import TASKS
 from intertie.cli.tasks.waiting import combined_exit_code, wait_for
@@ -30,6 +40,7 @@ def retry(
     ] = False,
     reason: TaskReason = "",
     wait_: Wait = False,
+    timeout: WaitTimeout = None,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
@@ -45,6 +56,8 @@ def retry(
     from intertie.cli.tasks.specs import parse_changes
     from intertie.sdk.specfile import parse_retry_limits
 
+    if not wait_:
+        reject_options(ctx, "--timeout", why="without --wait")
     limits = parse_retry_limits(parse_changes(changes))
 
     async def call() -> Task:
@@ -55,7 +68,7 @@ def retry(
             )
             if not wait_:
                 return updated
-            return (await wait_for(client, [name], timeout_s=None, quiet=False))[0]
+            return (await wait_for(client, [name], timeout_s=timeout, quiet=False))[0]
 
     task = run(call())
     TASKS.print_list([task], output)
@@ -75,6 +88,8 @@ def fence(
     For administrators. Your attestation is stored with the run. If the run is still alive, the task
     runs twice. Intertie ignores the results of the old run, but cannot prevent its side effects,
     such as writes to other systems.
+
+    Example: intertie task fence finetune --attest "the site has no power"
     """
 
     async def call() -> Task:

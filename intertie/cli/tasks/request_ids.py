@@ -15,7 +15,9 @@ from intertie.errors import InfrastructureError
 RequestId = Annotated[
     UUID | None,
     typer.Option(
-        "--request-id", help="Idempotency key (UUID). Repeating it never submits a task twice."
+        "--request-id",
+        metavar="UUID",
+        help="Idempotency key. Repeating it never submits a task twice.",
     ),
 ]
 

@@ -92,7 +92,10 @@ def _read_value(name: str, file: Path | None) -> str:
 
 @app.command("list")
 def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TABLE) -> None:
-    """List the secrets of the project, without their values."""
+    """List the secrets of the project, without their values.
+
+    Example: intertie secret list
+    """
     secrets = call_api(open_client(ctx, project), lambda client: client.list_secrets())
     SECRETS.print_list(secrets, output)
 
@@ -101,7 +104,10 @@ def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TAB
 def delete(
     ctx: typer.Context, name: Name, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """Delete a secret. Runs that have started keep its value; later runs that need it fail."""
+    """Delete a secret. Runs that have started keep its value; later runs that need it fail.
+
+    Example: intertie secret delete HF_TOKEN
+    """
     secret = call_api(open_client(ctx, project), lambda client: client.delete_secret(name))
     if output in (Format.TABLE, Format.WIDE):
         print_lines([f"deleted secret {secret.name}"])

@@ -23,7 +23,13 @@ from intertie.cli.options import (
     WaitTimeout,
     reject_options,
 )
-from intertie.cli.printing import print_lines, print_notice, print_structured, should_show_progress
+from intertie.cli.printing import (
+    print_lines,
+    print_notice,
+    print_structured,
+    progress_to_stderr,
+    should_show_progress,
+)
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.files import write_chunk
 from intertie.cli.tasks.log_tail import failed_rank, show_stderr_tail
@@ -63,9 +69,17 @@ ResumeFrom = Annotated[
 Count = Annotated[
     int, typer.Option("--count", min=1, max=100_000, help="Number of copies to submit.")
 ]
-Follow = Annotated[bool, typer.Option("--follow", help="Stream the task's logs. Implies --wait.")]
+Follow = Annotated[
+    bool,
+    typer.Option(
+        "-f",
+        "--follow",
+        help="Stream the task's logs. Implies --wait. With -o json, they go to stderr.",
+    ),
+]
 ValidateOnly = Annotated[
-    bool, typer.Option("--validate-only", help="Validate the task without submitting it.")
+    bool,
+    typer.Option("--validate-only", "--dry-run", help="Validate the task without submitting it."),
 ]
 FailIfUnmatched = Annotated[
     bool, typer.Option("--fail-if-unmatched", help="Fail if no region could ever run it.")
@@ -211,7 +225,7 @@ def _validate(
         return accepted
 
     accepted = call_api(open_client(ctx, project), check)
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         values = [json_of(spec) for spec in accepted]
         print_structured(values[0] if len(values) == 1 else {"specs": values}, output)
     else:
@@ -253,10 +267,11 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             f"{', ...' if len(submission.names) > 3 else ''}"
         )
     is_single = len(created) == 1 and created[0].members is None
-    if submission.follow and not is_single:
-        ended = await _follow_all(client, submission, created)
-    else:
-        ended = await (_follow if submission.follow else _wait)(client, submission)
+    with progress_to_stderr(output):
+        if submission.follow and not is_single:
+            ended = await _follow_all(client, submission, created)
+        else:
+            ended = await (_follow if submission.follow else _wait)(client, submission)
     if not submission.follow or output is not Format.TABLE:
         _print_ended(ended, submission, output)
     return ended
@@ -372,7 +387,7 @@ async def _create_many(
 
 
 def _print_submitted(created: Sequence[Task], submission: Submission, output: Format) -> None:
-    structure = output in (Format.JSON, Format.YAML) and not submission.quiet
+    structure = output.is_structured and not submission.quiet
     if structure and len(created) == 1:
         TASK.print_one(created[0], output)
     elif structure and created:

@@ -69,7 +69,9 @@ def list_(
     ] = "",
     states: Annotated[
         list[TaskState] | None,
-        typer.Option("--state", help="Only tasks in this state. Repeatable."),
+        typer.Option(
+            "--state", metavar="STATE", help=f"One of: {', '.join(TaskState)}. Repeatable."
+        ),
     ] = None,
     selector: Selector = None,
     expression: Annotated[
@@ -126,7 +128,10 @@ def list_(
 def show(
     ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """Show one task."""
+    """Show one task.
+
+    Example: intertie task show finetune
+    """
 
     async def call(client: Client) -> Task:
         return await client.with_details(await resolve(client, task_id))
@@ -144,7 +149,10 @@ def watch(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Print changes as they happen, until all named tasks have ended."""
+    """Print changes as they happen, until all named tasks have ended.
+
+    Example: intertie task watch finetune
+    """
 
     async def follow() -> None:
         async with open_client(ctx, project) as client:
@@ -208,7 +216,10 @@ def wait(
 def events(
     ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """List the events of a task, oldest first."""
+    """List the events of a task, oldest first.
+
+    Example: intertie task events finetune
+    """
 
     async def call() -> list[TaskEvent]:
         async with open_client(ctx, project) as client:
@@ -222,7 +233,10 @@ def events(
 def runs(
     ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """List the runs of a task, oldest first."""
+    """List the runs of a task, oldest first.
+
+    Example: intertie task runs finetune -o wide
+    """
 
     async def call() -> list[Run]:
         async with open_client(ctx, project) as client:
@@ -270,6 +284,7 @@ def cancel(
     selector: Selector = None,
     reason: TaskReason = "",
     wait_: Annotated[bool, typer.Option("--wait", help="Wait until the task has stopped.")] = False,
+    timeout: WaitTimeout = None,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
@@ -277,6 +292,8 @@ def cancel(
 
     Example: intertie task cancel --label team=vision
     """
+    if not wait_:
+        reject_options(ctx, "--timeout", why="without --wait")
 
     async def call() -> list[Task]:
         async with open_client(ctx, project) as client:
@@ -293,6 +310,8 @@ def cancel(
                     tasks[i] = await client.get_task(name)  # It has already ended.
             if not wait_:
                 return tasks
-            return await wait_for(client, [str(t.name) for t in tasks], timeout_s=None, quiet=False)
+            return await wait_for(
+                client, [str(t.name) for t in tasks], timeout_s=timeout, quiet=False
+            )
 
     TASKS.print_list(run(call()), output)

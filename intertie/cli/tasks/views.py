@@ -86,7 +86,7 @@ TASKS: View[Task] = View(
             "REGION", lambda task: ",".join(task.members.regions) if task.members else task.region
         ),
         Column("AGE", lambda task: format_age(task.created_ms)),
-        Column("EXIT", lambda task: format_number(task.exit_code)),
+        Column("EXIT", lambda task: format_number(task.exit_code), wide=True),
         Column("REASON", state_reason, brief=True),
         Column("NODE", _node, wide=True),
         Column("ATTEMPTS", lambda task: str(task.attempts), wide=True),
@@ -185,11 +185,13 @@ def _run_reason(run: Run) -> str:
 EVENTS: View[TaskEvent] = View(
     "events",
     (
-        Column("TIME", lambda event: format_time(event.at_ms)),
-        Column("FROM", lambda event: event.before.value if event.before else ""),
+        Column("TIME", lambda event: format_time(event.at_ms, precise=True)),
+        Column("FROM", lambda event: event.before.value if event.before else "", wide=True),
         Column("TO", lambda event: event.after),
         Column("RUN", lambda event: format_number(event.run or None)),
-        Column("RUN STATE", lambda event: event.run_state.value if event.run_state else ""),
+        Column(
+            "RUN STATE", lambda event: event.run_state.value if event.run_state else "", wide=True
+        ),
         Column("REASON", lambda event: event.reason),
         Column("MESSAGE", lambda event: " ".join(event.message.splitlines())),
         Column("ACTOR", lambda event: event.actor, wide=True),

@@ -39,7 +39,9 @@ def load_policy(path: Path) -> Policy:
         with path.open("rb") as file:
             data = file.read(MAX_BYTES + 1)
     except OSError as exc:
-        raise error(Reason.NOT_FOUND, f"{path}: {exc.strerror}.") from None
+        raise error(
+            Reason.NOT_FOUND, f"{path}: {exc.strerror}.", remedy="Check the path."
+        ) from None
     return parse_policy(data, str(path))
 
 

@@ -123,7 +123,9 @@ def _open_archive(path: Path) -> Iterator[tarfile.TarFile]:
         with tarfile.open(path, "r:") as archive:
             yield archive
     except FileNotFoundError:
-        raise error(Reason.NOT_FOUND, f"Backup {path} does not exist.") from None
+        raise error(
+            Reason.NOT_FOUND, f"Backup {path} does not exist.", remedy="Check the path."
+        ) from None
     except (tarfile.TarError, ValueError, KeyError, TypeError, EOFError) as exc:
         raise corrupt_backup_error(path, str(exc)) from None
 

@@ -32,18 +32,31 @@ def rehearse(
     ctx: Context,
     file: Annotated[Path, Argument(metavar="SNAPSHOT", help="From twin snapshot or import.")],
     policy: Annotated[Path | None, Option(help="A residency policy file.")] = None,
-    lending: Annotated[_Many, Option(help="[REGION=]FILE: a lending policy.")] = None,
-    share: Annotated[_Many, Option(help="[REGION=]0.5: lend this part of the pool.")] = None,
-    tariff: Annotated[_Many, Option(help="[REGION=]FILE: a tariff.")] = None,
-    price: Annotated[_Many, Option(help="[REGION=]1.50EUR per GPU-hour (or core-hour).")] = None,
-    setting: Annotated[_Many, Option("--set", help="[REGION=]queue.quantum=30m.")] = None,
-    drain: Annotated[_Many, Option(help="REGION[=2h]: drain it, and stop its runs then.")] = None,
-    lose: Annotated[_Many, Option(help="REGION: it fails and does not return.")] = None,
-    add_nodes: Annotated[_Many, Option(help="[REGION=]N more of its most common node.")] = None,
-    surge: Annotated[float, Option(help="Multiply the arrivals of guests.")] = 1.0,
+    lending: Annotated[_Many, Option(metavar="[REGION=]FILE", help="A lending policy.")] = None,
+    share: Annotated[_Many, Option(metavar="[REGION=]SHARE", help="The part to lend: 0.5.")] = None,
+    tariff: Annotated[_Many, Option(metavar="[REGION=]FILE", help="A tariff.")] = None,
+    price: Annotated[
+        _Many, Option(metavar="[REGION=]AMOUNT", help="Price of a GPU-hour or core-hour: 1.50EUR.")
+    ] = None,
+    setting: Annotated[
+        _Many, Option("--set", metavar="[REGION=]KEY=VALUE", help="A setting: queue.quantum=30m.")
+    ] = None,
+    drain: Annotated[
+        _Many,
+        Option(metavar="REGION[=DURATION]", help="Drain it, and stop its runs after this time."),
+    ] = None,
+    lose: Annotated[_Many, Option(metavar="REGION", help="It fails and does not return.")] = None,
+    add_nodes: Annotated[
+        _Many, Option(metavar="[REGION=]N", help="More of its most common node.")
+    ] = None,
+    surge: Annotated[
+        float, Option(metavar="FACTOR", help="Multiply the arrivals of guests.")
+    ] = 1.0,
     learned: Annotated[Path | None, Option(help="A policy file from twin train.")] = None,
     join: Annotated[bool, Option("--join", help="Add guests and estimate the earnings.")] = False,
-    demand: Annotated[float, Option(min=0.01, max=5, help="Guest load, as a pool share.")] = 0.3,
+    demand: Annotated[
+        float, Option(min=0.01, max=5, metavar="SHARE", help="Guest load, as a pool share.")
+    ] = 0.3,
     guests: Annotated[Path | None, Option(help="A snapshot to model the guests on.")] = None,
     seeds: Annotated[int, Option(min=2, help="Pairs of simulations.")] = 6,
     jobs: Annotated[int, Option(min=0, help="Processes. 0: one per core.")] = 0,

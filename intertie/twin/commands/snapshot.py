@@ -6,9 +6,10 @@ from typing import Annotated
 import typer
 
 from intertie.cli.clients import call_api, open_changes
+from intertie.cli.formatting import format_duration
 from intertie.cli.options import Format, GlobalOptions, Output
-from intertie.cli.printing import print_lines, print_structured
-from intertie.model.units import format_millis, parse_millis
+from intertie.cli.printing import print_structured, print_text
+from intertie.model.units import parse_millis
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.snapshot_file import save_snapshot
 
@@ -32,8 +33,8 @@ def snapshot_command(
     found = call_api(client, lambda opened: opened.snapshot(since_ms, replay=replay))
     save_snapshot(found, file)
     counts = {"regions": len(found.regions), "tasks": len(found.arrivals)}
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured(counts | {"duration_ms": found.duration_ms, "notes": found.notes}, output)
         return
-    size = f"{len(found.arrivals)} tasks in {format_millis(found.duration_ms)}"
-    print_lines([f"Wrote {file}: {found.source}, {size}.", *(f"note: {n}" for n in found.notes)])
+    size = f"{len(found.arrivals)} tasks in {format_duration(found.duration_ms) or '0s'}"
+    print_text([f"Wrote {file}: {found.source}, {size}.", *(f"note: {n}" for n in found.notes)])

@@ -54,7 +54,7 @@ def train(
         policy = trainer.train(has_time_left)
     write_file(out, msgspec.json.encode(policy))
     summary = {"policy": str(out), "steps": trainer.env.steps, "data": policy.fingerprint}
-    if output in (Format.JSON, Format.YAML):
+    if output.is_structured:
         print_structured(summary, output)
     else:
         print_fields([(name, str(value)) for name, value in summary.items()])

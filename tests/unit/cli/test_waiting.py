@@ -99,7 +99,7 @@ def test_interrupted_message_suggests_watch() -> None:
 
 
 def test_times_durations_and_sizes_are_formatted() -> None:
-    assert format_time(1_796_036_400_123) == "2026-11-30T11:00:00.123Z"
+    assert format_time(1_796_036_400_123, precise=True) == "2026-11-30T11:00:00.123Z"
     assert format_time(0) == format_age(0) == ""
     assert [format_coarse_duration(ms) for ms in (500, 90_000, 7_200_000, 200_000_000)] == [
         "0s",

@@ -105,7 +105,8 @@ def usage_errors(line: str, command: Command = CLI, *, complete: bool = False) -
                     yield f"no command {name}"
             return
     for name, param in options.items():
-        if complete and param.required and name.startswith("--") and name not in line:
+        is_given = any(spelling in line for spelling in param.opts)
+        if complete and param.required and name.startswith("--") and not is_given:
             yield f"{name} is missing"
 
 
