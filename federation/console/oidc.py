@@ -28,8 +28,6 @@ from starlette.responses import RedirectResponse, Response
 
 from federation.config import OidcSection
 from federation.server.enrollment.oidc import login_of, roles_of
-from intertie.api.federation.v1.credential_service_pb2 import LoginRequest
-from intertie.api.federation.v1.credential_service_pb2_grpc import CredentialServiceStub
 from intertie.console.application import local_path, set_cookie, start_session
 from intertie.console.rendering import render
 from intertie.console.security import cookie_name
@@ -41,7 +39,8 @@ from intertie.pki.identity import ANONYMOUS, Identity
 from intertie.pki.issue import create_csr
 from intertie.pki.spiffe import parse
 from intertie.ports import Clock
-from intertie.sdk.membership.values import CREDENTIALS
+from intertie.sdk.local import LocalConnection
+from intertie.sdk.membership.login import exchange_id_token
 from intertie.transport.server import Server
 
 LOGIN_TTL_S = 600
@@ -119,15 +118,13 @@ class OidcLogin:
 
     async def _finish(self, cookie: str, token: str, role: str) -> Response:
         """Create a credential, and a session that stands for its first certificate."""
-        stub = CredentialServiceStub(self._api.local_channel(ANONYMOUS))
-        csr_pem = create_csr(self._key(cookie))
-        issued = await stub.Login(LoginRequest(id_token=token, csr_pem=csr_pem, role=role))
-        certificate = CREDENTIALS.from_pb(issued.credentials)
+        connection = LocalConnection(self._api.local_channel(ANONYMOUS), self._clock)
+        issued = await exchange_id_token(connection, token, create_csr(self._key(cookie)), role)
         identity = Identity.of(
             parse(issued.subject, issued.federation.trust_domain),
-            serial=certificate.serial,
+            serial=issued.credentials.serial,
             not_before_ms=0,
-            not_after_ms=certificate.expires_ms,
+            not_after_ms=issued.credentials.expires_ms,
         )
         response = await start_session(self._sessions, identity, unquote(cookie.partition(".")[2]))
         set_cookie(response, self._sessions, self._cookie_name, "", 0)

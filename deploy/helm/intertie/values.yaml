@@ -6,6 +6,8 @@
 # Required: an image built from the Containerfile, such as registry.example.net/intertie:0.2.
 image: ""
 imagePullSecrets: []
+# The DNS domain of the cluster.
+clusterDomain: cluster.local
 
 federation:
   enabled: false
@@ -28,6 +30,25 @@ federation:
     endpoints: []
     # A Secret with ca.crt, tls.crt and tls.key, as cert-manager writes them.
     tlsSecret: ""
+  # The web console (docs/console.md). For single sign-on, also set `config.oidc`.
+  console:
+    enabled: false
+    # The address that browsers use, such as https://console.example.net.
+    url: ""
+    # A Secret with tls.crt and tls.key for that address. Replicas read it when they become the leader.
+    tlsSecret: ""
+    # Fields of the Service's spec. The default type is LoadBalancer, or ClusterIP with an Ingress.
+    service: {}
+    ingress:
+      enabled: false
+      className: ""
+      # The controller must use HTTPS towards the Service, and preserve the Host header.
+      annotations:
+        nginx.ingress.kubernetes.io/backend-protocol: HTTPS
+    # The proxy that sends connections to the leader.
+    proxyReplicas: 2
+    proxyResources:
+      requests: {cpu: 10m, memory: 64Mi}
   config: {}
   # Fields of the Service's spec.
   service:

@@ -21,6 +21,7 @@ from intertie.pki.files import file_error, make_private_directory
 from intertie.pki.issue import create_csr
 from intertie.pki.load import CREDENTIAL_VARIABLE
 from intertie.pki.spiffe import federation_dns_name
+from intertie.sdk.connection import Connection
 from intertie.sdk.contexts import Context, Contexts, config_path, load_contexts
 from intertie.sdk.membership.identity_files import write_leaf
 from intertie.sdk.membership.values import Credentials, FederationAccess
@@ -89,6 +90,14 @@ class LoginClient:
             lambda channel: getattr(CredentialServiceStub(channel), name),
             request,
         )
+
+
+async def exchange_id_token(
+    connection: Connection, id_token: str, csr_pem: bytes, role: str
+) -> IssuedCertificate:
+    """Log in over an anonymous connection, as the console does. An empty role is the default."""
+    request = pb.LoginRequest(id_token=id_token, csr_pem=csr_pem, role=role)
+    return _ISSUED.from_pb(await connection.unary(CredentialServiceStub, "Login", request))
 
 
 def service_account_context() -> Context:

@@ -65,3 +65,20 @@ readinessProbe:
 envFrom: [{secretRef: {name: {{ quote . }}}}]
 {{- end }}
 {{- end }}
+
+{{/* The configuration of the proxy in front of the console. Takes $. */}}
+{{- define "intertie.consoleProxy" -}}
+global
+  maxconn 2000
+resolvers cluster
+  parse-resolv-conf
+  accepted_payload_size 8192
+listen console
+  bind :8443
+  timeout connect 2s
+  timeout client 5m
+  timeout server 5m
+  option redispatch
+  default-server check inter 1s rise 1 fall 2 on-marked-down shutdown-sessions resolvers cluster init-addr none
+  server-template replica {{ .Values.federation.replicas }} {{ .Release.Name }}-console-replicas.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:8443
+{{- end }}

@@ -14,6 +14,13 @@
   "etcd" (dict "endpoints" .etcd.endpoints "ca" "/etcd/ca.crt" "cert" "/etcd/tls.crt" "key" "/etcd/tls.key")
   "enrollment" (dict "ca_dir" "/data/ca" "listen" "0.0.0.0:7444"
     "endpoints" (list (printf "%s:7443" $host)) "join_endpoints" (list (printf "%s:7444" $host))) }}
+{{- if .console.enabled }}
+{{- if not (regexMatch "^https://[a-z0-9.-]+(:[0-9]+)?$" .console.url) }}
+{{- fail "federation.console.url must be an address without a path, such as https://console.example.net" }}
+{{- end }}
+{{- $_ := set $defaults "console" (dict "listen" "0.0.0.0:8443" "url" .console.url
+  "cert_file" "/console/tls.crt" "key_file" "/console/tls.key") }}
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -62,6 +69,10 @@ spec:
           secret: {secretName: {{ required "federation.keysSecret is required" .keysSecret | quote }}}
         - name: etcd
           secret: {secretName: {{ required "federation.etcd.tlsSecret is required" .etcd.tlsSecret | quote }}, defaultMode: 0440}
+        {{- if .console.enabled }}
+        - name: console
+          secret: {secretName: {{ required "federation.console.tlsSecret is required" .console.tlsSecret | quote }}, defaultMode: 0440}
+        {{- end }}
       initContainers:
         - name: identity
           image: {{ include "intertie.image" $ }}
@@ -97,4 +108,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: etcd, mountPath: /etcd}
+            {{- if .console.enabled }}
+            - {name: console, mountPath: /console}
+            {{- end }}
 {{- end }}{{- end }}
