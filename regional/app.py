@@ -8,12 +8,13 @@ import asyncio
 import random
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import assert_never
+from typing import TYPE_CHECKING, assert_never
 
 from intertie.audit.trail import AuditTrail
 from intertie.audit.wiring import Auditing
 from intertie.blobs.service import BlobServicer, SharedBlobs
 from intertie.blobs.store import BlobStore
+from intertie.console.sessions import ConsoleSessions
 from intertie.enrollment.bans import BanList
 from intertie.enrollment.ca_directory import CaDirectory
 from intertie.enrollment.ledger import StoreLedger
@@ -104,6 +105,9 @@ from regional.server.services import REGION_METHODS, add_services
 from regional.server.status import FederationState, add_status
 from regional.task_access import TaskAccess
 
+if TYPE_CHECKING:
+    from intertie.console.server import ConsoleServer
+
 STOP_GRACE_S = 2.0
 SHARDS = (SHARD, LOG_SHARD)
 TAKEOVER_HEARTBEATS = 3
@@ -131,6 +135,7 @@ class Application(BaseApplication):
         self._store: Store | None = None
         self._commit_loop: CommitLoop | None = None
         self._server: Server | None = None
+        self._console: ConsoleServer | None = None
         self._gateway: GatewayListener | None = None
         self._access: TaskAccess | None = None
         self._telemetry: TelemetryServer | None = None
@@ -181,6 +186,7 @@ class Application(BaseApplication):
             await client.stop()
         for part in (
             *self._providers.values(),
+            self._console,
             self._services,
             self._gateway,
             self._access,
@@ -200,7 +206,7 @@ class Application(BaseApplication):
                 await closing.close()
         self._clients, self._providers = [], {}
         self._server = self._commit_loop = self._store = self._channels = self._source = None
-        self.publisher = self._sequencer = self._telemetry = None
+        self.publisher = self._sequencer = self._telemetry = self._console = None
         self._sweepers = ()
 
     # --- startup ---------------------------------------------------------------------------------
@@ -456,7 +462,7 @@ class Application(BaseApplication):
     async def _add_enrollment(
         self, store: Store, keys: Keys, identity: IdentityDirectory, trail: AuditTrail
     ) -> NodeEnrollment:
-        """Add EnrollmentService and its listener, and start renewing the server's certificate."""
+        """Add EnrollmentService, its listener and the console. Start renewing the certificate."""
         config, settings = self.config, self.config.enrollment
         assert self._server is not None, "server is not created"
         authority = None
@@ -472,8 +478,10 @@ class Application(BaseApplication):
         ledger = StoreLedger(store, ENROLLMENT_SHARD)
         ban_list = BanList(ledger, self.bans)
         await ban_list.load()
+        registry = Registry(ledger, self._clock, self.bans)
+        self._add_console(self._server, registry)
         enrollment = NodeEnrollment(
-            registry=Registry(ledger, self._clock, self.bans),
+            registry=registry,
             bans=ban_list,
             site=Site.of(config, self.address, self.join_address),
             clock=self._clock,
@@ -486,6 +494,19 @@ class Application(BaseApplication):
         )
         add_enrollment(self._server, enrollment, Tokens(keys.tokens))
         return enrollment
+
+    def _add_console(self, server: Server, registry: Registry) -> None:
+        """Add ConsoleService and serve the console. The bans must be loaded."""
+        config = self.config
+        check = PeerCheck(config.trust_domain, self.bans)
+        sessions = ConsoleSessions(registry, check, self._clock, self._ids)
+        sessions.add_to(server)
+        if config.console.listen:
+            from intertie.console.server import ConsoleServer  # slow to import
+            from regional.console.site import make_site
+
+            site = make_site(config.region)
+            self._console = ConsoleServer(config.console, site, sessions, server, self._clock)
 
     def _make_clients(
         self,

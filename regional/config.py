@@ -16,6 +16,7 @@ from pydantic_settings import SettingsConfigDict
 
 from intertie.config import (
     Bytes,
+    ConsoleSection,
     Millis,
     RegionId,
     Section,
@@ -618,6 +619,7 @@ class Config(ServiceSettings):
     blob: BlobSection = BlobSection()
     beacon: BeaconSection = BeaconSection()
     gateway: GatewaySection = GatewaySection()
+    console: ConsoleSection = ConsoleSection()
     providers: dict[ProviderName, AnyProviderSection] = Field(
         default_factory=dict,
         description="Clusters on which the region starts pilots, by name (docs/providers.md).",

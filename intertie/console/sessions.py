@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import re
 from dataclasses import dataclass
 
 from intertie.api.federation.v1 import console_service_pb2 as pb
@@ -24,7 +25,11 @@ PREFIX = "enrollment/console/"
 LINK_TTL_MS = 2 * MINUTE_MS
 SESSION_TTL_MS = 12 * HOUR_MS
 MAX_PER_SUBJECT = 100
-"""Maximum number of links, and of sessions, of one identity. A new one replaces the oldest."""
+"""Maximum number of links, and of sessions, of one identity. A new one replaces the oldest.
+
+The operators of a region share one limit, because a region can issue any number of identities.
+"""
+_OPERATORS = re.compile(r"spiffe://[^/]+/operator/")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,8 +68,8 @@ class ConsoleSessions(ConsoleServiceServicer):
     ) -> pb.ConsoleLink:
         """Return a link with the secret in its fragment, which browsers never send."""
         if not self.url:
-            remedy = "Ask an administrator to set console.listen (docs/console.md)."
-            raise error(Reason.CONFIG_INVALID, "This federation has no console.", remedy=remedy)
+            remedy = "Set console.listen in the server's configuration (docs/console.md)."
+            raise error(Reason.CONFIG_INVALID, "The console is disabled.", remedy=remedy)
         secret, link = self._new_ticket(caller(), LINK_TTL_MS)
         for old in self._obsolete([ticket for ticket, _ in self._links.values()], link.subject):
             del self._links[old.digest]
@@ -126,8 +131,15 @@ class ConsoleSessions(ConsoleServiceServicer):
     def _obsolete(self, tickets: list[Ticket], subject: str) -> set[Ticket]:
         """Return the expired tickets, and those that must make way for a new one of `subject`."""
         now_ms = self._clock.now().utc_ms
-        own = sorted((t for t in tickets if t.subject == subject), key=lambda t: t.expires_ms)
+        owner = _owner(subject)
+        own = sorted((t for t in tickets if _owner(t.subject) == owner), key=lambda t: t.expires_ms)
         return {t for t in tickets if now_ms >= t.expires_ms} | set(own[: 1 - MAX_PER_SUBJECT])
+
+
+def _owner(subject: str) -> str:
+    """Return whose limit a SPIFFE ID counts against."""
+    region = _OPERATORS.match(subject)
+    return region[0] if region else subject
 
 
 def _digest(secret: str) -> str:

@@ -77,11 +77,13 @@ class Site:
         sections: In the order of the navigation. A user starts at the first one for their role.
         templates: The service's own templates. They are searched before the shared ones.
         login_pages: The routes of single sign-on, if there is any. It starts at `/login/oidc`.
+        region: The ID of the region that serves the console. Empty for the federation.
     """
 
     sections: tuple[Section, ...]
     templates: Path
     login_pages: Mapping[str, LoginPage] = field(default_factory=dict)
+    region: str = ""
 
 
 async def read_form(request: Request) -> dict[str, str]:

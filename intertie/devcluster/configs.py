@@ -133,6 +133,7 @@ def region(layout: Layout, description: Description, name: str) -> dict[str, Tab
         },
         "log": {"heartbeat": "10s"},
         "gateway": _gateway(region_info),
+        "console": {"listen": f"127.0.0.1:{description.consoles.get(name, 0)}"},
         **_beacon(region_info),
         **_region_enrollment(layout, region_info),
     }

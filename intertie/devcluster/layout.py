@@ -99,7 +99,7 @@ class Description:
         join: Enrollment port of the first replica. 0 disables enrollment.
         standbys: Ports of the other replicas, by process name.
         standby_joins: Enrollment ports of the other replicas.
-        consoles: Console port of each replica, by process name.
+        consoles: Console port of each replica and region, by process name.
         postgres: PostgreSQL port. 0 selects SQLite.
         etcd_others: Ports of the other etcd members, by process name.
         fake_gpus: Simulated devices, such as `H100:8`, or a list that the agents take in turn.
@@ -345,7 +345,7 @@ def describe(
                 )
             },
             join=ports.take(),
-            **_shared(ports, replicas, postgres=postgres),
+            **_shared(ports, replicas, ["region"], postgres=postgres),
         )
 
 
@@ -356,7 +356,7 @@ def describe_plan(
     assert postgres or replicas == 1, "several replicas require PostgreSQL"
     with ExitStack() as stack:
         ports = _PortAllocator(stack, rng)
-        shared = _shared(ports, replicas, postgres=postgres)
+        shared = _shared(ports, replicas, [each.id for each in plan.region], postgres=postgres)
         names = ["federation", *shared["standbys"]]
         return Description(
             etcd=ports.take_etcd_ports(),
@@ -393,7 +393,9 @@ def _is_free(port: int) -> bool:
     return False
 
 
-def _shared(ports: "_PortAllocator", replicas: int, *, postgres: bool) -> dict[str, Any]:
+def _shared(
+    ports: "_PortAllocator", replicas: int, regions: Sequence[str], *, postgres: bool
+) -> dict[str, Any]:
     """Allocate ports for consoles, standby replicas, PostgreSQL and additional etcd members."""
     members = range(2, ETCD_MEMBERS + 1) if replicas > 1 else ()
     standbys = [f"federation-{n}" for n in range(2, replicas + 1)]
@@ -402,7 +404,7 @@ def _shared(ports: "_PortAllocator", replicas: int, *, postgres: bool) -> dict[s
         "standby_joins": {name: ports.take() for name in standbys},
         "postgres": ports.take() if postgres else 0,
         "etcd_others": {f"etcd-{n}": ports.take_etcd_ports() for n in members},
-        "consoles": {name: ports.take() for name in ("federation", *standbys)},
+        "consoles": {name: ports.take() for name in ("federation", *standbys, *regions)},
     }
 
 

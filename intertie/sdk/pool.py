@@ -6,6 +6,8 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
+from intertie.api.federation.v1.console_service_pb2 import CreateConsoleLinkRequest
+from intertie.api.federation.v1.console_service_pb2_grpc import ConsoleServiceStub
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.errors import Reason, error
@@ -47,6 +49,12 @@ class PoolClient(ServiceClient):
     async def status(self) -> ServiceStatus:
         """Return the health of the regional scheduler and of its nodes."""
         return await get_status(self.connection)
+
+    async def create_console_link(self) -> str:
+        """Return a URL that signs one browser in to the region's console, for two minutes."""
+        request = CreateConsoleLinkRequest()
+        link = await self.connection.unary(ConsoleServiceStub, "CreateConsoleLink", request)
+        return str(link.url)
 
     async def list_nodes(self) -> AsyncIterator[Node]:
         """Yield the region's nodes, ordered by ID."""

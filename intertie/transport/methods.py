@@ -98,7 +98,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "CredentialService/CreateServiceAccount": _ADMIN,
     _FEDERATION + "CredentialService/ListCredentials": _PEOPLE | {Role.BILLING},
     _FEDERATION + "CredentialService/RevokeCredential": _PEOPLE | {Role.BILLING},
-    _FEDERATION + "ConsoleService/CreateConsoleLink": _PEOPLE,
+    _FEDERATION + "ConsoleService/CreateConsoleLink": _OPERATOR | _PEOPLE,
     _FEDERATION + "AuditService/ListAuditEntries": _ADMIN,
     _FEDERATION + "AuditService/ExportLogs": _ADMIN,
     _FEDERATION + "AuditService/ExchangeHeads": _SCHEDULER,

@@ -51,7 +51,8 @@ class RealCluster(Cluster):
         self.changes: dict[str, dict[str, configs.Table]] = {
             name: dict(tables) for name, tables in TIMING.items()
         }
-        self.changes["federation"]["console"] = {"listen": ""}  # It slows down each start.
+        for name in ("federation", "region"):
+            self.changes[name]["console"] = {"listen": ""}  # It slows down each start.
         self.rewire: Callable[[str, Tables], Tables] = lambda _, tables: tables
         """Applied last to a process's settings, for example to route its connections through a
         proxy.

@@ -141,7 +141,7 @@ def _print_usage(cluster: Cluster, state: Path) -> None:
         print_lines([f"GPUs:     {gpus} {where}. They are simulated and compute nothing."])
     print_lines([f"Use it:   export INTERTIE_CONFIG={context}"])
     print_lines(["Try:      intertie plan examples/numerical/task.yaml"])
-    print_lines(["Console:  intertie ui"])
+    print_lines(["Console:  intertie ui (for the operator: intertie ui --region)"])
     print_lines([f"Stop it:  intertie dev down --state {state}"])
 
 

@@ -1,0 +1,114 @@
+"""The lending policy and reclaims (docs/operators.md)."""
+
+from starlette.responses import Response
+
+from intertie.console.actions import Form, duration_of, gate_of, with_actions
+from intertie.console.rendering import translatable
+from intertie.console.visit import Section, Visit
+from intertie.errors import invalid
+from intertie.model.lending import FULL_SHARE, Quantity, ReclaimState
+from intertie.model.units import format_bytes, format_milli, format_millis, parse_bytes, parse_milli
+from intertie.pki.spiffe import Role
+from intertie.sdk.pool import PoolClient
+from intertie.values import changed
+
+MAX_ENDED_RECLAIMS = 20
+_MAX_INT32 = 2**31 - 1
+
+
+async def _lending(visit: Visit) -> Response:
+    policy = await PoolClient(visit.connection).get_lending_policy()
+    # Unlike the filters for display, these formats never round.
+    exact = {
+        "share": format_milli(policy.share * 100),
+        "cpu": format_milli(policy.floor.cpu) if policy.floor.cpu else "",
+        "memory": format_bytes(policy.floor.memory) if policy.floor.memory else "",
+        "notice": format_millis(policy.notice),
+        "longest_run": format_millis(policy.longest_run) if policy.longest_run else "",
+    }
+    return visit.render("lending.html", policy=policy, exact=exact)
+
+
+async def _lend(visit: Visit, form: Form) -> None:
+    """Change the fields that the form has. The revision ensures that the others are unchanged."""
+    client = PoolClient(visit.connection)
+    share, rest = divmod(parse_milli(form.get("share", ""), "share"), 100)
+    if rest or share > FULL_SHARE:
+        raise invalid("share", "must be between 0 and 100, with at most one decimal place")
+    current = await client.get_lending_policy()
+    policy = changed(
+        current,
+        lends="lends" in form,
+        share=share,
+        floor=_quantity(form),
+        models=_names(form, "models"),
+        projects=_names(form, "projects"),
+        kinds=_names(form, "kinds"),
+        data_classes=_names(form, "data_classes"),
+        notice=duration_of(form, "notice"),
+        longest_run=duration_of(form, "longest_run"),
+        allow_exec="allow_exec" in form,
+        network="internet" if "network" in form else "none",
+    )
+    await client.set_lending_policy(
+        policy, form.get("reason", ""), form.get("revision", "0"), gate=gate_of(form)
+    )
+
+
+async def _reclaims(visit: Visit) -> Response:
+    reclaims = [each async for each in PoolClient(visit.connection).list_reclaims()]
+    ended = [each for each in reclaims if each.state is ReclaimState.RETURNED]
+    active = [each for each in reclaims if each.state is not ReclaimState.RETURNED]
+    return visit.render(
+        "reclaims.html", reclaims=active + ended[:MAX_ENDED_RECLAIMS], total=len(reclaims)
+    )
+
+
+async def _reclaim(visit: Visit, form: Form) -> None:
+    await PoolClient(visit.connection).create_reclaim(
+        _quantity(form),
+        form.get("reason", ""),
+        deadline_ms=duration_of(form, "deadline"),
+        lasts_ms=duration_of(form, "duration"),
+    )
+
+
+async def _give_back(visit: Visit, form: Form) -> None:
+    await PoolClient(visit.connection).cancel_reclaim(form.get("name", ""))
+
+
+def _names(form: Form, field: str) -> tuple[str, ...]:
+    return tuple(name.strip() for name in form.get(field, "").split(",") if name.strip())
+
+
+def _quantity(form: Form) -> Quantity:
+    devices, fraction = divmod(parse_milli(form.get("devices", "0"), "devices"), 1000)
+    if fraction:
+        raise invalid("devices", "must be a whole number")
+    cpu = parse_milli(form.get("cpu", "0"), "cpu")
+    for field, amount in (("devices", devices), ("cpu", cpu)):
+        if amount > _MAX_INT32:
+            raise invalid(field, "is too large")
+    memory = parse_bytes(form["memory"], "memory") if "memory" in form else 0
+    return Quantity(cpu=cpu, memory=memory, devices=devices)
+
+
+SECTIONS = (
+    Section(
+        title=translatable("Lending"),
+        path="/lending",
+        roles={Role.OPERATOR},
+        pages={"GET /lending": _lending, "POST /lending": with_actions(_lending, {"lend": _lend})},
+    ),
+    Section(
+        title=translatable("Reclaims"),
+        path="/reclaims",
+        roles={Role.OPERATOR},
+        pages={
+            "GET /reclaims": _reclaims,
+            "POST /reclaims": with_actions(
+                _reclaims, {"reclaim": _reclaim, "give-back": _give_back}
+            ),
+        },
+    ),
+)
