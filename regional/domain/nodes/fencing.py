@@ -44,7 +44,7 @@ class Fencing:
         has_ended = update.state is RunState.ENDED
         if kill_failed(update) or (not has_ended and update.evidence.get("unkillable")):
             self.add_unfenced(run.with_placement(unkillable=True))
-        elif has_ended:
+        elif has_ended and not (run.placement.unkillable and _has_no_record(update)):
             self._release(run)
 
     def on_node_connect(self, hello: AgentHello) -> None:
@@ -120,6 +120,14 @@ def kill_failed(update: AgentRunUpdate) -> bool:
     A run that was only slow to die is also reported as `unkillable`, but not as `lost`.
     """
     return bool(update.evidence.get("unkillable") and update.evidence.get("lost"))
+
+
+def _has_no_record(update: AgentRunUpdate) -> bool:
+    """Return whether a node reports a run as ended only because it does not know the run.
+
+    A node purges a run whose end was acknowledged, even if its processes are still alive.
+    """
+    return bool(update.evidence.get("lost")) and not update.started_ms
 
 
 def is_dead(run: RegionRun, hello: AgentHello) -> bool:

@@ -162,6 +162,16 @@ def test_only_a_reboot_releases_an_unkillable_placement(connected: Region) -> No
     assert _free(connected) == 4_000
 
 
+def test_node_that_has_purged_an_unkillable_run_does_not_release_it(connected: Region) -> None:
+    """Seed 326: a stop command crossed the acknowledgement, and a device was allocated twice."""
+    (start,) = sent(connected.assign(move_spec())[1], StartRun)
+    connected.report_running("n1", start)
+    connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    unknown = {"lost": "the node has no such run"}
+    connected.report_ended("n1", start, exit_code=None, evidence=unknown)
+    assert len(_unfenced(connected)) == 1
+
+
 def test_late_end_report_releases_the_placement(connected: Region) -> None:
     (start,) = sent(connected.assign(move_spec())[1], StartRun)
     connected.report_running("n1", start)
