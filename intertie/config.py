@@ -139,7 +139,7 @@ class ConsoleSection(Section):
     cert_file: Path | None = Field(
         default=None,
         description="PEM certificate chain that browsers trust. Required unless `listen` is a "
-        "loopback address.",
+        "loopback address. It is read again every minute.",
     )
     key_file: Path | None = Field(default=None, description="PEM private key of `cert_file`.")
 

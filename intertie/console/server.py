@@ -2,7 +2,9 @@
 
 import asyncio
 import socket
+import ssl
 from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
 
 import uvicorn
 
@@ -12,9 +14,14 @@ from intertie.console.sessions import ConsoleSessions
 from intertie.console.visit import Site
 from intertie.errors import Reason, error
 from intertie.ports import Clock
+from intertie.runtime.background import cancel_and_wait
+from intertie.telemetry.logs import logger
 from intertie.transport.server import Server
 
 STOP_GRACE_S = 1
+RELOAD_S = 60.0
+
+_log = logger(__name__)
 
 
 class _Uvicorn(uvicorn.Server):
@@ -68,8 +75,25 @@ class ConsoleServer:
         sessions.url = url.removesuffix(":443" if url.startswith("https:") else ":80")
         self._server = _Uvicorn(settings)
         self._task = asyncio.create_task(self._server.serve([listener]), name="console")
+        self._reloading: asyncio.Task[None] | None = None
+        if settings.ssl and config.cert_file:
+            reload = _reload_certificate(settings.ssl, config.cert_file, config.key_file)
+            self._reloading = asyncio.create_task(reload, name="console certificate")
 
     async def stop(self) -> None:
         """Stop listening, and cancel the requests that do not finish within `STOP_GRACE_S`."""
         self._server.should_exit = True
+        await cancel_and_wait(self._reloading)
         await self._task
+
+
+async def _reload_certificate(context: ssl.SSLContext, cert: Path, key: Path | None) -> None:
+    """Use renewed files for new connections. Certificates that browsers trust expire in weeks."""
+    while True:
+        await asyncio.sleep(RELOAD_S)
+        try:
+            # A certificate that does not match its key would break the context that loads it.
+            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(cert, key)
+            context.load_cert_chain(cert, key)
+        except OSError as exc:
+            _log.warning("cannot reload the console's certificate", error=str(exc))

@@ -35,7 +35,7 @@ federation:
     enabled: false
     # The address that browsers use, such as https://console.example.net.
     url: ""
-    # A Secret with tls.crt and tls.key for that address. Replicas read it when they become the leader.
+    # A Secret with tls.crt and tls.key for that address. A renewal needs no restart.
     tlsSecret: ""
     # Fields of the Service's spec. The default type is LoadBalancer, or ClusterIP with an Ingress.
     service: {}

@@ -1,5 +1,6 @@
 """`intertie federation init`: create a federation with one command."""
 
+import re
 from pathlib import Path
 from typing import Annotated
 
@@ -41,6 +42,21 @@ def init(
     join_listen: Annotated[
         str, typer.Option("--join-listen", metavar="HOST:PORT", help="Listen address for joining.")
     ] = "0.0.0.0:7444",
+    console: Annotated[
+        str,
+        typer.Option(
+            "--console",
+            metavar="URL",
+            help="Serve the web console at https://HOST:PORT, or at http://localhost:PORT.",
+        ),
+    ] = "",
+    console_cert: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="PEM certificate chain of an https console."),
+    ] = None,
+    console_key: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="PEM private key of that certificate.")
+    ] = None,
     context: Annotated[
         str, typer.Option("--context", help="Name of the administrator's context.")
     ] = "root",
@@ -69,6 +85,7 @@ def init(
         currency=currency,
         listen=listen,
         join_listen=join_listen,
+        console=_console_settings(console, console_cert, console_key),
     )
     config = federation_setup.create_federation(settings)
     access = FederationAccess(trust_domain=trust_domain, endpoints=(settings.advertised(listen),))
@@ -84,6 +101,27 @@ def init(
     else:
         lines += units.start_hint("federation", config)
     print_result({"config": str(config), "context": context}, output, lines)
+
+
+def _console_settings(url: str, cert: Path | None, key: Path | None) -> dict[str, str]:
+    """Return the `[console]` table of the configuration, which is empty without a URL."""
+    files = {"--console-cert": cert, "--console-key": key}
+    is_https = url.startswith("https:")
+    match = re.fullmatch(r"(https://[a-z0-9.-]+|http://localhost)(?::(\d{1,5}))?", url)
+    port = int(match[2] or (443 if is_https else 80)) if match else 0
+    if url and not 0 < port < 1 << 16:
+        raise invalid(
+            "--console", f"{url[:80]!r} is not https://HOST:PORT or http://localhost:PORT."
+        )
+    for option, path in files.items():
+        if is_https != (path is not None):
+            raise invalid(option, "is needed if, and only if, --console is an https URL.")
+        if path is not None and not path.is_file():
+            raise invalid(option, f"{path} is not a file.")
+    if cert and key:
+        tls = {"cert_file": str(cert.absolute()), "key_file": str(key.absolute())}
+        return {"listen": f"0.0.0.0:{port}", "url": url, **tls}
+    return {"listen": f"127.0.0.1:{port}", "url": url} if url else {}
 
 
 def _check(hosts: list[str], jurisdiction: str, currency: str, listeners: dict[str, str]) -> None:

@@ -9,7 +9,7 @@ DIR/config.toml   for `intertie federation serve --config`
 DIR/state/        the replica's state
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -37,6 +37,7 @@ class FederationSettings:
     currency: str
     listen: str
     join_listen: str
+    console: Mapping[str, str]
 
     def advertised(self, listen: str) -> str:
         """Return the address at which other hosts reach the given listen address."""
@@ -93,4 +94,5 @@ def _config(settings: FederationSettings, base: Path) -> dict[str, object]:
             "endpoints": [settings.advertised(settings.listen)],
             "join_endpoints": [settings.advertised(settings.join_listen)],
         },
+        **({"console": settings.console} if settings.console else {}),
     }

@@ -1,6 +1,9 @@
 """The console over HTTP, against a real replica: signing in, access control and untrusted text."""
 
+import asyncio
 import hashlib
+import shutil
+import ssl
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
@@ -27,6 +30,7 @@ from intertie.sdk.membership.admin import AdminClient
 from intertie.values import changed
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import FederationHarness, make_create, wait_for_state
+from tests.support.waiting import eventually
 
 HTML = "<script>alert(1)</script>"
 
@@ -194,6 +198,26 @@ async def test_a_session_over_https_expires_with_the_users_certificate(
     assert await is_signed_in(web)
     clock.ahead_ms = 3_600_000
     assert not await is_signed_in(web)
+
+
+async def test_a_renewed_certificate_needs_no_restart(
+    harness: FederationHarness, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("intertie.console.server.RELOAD_S", 0.02)
+    tls, renewed = (harness.pki.directory(f"federation/{name}") for name in ("r2", "r3"))
+    settings = {"listen": "127.0.0.1:0", "cert_file": tls / "cert.pem", "key_file": tls / "key.pem"}
+    harness.overrides |= {f"console.{name}": value for name, value in settings.items()}
+    await harness.start()
+    await new_link(harness, web)
+    for name in ("cert.pem", "key.pem"):
+        shutil.copy(renewed / name, tls / name)
+
+    async def serves_renewed() -> bool:
+        address = (web.base_url.host, web.base_url.port or 0)
+        served = await asyncio.to_thread(ssl.get_server_certificate, address)
+        return served in (renewed / "cert.pem").read_text()
+
+    await eventually(serves_renewed, what="the renewed certificate")
 
 
 async def test_plain_http_is_refused_beyond_loopback(harness: FederationHarness) -> None:

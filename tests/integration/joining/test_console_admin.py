@@ -3,10 +3,15 @@
 import html
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import httpx
 import pytest
+from typer.testing import CliRunner
 
+from federation.config import Config
+from intertie.cli.app import app
+from intertie.config import load
 from intertie.gate import gate as change_gate
 from intertie.scheduling.rehearsal import Metric, Report, Series, StrandedTasks
 from intertie.store.codec import encode
@@ -143,3 +148,23 @@ def test_a_rehearsal_is_shown_with_and_without_a_report(
     assert "+1s ± 0.5s *" in complete.text
     assert escapes(failed)
     assert "rehearsal failed" in failed.text
+
+
+def test_federation_init_enables_the_console(tmp_path: Path) -> None:
+    def init(name: str, *options: str) -> str:
+        required = ["--host", "a.example", "--jurisdiction", "DE", "--currency", "EUR"]
+        argv = ["federation", "init", "--dir", str(tmp_path / name), *required, *options]
+        return (
+            CliRunner().invoke(app, argv, env={"INTERTIE_CONFIG": f"{tmp_path}/{name}.toml"}).output
+        )
+
+    tls = ("--console-cert", __file__, "--console-key", __file__)
+    init("local", "--console", "http://localhost:8080")
+    init("public", "--console", "https://a.example", *tls)
+    for name, listen in (("local", "127.0.0.1:8080"), ("public", "0.0.0.0:443")):
+        config = load(Config, file=tmp_path / name / "config.toml", environment={})
+        assert config.console.listen == listen
+    assert "is not https" in init("x", "--console", "http://a.example:8080")
+    assert "--console-cert" in init("x", "--console", "https://a.example")
+    assert "--console-cert" in init("x", *tls)
+    assert not (tmp_path / "x").exists()
