@@ -126,7 +126,7 @@ class OidcLogin:
             not_before_ms=0,
             not_after_ms=issued.credentials.expires_ms,
         )
-        response = await start_session(self._sessions, identity, unquote(cookie.partition(".")[2]))
+        response = await start_session(self._sessions, identity, _path_in(cookie))
         set_cookie(response, self._sessions, self._cookie_name, "", 0)
         return response
 
@@ -136,6 +136,7 @@ class OidcLogin:
 
     def _cookie(self, request: Request) -> str:
         if cookie := request.cookies.get(self._cookie_name):
+            request.state.next = _path_in(cookie)  # for another attempt, if this one fails
             return cookie
         raise _failed(f"it was not started in this browser in the last {LOGIN_TTL_S // 60} minutes")
 
@@ -182,6 +183,10 @@ class OidcLogin:
             message = f"The federation cannot use the provider {issuer}: {exc}."
             remedy = "Try again, or ask an administrator to check oidc.issuer."
             raise error(Reason.UNREACHABLE, message, remedy=remedy) from exc
+
+
+def _path_in(cookie: str) -> str:
+    return unquote(cookie.partition(".")[2])
 
 
 def _failed(why: str) -> IntertieError:

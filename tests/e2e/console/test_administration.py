@@ -57,6 +57,10 @@ async def test_an_administrator_approves_a_region(cluster: RealCluster, browser:
     await expect(page.get_by_role("link", name="Skip to content")).to_be_in_viewport()
     await page.keyboard.press("Enter")
     await expect(page.locator("main")).to_be_focused()
+    await page.locator("main").evaluate(
+        "e => e.appendChild(document.createElement('input')).focus()"
+    )
+    await expect(page.locator("main")).to_be_focused()  # after an update removed that input
     await browser.check("joins-empty")
 
     await page.get_by_role("link", name="Create a join token").click()

@@ -103,6 +103,7 @@ def test_a_forged_or_failed_login_starts_no_session(
     code = dict(parse_qsl(urlsplit(foreign).query))["code"]  # PKCE ties it to the other browser.
     assert "invalid_grant" in refusal(web.get(f"/login/callback?state={state}&code={code}"))
 
+    assert "oidc?next=%2Ftasks" in refusal(log_in(web, provider, "/tasks", groups=[]))
     assert "another login" in refusal(log_in(web, provider, groups=["ml"], nonce="other"))
     assert "grant no role" in refusal(log_in(web, provider, groups=[], email="<b>"))
     provider.id_token = provider.token(groups=["ml"])
