@@ -15,7 +15,7 @@ import html
 import re
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count, cycle
 from pathlib import Path
@@ -27,6 +27,7 @@ import uvloop
 
 from bench.harness import Figure, Replica, Report, replica
 from bench.submit import IDS, PARENT, batches, make_item, send_batches, upload
+from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.rows import DONE, INDEX, REGION
 from federation.domain.tasks.index import index_entries
@@ -36,7 +37,7 @@ from intertie.api.federation.v1.task_service_pb2 import CreateTaskRequest
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.clock import SystemClock
 from intertie.console.pacing import POLL_HEADER
-from intertie.model.names import GLOBAL_SHARD, SHARDS, order_of_id, task_id
+from intertie.model.names import SHARDS, order_of_id, task_id
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
@@ -57,6 +58,8 @@ FILTERS = (
     "region=rare&label=team=rare",
     "state=SUCCEEDED&name=absent",
 )
+DISJOINT = "state=FAILED&label=team=t1"
+"""Two common values that no task has together. No index on single fields can answer it quickly."""
 CONSOLES, SUBMITTERS = 50, 100
 _PART = re.compile(r'hx-get="([^"]+)" hx-trigger="(load)?(?:, )?(?:every (\d+)s)?"')
 
@@ -125,7 +128,7 @@ async def get(web: httpx.AsyncClient, url: str, *, is_poll: bool = False) -> htt
 async def measure_pages(out: Report, small: httpx.AsyncClient, large: httpx.AsyncClient) -> None:
     """Report the largest ratio of the median times of a filter."""
     clock, medians = asyncio.get_running_loop().time, dict[str, list[float]]()
-    for query in FILTERS:
+    for query in (*FILTERS, DISJOINT):
         took: tuple[list[float], list[float]] = ([], [])
         for _ in range(REPEATS):
             rows = []
@@ -134,10 +137,13 @@ async def measure_pages(out: Report, small: httpx.AsyncClient, large: httpx.Asyn
                 page = (await get(web, f"/tasks?{query}")).text
                 times.append(clock() - started)
                 rows.append(page.count('<tr id="task-'))
-                assert rows[-1] == 50 or 'rel="next"' not in page, f"{query}: a short page"
+                is_short = rows[-1] < 50 and 'rel="next"' in page
+                assert not is_short or query == DISJOINT, f"{query}: a short page"
                 assert "not valid" not in page, query
             assert rows[0] == rows[1], f"{query}: the replicas show {rows} tasks"
         medians[query] = [median(times) * 1000 for times in took]
+    few, many = medians.pop(DISJOINT)
+    out.add(Figure("disjoint_cost_ratio", many / few, "times", f"{many:.1f} ms against {few:.1f}"))
     worst = max(medians, key=lambda query: medians[query][1] / medians[query][0])
     few, many = medians[worst]
     note = f"<= 3; worst is {worst}: {many:.1f} ms against {few:.1f} ms"
@@ -180,51 +186,58 @@ async def submit_for(stub: Any, seconds: float, numbers: "count[int]") -> int:
     return next(numbers) - first - 1
 
 
-async def measure_load(
-    out: Report, server: Replica, web: httpx.AsyncClient, seconds: float
-) -> None:
+async def run_phase(tabs: int, seconds: float, polls: list[int]) -> tuple[float, float]:
+    """Submit to a new replica with open consoles. Return tasks/s and CPU seconds per task."""
+    async with console(BASELINE_TASKS) as (server, web), asyncio.TaskGroup() as group:
+        stub, numbers = TaskServiceStub(server.channel(USER)), count(1_000)
+        task = re.findall(r'href="(/projects/[^"]+)"', (await get(web, "/tasks")).text)[0]
+        filtered = ("/tasks?state=FAILED", "/tasks?label=team=t1", "/tasks?group_by=state")
+        await get(web, task)  # Compile its templates.
+        await submit_for(stub, 2, numbers)
+        consoles = [
+            group.create_task(keep_open(web, url, 3 * n / CONSOLES, polls))
+            for n, url in zip(range(tabs), cycle(("/tasks",) * 4 + (task,) * 3 + filtered))
+        ]
+        clock, used = asyncio.get_running_loop().time, server.cpu_seconds()
+        started = clock()
+        submitted = await submit_for(stub, seconds, numbers)
+        result = submitted / (clock() - started), (server.cpu_seconds() - used) / submitted
+        for each in consoles:
+            each.cancel()
+    return result
+
+
+async def measure_load(out: Report, seconds: float) -> None:
     """Report how much the consoles lower throughput. The order of the phases cancels a drift."""
-    stub, numbers, polls = TaskServiceStub(server.channel(USER)), count(1_000), list[int]()
-    await submit_for(stub, 2, numbers)
-    task = re.findall(r'href="(/projects/[^"]+)"', (await get(web, "/tasks")).text)[0]
-    filtered = ("/tasks?state=FAILED", "/tasks?label=team=t1", "/tasks?group_by=state")
-    urls: Sequence[str] = ("/tasks",) * 4 + (task,) * 3 + filtered
-    rates: dict[int, list[float]] = {0: [], CONSOLES: []}
-    cpu_us: dict[int, list[float]] = {0: [], CONSOLES: []}
-    clock = asyncio.get_running_loop().time
+    phases: dict[int, list[tuple[float, float]]] = {0: [], CONSOLES: []}
+    polls: list[int] = []
     for tabs in (0, CONSOLES, CONSOLES, 0):
-        async with asyncio.TaskGroup() as group:
-            consoles = [
-                group.create_task(keep_open(web, url, 3 * n / CONSOLES, polls))
-                for n, url in zip(range(tabs), cycle(urls))
-            ]
-            started, used = clock(), server.cpu_seconds()
-            submitted = await submit_for(stub, seconds, numbers)
-            rates[tabs].append(submitted / (clock() - started))
-            cpu_us[tabs].append((server.cpu_seconds() - used) / submitted * 1e6)
-            for each in consoles:
-                each.cancel()
-    alone, shared = fmean(rates[0]), fmean(rates[CONSOLES])
-    note = f"< 10; {shared:.0f} against {alone:.0f} tasks/s"
-    out.add(Figure("console_throughput_loss", 100 * (1 - shared / alone), "%", note))
-    added = fmean(cpu_us[CONSOLES]) / fmean(cpu_us[0]) - 1
-    out.add(Figure("console_added_cpu", 100 * added, "%", "server CPU per submitted task"))
+        phases[tabs].append(await run_phase(tabs, seconds, polls))
+    (rate_alone, cpu_alone), (rate, cpu) = (
+        map(fmean, zip(*results, strict=True)) for results in phases.values()
+    )
+    rates = [" and ".join(f"{each:.0f}" for each, _ in results) for results in phases.values()]
+    note = f"< 10; {rates[1]} against {rates[0]} tasks/s"
+    out.add(Figure("console_throughput_loss", 100 * (1 - rate / rate_alone), "%", note))
+    out.add(Figure("console_added_cpu", 100 * (cpu / cpu_alone - 1), "%", "server CPU per task"))
     out.add(Figure("console_max_wait_s", max(polls) / 1000, "s", f"{len(polls)} updates"))
 
 
 async def measure(out: Report, tasks: int, seconds: float) -> None:
     """Report all figures."""
-    async with console(BASELINE_TASKS) as (server, small):
-        async with console(tasks) as (_, large):
+    if seconds:
+        await measure_load(out, seconds)
+    if tasks:
+        async with console(BASELINE_TASKS) as (_, small), console(tasks) as (_, large):
             await measure_pages(out, small, large)
-        if seconds:
-            await measure_load(out, server, small, seconds)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
-    parser.add_argument("--tasks", type=int, default=1_000_000, help="tasks in the large store")
+    parser.add_argument(
+        "--tasks", type=int, default=1_000_000, help="stored tasks; 0 skips the pages"
+    )
     parser.add_argument("--seconds", type=float, default=40, help="length of a phase; 0 skips them")
     options = parser.parse_args()
     uvloop.run(measure(Report("console", options.output == "json"), options.tasks, options.seconds))

@@ -129,20 +129,24 @@ class TaskLister:
         scanned, scope = 0, scope_of(project, array.id if array else "")
         while scanned < MAX_SCANNED:
             limit = _SCAN_PAGE if scanned else size + 1
+            page: Sequence[tuple[str, Task | None]]
             if array is None:
-                page = await self._tasks.candidates(project, filter_.required, before, limit)
+                page, has_more = await self._tasks.candidates(
+                    project, filter_.required, before, limit, size + 1
+                )
             else:
-                page = await self._tasks.page(scope, before, limit)
-            if array is not None and not stored and filter_.matches(new_member(array, 0)):
-                merged = _uncreated_members(array, before, limit) | dict(page)
-                page = [(order, merged[order]) for order in sorted(merged, reverse=True)[:limit]]
+                members = dict(await self._tasks.page(scope, before, limit))
+                if not stored and filter_.matches(new_member(array, 0)):
+                    members = _uncreated_members(array, before, limit) | members
+                page = [(order, members[order]) for order in sorted(members, reverse=True)[:limit]]
+                has_more = len(page) == limit
             for order, task in page:
                 if len(events) == size:
                     return events, before
                 before = order
                 if task is not None and filter_.matches(task):
                     events.append(task)
-            if len(page) < limit:
+            if not has_more:
                 return events, ""
             scanned += len(page)
         return events, before

@@ -145,33 +145,49 @@ class TaskReader:
         return [(row.ord, self._read(row)) for row in newest]
 
     async def candidates(
-        self, project: str, required: Mapping[str, str], before: str, limit: int
-    ) -> Sequence[tuple[str, Task | None]]:
+        self, project: str, required: Mapping[str, str], before: str, limit: int, max_reads: int
+    ) -> tuple[Sequence[tuple[str, Task | None]], bool]:
         """Like `page`, but use the index to skip most tasks that lack the `required` values.
 
-        The caller still has to check each task. One that was deleted meanwhile is None.
+        Returns:
+            Up to `limit` sort keys, and whether more may follow. Each key has a task that the
+            caller must still check, or None. At most `max_reads` tasks are read one by one.
         """
+        fields = [field for field in required if field.partition(".")[0] in _INDEXED]
+        if not fields:
+            page = await self.page(project, before, limit)
+            return page, len(page) == limit
+        pages = [await self._listed(project, required, field, before, limit) for field in fields]
+        # The page that reaches furthest back belongs to the most selective field.
+        best = min(pages, key=lambda rows: (len(rows), min(rows, default="")))
+        for rows in pages:
+            oldest = min(rows) if len(rows) == limit else ""
+            best = {o: row if o in rows or o < oldest else None for o, row in best.items()}
+        found: dict[str, Task | None] = {}
+        ids: dict[str, str] = {}
+        for order, row in best.items():
+            if len(ids) == max_reads:
+                break
+            found[order] = self._read(row) if row and row.kind == LIVE else None
+            if row and row.kind == INDEX:
+                ids[order] = row.key.partition("/")[0]
+        found.update(zip(ids, await asyncio.gather(*map(self._stored, ids.values())), strict=True))
+        return list(found.items()), len(best) == limit or len(found) < len(best)
+
+    async def _listed(
+        self, project: str, required: Mapping[str, str], field: str, before: str, limit: int
+    ) -> Mapping[str, Row | None]:
+        """Return the rows of the tasks that may have a field's value, by sort key, newest first."""
         list_rows = partial(
             self._commit_loop.store.list_rows, before=before, limit=limit, descending=True
         )
-        fields = [field for field in required if field.partition(".")[0] in _INDEXED]
-        if not fields:
-            return await self.page(project, before, limit)
-        pages: list[Sequence[Row]] = []
-        for field in fields:
-            value, rows = required[field], list[Row]()
-            covers_live = field == "region" or (field == "state" and value != TaskState.PENDING)
-            if not covers_live and required.get("state") not in TASK_FINAL:
-                rows += await list_rows(LIVE, project)  # First, as in `page`.
-            rows += await list_rows(INDEX, index_scope(project, field, value))
-            unique = {row.ord: row for row in rows}
-            pages.append([unique[order] for order in sorted(unique, reverse=True)[:limit]])
-        # The page that reaches furthest back belongs to the most selective field.
-        best = min(pages, key=lambda page: (len(page), page[-1].ord if page else ""))
-        found = {row.ord: self._read(row) for row in best if row.kind == LIVE}
-        ids = {row.ord: row.key.partition("/")[0] for row in best if row.kind == INDEX}
-        stored = dict(zip(ids, await asyncio.gather(*map(self._stored, ids.values())), strict=True))
-        return [(row.ord, found.get(row.ord) or stored[row.ord]) for row in best]
+        value, rows = required[field], list[Row]()
+        covers_live = field == "region" or (field == "state" and value != TaskState.PENDING)
+        if not covers_live and required.get("state") not in TASK_FINAL:
+            rows += await list_rows(LIVE, project)  # First, as in `page`.
+        rows += await list_rows(INDEX, index_scope(project, field, value))
+        by_order = {row.ord: row for row in rows}
+        return {order: by_order[order] for order in sorted(by_order, reverse=True)[:limit]}
 
     async def specs(self, project: str) -> AsyncIterator[tuple[Task, TaskSpec]]:
         """Yield all live and finished tasks and arrays of a project, each with its spec."""

@@ -112,7 +112,7 @@ async def test_a_user_submits_a_pipeline(
     await page.get_by_role("link", name="Tasks", exact=True).click()
     await page.get_by_role("link", name="Submit a task").click()
     await page.get_by_role("button", name="Preview").click()
-    await expect(page.locator("#preview")).to_contain_text("It would run in region")
+    await expect(page.locator("#preview")).to_contain_text("It would run in")
     await page.get_by_label("Files for the work directory").set_input_files(
         {"name": "prepare.sh", "mimeType": "text/plain", "buffer": b"echo prepared"}
     )
@@ -140,7 +140,7 @@ async def test_a_user_submits_a_pipeline(
     await page.get_by_role("link", name="fit", exact=True).click()
     await expect(page.get_by_role("img", name="Memory")).to_be_visible()
     await expect(page.get_by_role("img", name="CPU cores")).to_be_visible()
-    await expect(page.get_by_text("In region")).to_be_visible()
+    await expect(page.get_by_text(re.compile(r"^In \S+$"))).to_be_visible()
     await browser.check("usage")
     await page.get_by_role("button", name="Cancel task").click()
     await page.get_by_role("link", name="Submit again").click()

@@ -17,6 +17,7 @@ from federation.console.pages.task_files import LOG_WINDOW_BYTES
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.model.federation_session import ReadBytes
+from intertie.model.gateway import Gateway
 from intertie.model.spec import TaskSpec
 from intertie.wire.tasks import task_from_pb
 from tests.integration.federation.test_console import HTML, new_link
@@ -138,6 +139,12 @@ async def test_a_restricted_payload_is_neither_stored_nor_logged(
     page = (await send(web, text, "submit", 1, records=b"patient")).text
     assert "may not pass through" in page
     assert "looks like a credential" in page
+    await eu.detach()
+    eu.gateway = Gateway(address="eu.example:1", trust_pem="-")
+    await eu.attach()
+    page = (await send(web, text, "submit", 1, records=b"patient")).text
+    assert "Nothing was submitted or stored" in page
+    assert "intertie submit task.yaml" in page
     assert not await stored(tasks)
     assert "patient" not in caplog.text
     assert not any(b"patient" in f.read_bytes() for f in harness.state.rglob("*") if f.is_file())

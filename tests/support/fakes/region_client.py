@@ -41,6 +41,7 @@ from intertie.model.federation_session import (
     RunInventory,
     RunUpdate,
 )
+from intertie.model.gateway import Gateway
 from intertie.model.names import TaskName
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import TaskSpec
@@ -118,6 +119,7 @@ class FakeRegion(Peer[FromFederation]):
     closed: set[str] = field(default_factory=set)
     welcome: FederationHello | None = None
     high_water: HighWater | None = None
+    gateway: Gateway | None = None
     _revision: int = 0
     _writing: asyncio.Lock = field(default_factory=asyncio.Lock)
     _call: "grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse] | None" = None
@@ -252,6 +254,7 @@ class FakeRegion(Peer[FromFederation]):
             log_key_rotations=self.log_key_rotations,
             features=self.features,
             high_water=self.high_water,
+            gateway=self.gateway,
         )
 
     async def _heartbeat(
