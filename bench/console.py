@@ -15,6 +15,7 @@ import html
 import re
 import sys
 import tempfile
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count, cycle
@@ -127,7 +128,7 @@ async def get(web: httpx.AsyncClient, url: str, *, is_poll: bool = False) -> htt
 
 async def measure_pages(out: Report, small: httpx.AsyncClient, large: httpx.AsyncClient) -> None:
     """Report the largest ratio of the median times of a filter."""
-    clock, medians = asyncio.get_running_loop().time, dict[str, list[float]]()
+    clock, medians = time.perf_counter, dict[str, list[float]]()
     for query in (*FILTERS, DISJOINT):
         took: tuple[list[float], list[float]] = ([], [])
         for _ in range(REPEATS):

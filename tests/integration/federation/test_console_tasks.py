@@ -16,9 +16,12 @@ from federation.console.pages.submit import MAX_UPLOAD_BYTES
 from federation.console.pages.task_files import LOG_WINDOW_BYTES
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.model.debug import DeviceStats, RankStats
 from intertie.model.federation_session import ReadBytes
 from intertie.model.gateway import Gateway
 from intertie.model.spec import TaskSpec
+from intertie.sdk.client import Client
+from intertie.values import changed
 from intertie.wire.tasks import task_from_pb
 from tests.integration.federation.test_console import HTML, new_link
 from tests.support.fakes.region_client import FakeRegion
@@ -172,6 +175,26 @@ async def test_tasks_are_grouped_and_a_pipeline_is_one_row(
     assert "Did you mean state?" in (await web.get("/tasks?group_by=stat")).text
     monkeypatch.setattr("federation.server.task.lists.MAX_PAGE", 10)
     assert "partial: they cover 10 tasks" in (await web.get("/tasks?group_by=state")).text
+
+
+async def test_usage_combines_the_ranks_of_a_run(
+    tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def stats(*_: object) -> list[RankStats]:
+        busy = DeviceStats(index=0, model="H100", utilization_percent=90, memory_bytes=1 << 30)
+        idle = changed(busy, utilization_percent=10, error=HTML)
+        return [
+            RankStats(rank=0, cpu_millis=1_500, memory_bytes=1, devices=(busy,)),
+            RankStats(rank=1, cpu_millis=1_000, devices=(idle,)),
+        ]
+
+    monkeypatch.setattr(Client, "task_stats", stats)
+    name = (await tasks.CreateTask(make_create())).name
+    await wait_for_state(tasks, name, "RUNNING")
+    page = (await web.get(f"/{name}/usage")).text
+    for text in (">2.5 <", ">50%<", ">2.0GiB<", "&lt;script"):
+        assert text in page
+    assert "usage-memory" not in page, "one rank did not report it"
 
 
 async def test_only_the_end_of_a_huge_log_is_read(

@@ -50,6 +50,15 @@ async def cancelled(
     return created
 
 
+async def test_a_deleted_task_leaves_no_index_rows(
+    replica: Application, tasks: TaskServiceStub
+) -> None:
+    ended = await cancelled(tasks, make_create(1, name="a", labels={"b": "c"}), make_request_id(91))
+    assert await kept(replica, INDEX) == 3
+    await tasks.DeleteTasks(pb.DeleteTasksRequest(parent="projects/demo", tasks=[ended.name]))
+    assert await kept(replica, INDEX) == 0
+
+
 async def test_finished_task_is_purged_after_retention_and_a_live_one_is_kept(
     replica: Application, tasks: TaskServiceStub
 ) -> None:
