@@ -42,6 +42,7 @@ async def test_an_operator_drains_only_their_own_region(
         assert (await web.post("/region", data=drain | {"deadline": "soon"})).status_code == 400
         assert (await web.post("/region", data=drain)).status_code == 303
         page = (await web.get("/region")).text
+        assert "Uncordon" in page  # The region has no guests, so its drain is done.
         assert "&lt;script" in page
         assert HTML not in page
         assert "No earnings yet" in (await web.get("/region/earnings")).text
