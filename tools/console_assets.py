@@ -23,6 +23,12 @@ PACKAGES = {
         "dist/idiomorph-ext.min.js": "idiomorph-ext.min.js",
         "LICENSE": "idiomorph.LICENSE",
     },
+    "topojson-client@3.1.0": {
+        "dist/topojson-client.min.js": "topojson-client.min.js",
+        "LICENSE": "topojson-client.LICENSE",
+    },
+    # Coastlines from Natural Earth (public domain). The file has no political borders.
+    "world-atlas@2.0.2": {"land-50m.json": "land-50m.json", "LICENSE": "world-atlas.LICENSE"},
 }
 """For each package, its files and their names in `VENDOR`."""
 

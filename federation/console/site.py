@@ -4,13 +4,20 @@ from dataclasses import replace
 from pathlib import Path
 
 from federation.config import OidcSection
-from federation.console.pages import admin, region, tasks
+from federation.console.pages import admin, billing, overview, region, services, tasks
 from intertie.console.sessions import ConsoleSessions
 from intertie.console.visit import Section, Site
 from intertie.ports import Clock
 from intertie.transport.server import Server
 
-SECTIONS: tuple[Section, ...] = (tasks.SECTION, region.SECTION, admin.SECTION)
+SECTIONS: tuple[Section, ...] = (
+    overview.SECTION,
+    tasks.SECTION,
+    services.SECTION,
+    billing.SECTION,
+    region.SECTION,
+    admin.SECTION,
+)
 
 SITE = Site(sections=SECTIONS, templates=Path(__file__).parent / "templates")
 

@@ -49,6 +49,7 @@ from federation.domain.services.catalog import Catalog
 from federation.domain.services.controller import ServiceController
 from federation.domain.services.routes import Routes
 from federation.domain.tasks.accounts import Accounts
+from federation.domain.tasks.activity import ActivityTracker
 from federation.domain.tasks.admission import Admission
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.assignment import Assigner
@@ -174,6 +175,7 @@ class FederationCore:
         """Create the components that limit what projects use and spend."""
         effects, projects = self.effects, self.projects
         self.quotas = QuotaTracker(effects, projects.quotas)
+        self.activity = ActivityTracker()
         self.accounts = Accounts(effects, self.router, self.registry.records, projects.records)
         self.funds = Funds(effects, self.accounts, projects.get)
         self.ledger = Ledger(effects, timing.grant_ahead_ms, self.funds)
@@ -345,6 +347,7 @@ class FederationCore:
         tasks, registry, enqueuer = self.tasks, self.registry, self._enqueuer
         tasks.watch(self.projects.on_task_change)
         tasks.watch(self.quotas.on_task_change)
+        tasks.watch(self.activity.on_task_change)
         tasks.watch(self.ledger.on_task_change)
         tasks.watch(self._unreachable.on_task_change)
         tasks.watch(self.blob_usage.on_task_change)

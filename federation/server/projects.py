@@ -14,7 +14,7 @@ from intertie.ports import Clock
 from intertie.runtime.commit_loop import CommitLoop
 from intertie.transport.call import Context, caller
 from intertie.values import changed
-from intertie.wire.projects import PROJECT, PROJECT_SETTINGS
+from intertie.wire.projects import ACTIVITY, PROJECT, PROJECT_SETTINGS
 from intertie.wire.tokens import Tokens
 
 
@@ -50,6 +50,12 @@ class ProjectServicer(ProjectServiceServicer):
         ids = [own] if own else self._tasks.core.projects.names
         page, token = self._tokens.paginate("projects", (), request.page_token, ids, size)
         return pb.ListProjectsResponse(projects=map(self._read, page), next_page_token=token)
+
+    async def GetActivity(self, request: pb.GetActivityRequest, context: Context) -> pb.Activity:
+        project = resource_id(request.name) if request.name else caller().project or ""
+        if project:
+            self._tasks.check_project(project, caller())
+        return ACTIVITY.to_pb(self._tasks.core.activity.activity(project, self._clock.now().utc_ms))
 
     async def CreateProject(self, request: pb.CreateProjectRequest, context: Context) -> pb.Project:
         return await self._set(request, create=True)

@@ -24,7 +24,7 @@ from intertie.cli.tasks.merged_logs import print_logs
 from intertie.cli.tasks.specs import Changes, TaskFile, read_task
 from intertie.cli.tasks.submit import upload_progress
 from intertie.errors import Exit, IntertieError, invalid
-from intertie.model.services import Replica, ReplicaState, RevisionState, Service, ServiceKey
+from intertie.model.services import Replica, RevisionState, Service, ServiceKey
 from intertie.model.spec import Kind, ServiceProtocol
 from intertie.sdk.calls.log_read import STREAMS
 from intertie.sdk.calls.services import DEFAULT_KEY
@@ -42,17 +42,13 @@ KeyName = Annotated[str, typer.Argument(metavar="KEY", help="Name of the key.")]
 Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until the revision is ready.")]
 
 
-def _count_ready(service: Service, region: str = "") -> int:
-    return sum(r.state is ReplicaState.READY and region in ("", r.region) for r in service.replicas)
-
-
 SERVICES: View[Service] = View(
     "services",
     [
         Column("NAME", lambda service: service.name),
         Column("REVISION", lambda service: str(service.newest.number)),
         Column("STATE", lambda service: service.newest.state),
-        Column("READY", lambda s: f"{_count_ready(s)}/{sum(site.desired for site in s.regions)}"),
+        Column("READY", lambda s: f"{s.count_ready()}/{sum(site.desired for site in s.regions)}"),
         Column("REGIONS", lambda service: ",".join(site.region for site in service.regions)),
     ],
     lambda service: service.name,
@@ -167,7 +163,7 @@ def _print_service(service: Service, key: str = "") -> None:
     regions = [
         [
             site.region + ("" if site.reachable else " (unreachable)"),
-            f"{_count_ready(service, site.region)}/{site.desired}",
+            f"{service.count_ready(site.region)}/{site.desired}",
             f"{site.in_flight} + {site.queued} queued",
             forecast_text(site.forecast),
             ",".join(site.peers) or "-",

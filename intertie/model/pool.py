@@ -1,6 +1,7 @@
 """Node capabilities, resource requests, and the summaries that regions advertise."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Self
 
 from intertie.model.forecast import Pressure
 from intertie.values import Value, field
@@ -179,6 +180,37 @@ class NodeClass(Value, frozen=True, kw_only=True):
     """The number of saturated nodes. What is free on them is not counted."""
     startable: int = 0
     """How many of `nodes` are pilots that the region would start on demand."""
+
+
+class Capacity(Value, frozen=True, kw_only=True):
+    """Sums over node classes. CPU is in thousandths of a core, and memory in bytes.
+
+    `cpu` and `devices` are upper bounds: each node counts as the largest of its class.
+    """
+
+    nodes: int
+    saturated: int
+    startable: int
+    cpu: int
+    free_cpu: int
+    free_memory: int
+    devices: int
+    free_devices: int
+
+    @classmethod
+    def of(cls, classes: Sequence[NodeClass]) -> Self:
+        """Sum classes, counting each node once."""
+        hosts = [each for each in classes if not each.is_secondary]
+        return cls(
+            nodes=sum(each.nodes for each in hosts),
+            saturated=sum(each.saturated for each in hosts),
+            startable=sum(each.startable for each in hosts),
+            cpu=sum(each.nodes * each.max_cpu for each in hosts),
+            free_cpu=sum(each.free_cpu for each in hosts),
+            free_memory=sum(each.free_memory for each in hosts),
+            devices=sum(each.nodes * each.max_devices for each in classes),
+            free_devices=sum(n * nodes for c in classes for n, nodes in c.free_blocks.items()),
+        )
 
 
 class LendingTerms(Value, frozen=True, kw_only=True):

@@ -3,12 +3,13 @@
 proto/intertie/api/federation/v1/service_routes.proto documents every field.
 """
 
+from collections.abc import Mapping
 from hashlib import sha256
 
 from intertie.model.gateway import Gateway
 from intertie.model.spec import Residency, ServiceProtocol
 from intertie.model.token import Token
-from intertie.values import Value
+from intertie.values import Value, field
 
 REPLICA_PREFIX = "replica-"
 
@@ -48,6 +49,16 @@ class ServiceRoutes(Value, frozen=True, kw_only=True):
     peers: tuple[ServicePeer, ...] = ()
 
 
+class ServiceTraffic(Value, frozen=True, kw_only=True):
+    """The requests that callers sent to one region, and that finished in the last minute."""
+
+    requests: int = 0
+    errors: int = 0
+    p50_ms: int = 0
+    p95_ms: int = 0
+    spills: Mapping[str, int] = field(default_factory=dict)
+
+
 class ServiceLoad(Value, frozen=True, kw_only=True):
     """Concurrent requests of one service at a region, and the full names of its ready replicas."""
 
@@ -57,6 +68,7 @@ class ServiceLoad(Value, frozen=True, kw_only=True):
     queued: int = 0
     spilled: int = 0
     ready: tuple[str, ...] = ()
+    traffic: ServiceTraffic | None = None
 
 
 class ServiceLoadReport(Value, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ proto/intertie/api/federation/v1/serving_service.proto documents every field.
 from enum import StrEnum
 
 from intertie.model.forecast import Forecast
+from intertie.model.service_routes import ServiceTraffic
 from intertie.model.spec import Replicas, ServiceProtocol
 from intertie.values import Value
 
@@ -65,6 +66,7 @@ class ServiceRegion(Value, frozen=True, kw_only=True):
     in_flight: int = 0
     queued: int = 0
     forecast: Forecast | None = None
+    traffic: ServiceTraffic | None = None
 
 
 class Replica(Value, frozen=True, kw_only=True):
@@ -104,6 +106,12 @@ class Service(Value, frozen=True, kw_only=True):
     def newest(self) -> Revision:
         """The revision that is being deployed, or else the serving one, or else the last."""
         return self.revision(RevisionState.DEPLOYING) or self.current or self.revisions[-1]
+
+    def count_ready(self, region: str = "") -> int:
+        """Return the number of ready replicas, in one region or in all."""
+        return sum(
+            r.state is ReplicaState.READY and region in ("", r.region) for r in self.replicas
+        )
 
     def revision(self, state: RevisionState) -> Revision | None:
         """Return the newest revision in a state."""

@@ -9,12 +9,14 @@ from intertie.api.federation.v1 import project_service_pb2 as pb
 from intertie.api.federation.v1.account_service_pb2_grpc import AccountServiceStub
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceStub
 from intertie.model.account import AccountSettings, AccountStatus, Package
+from intertie.model.activity import Activity
 from intertie.model.names import full_name
 from intertie.model.project import Project, ProjectSettings
 from intertie.sdk.calls.client import ServiceClient
 from intertie.wire.projects import (
     ACCOUNT_SETTINGS,
     ACCOUNT_STATUS,
+    ACTIVITY,
     PACKAGE,
     PROJECT,
     PROJECT_SETTINGS,
@@ -37,6 +39,13 @@ class ProjectClient(ServiceClient):
         async for page in self.connection.pages(ProjectServiceStub, "ListProjects", request):
             for project in page.projects:
                 yield PROJECT.from_pb(project)
+
+    async def activity(self, project: str = "") -> Activity:
+        """Return where the unfinished tasks of a project are, by default of all readable ones."""
+        request = pb.GetActivityRequest(name=project and full_name("projects", project))
+        return ACTIVITY.from_pb(
+            await self.connection.unary(ProjectServiceStub, "GetActivity", request)
+        )
 
     async def set(
         self, project: str, settings: ProjectSettings, *, create: bool = False, reason: str = ""

@@ -54,6 +54,7 @@ class Region(Value, frozen=True, kw_only=True):
     gateway: str = ""
     bandwidth: int = 0
     bandwidth_age_ms: int = -1
+    coordinates: str = ""
 
     @property
     def id(self) -> str:

@@ -2,10 +2,12 @@
 
 from intertie.api.federation.v1 import account_service_pb2, project_service_pb2
 from intertie.model.account import AccountSettings, AccountStatus, Package
+from intertie.model.activity import Activity
 from intertie.model.project import Project, ProjectSettings
 from intertie.wire.mapping import mapper
 
 PROJECT = mapper(Project, project_service_pb2.Project)
+ACTIVITY = mapper(Activity, project_service_pb2.Activity)
 PROJECT_SETTINGS = mapper(ProjectSettings, project_service_pb2.ProjectSettings)
 ACCOUNT_STATUS = mapper(AccountStatus, account_service_pb2.AccountStatus)
 ACCOUNT_SETTINGS = mapper(AccountSettings, account_service_pb2.AccountSettings)

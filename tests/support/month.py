@@ -56,6 +56,7 @@ class Month:
 
     Attributes:
         currencies: The currency of each region's tariff, if it is not EUR.
+        team: The start of each value of the label.
         tamper: Changes the records of a region before they are signed.
     """
 
@@ -64,6 +65,7 @@ class Month:
     regions: Sequence[str] = ("eu", "us", "asia", "south")
     tasks: int = 24
     minutes: int = 3
+    team: str = "team"
     currencies: dict[str, str] = field(default_factory=dict)
     tamper: Tamper = lambda _, bodies: bodies
     signer: StatementSigner = field(default_factory=lambda: StatementSigner.from_seed(b"\3" * 32))
@@ -121,7 +123,7 @@ class Month:
             until_ms=start_ms + ran_ms,
             ended=True,
             billable_ms=with_tolerance(ran_ms),
-            labels={"team": f"team-{n % 5}"} if n % 5 else {},
+            labels={"team": f"{self.team}-{n % 5}"} if n % 5 else {},
         )
 
     def bodies(self, n: int) -> Iterator[records.Body]:

@@ -30,6 +30,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
         restricted_by: The administrator whose cordon or drain is in force, if any.
         gateway: The gateway that it last advertised. It stays usable while the session is down.
         gates_drains: Whether its operator has made rehearsal mandatory for their own drains.
+        coordinates: The `latitude,longitude` that it last declared, if any.
     """
 
     id: str
@@ -49,6 +50,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     restricted_by: str = ""
     gateway: Gateway | None = None
     gates_drains: bool = False
+    coordinates: str = ""
 
 
 RegionWatcher = Callable[[RegionRecord | None, RegionRecord], None]
@@ -148,6 +150,7 @@ def record_after_hello(
         log_vkeys=keys,
         seen_ms=now_ms,
         gateway=hello.gateway,
+        coordinates=hello.coordinates,
         gates_drains=GATED_DRAINS in hello.features,
     )
 

@@ -325,8 +325,10 @@ class ServiceController:
         replicas, regions = self._observe(service, observed), []
         desired = observed.desired.get(service.current.number, {}) if service.current else {}
         for site in service.regions:
-            load = self._load_by_region(service).get(site.region)
-            site = changed(site, in_flight=load.in_flight, queued=load.queued) if load else site
+            if load := self._load_by_region(service).get(site.region):
+                site = changed(
+                    site, in_flight=load.in_flight, queued=load.queued, traffic=load.traffic
+                )
             if scaler := observed.scalers.get(site.region):
                 traffic = scaler.traffic.describe("traffic", "requests", self._effects.now.utc_ms)
                 site = changed(site, forecast=traffic)

@@ -146,6 +146,7 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
             reachability=f"REACHABILITY_{reachability.name}",
             jurisdiction=record.jurisdiction,
             software=record.software,
+            coordinates=record.coordinates,
             assigned_runs=len(core.tasks.at_region.get(record.id, ())),
         )
         if member is not None:

@@ -33,7 +33,7 @@ from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.names import REGION, TaskName
 from intertie.model.pool import WHOLE, Summary
 from intertie.model.position import parse_position
-from intertie.model.service_routes import ServiceLoadReport
+from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceTraffic
 from intertie.model.states import RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
@@ -136,8 +136,7 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:  # noqa: C90
             _check_bandwidth(message)
         case ServiceLoadReport():
             for load in message.services:
-                if min(load.in_flight, load.queued, load.spilled) < 0 or len(load.ready) > 1_024:
-                    raise _protocol_error("service_load_report: a count is out of range")
+                _check_load(load)
         case DataDeleted() if len(message.id) > 200 or not message.id.isprintable():
             raise _protocol_error("an invalid data_deleted.id")
         case RegionHello():
@@ -261,6 +260,14 @@ def _check_offer(offer: Offer) -> None:
         raise _protocol_error(f"offer.expected_wait_ms: must be at most {_MAX_TIME_MS}")
     if min(offer.position, offer.preempts) < 0:
         raise _protocol_error("offer: position and preempts must not be negative")
+
+
+def _check_load(load: ServiceLoad) -> None:
+    traffic = load.traffic or ServiceTraffic()
+    numbers = [load.in_flight, load.queued, load.spilled, *traffic.spills.values()]
+    numbers += [traffic.requests, traffic.errors, traffic.p50_ms, traffic.p95_ms]
+    if min(numbers) < 0 or len(load.ready) > 1_024 or sum(map(len, traffic.spills)) > 4_096:
+        raise _protocol_error("service_load_report: a count is out of range")
 
 
 def _check_bandwidth(report: BandwidthReport) -> None:

@@ -112,10 +112,10 @@ def invoice(
     """
     ((found, envelope),) = fetch_all(open_client(ctx), lambda c: c.metering.invoices(number=number))
     if html is not None:
-        html.write_text(_render_html(found, envelope), encoding="utf-8")
+        html.write_text(render_html(found, envelope), encoding="utf-8")
         print_notice(f"wrote {html}")
     if output.is_structured:
-        print_structured({"invoice": to_builtins(found), "envelope": json.loads(envelope)}, output)
+        print_structured(document_of(found, envelope), output)
     elif output is Format.NAME:
         print_lines([found.number])
     elif html is None:
@@ -175,7 +175,13 @@ def _totals(of: Invoice) -> list[tuple[str, str]]:
     return [(name, f"{amount} {of.currency}") for name, amount in (*amounts, ("due", of.due))]
 
 
-def _render_html(of: Invoice, envelope: bytes) -> str:
+def document_of(of: Invoice, envelope: bytes) -> dict[str, object]:
+    """Return the JSON document that `bill verify` reads."""
+    return {"invoice": to_builtins(of), "envelope": json.loads(envelope)}
+
+
+def render_html(of: Invoice, envelope: bytes) -> str:
+    """Return a printable page."""
     from jinja2 import Template  # slow to import
 
     source = files(__package__).joinpath("invoice.html.j2").read_text(encoding="utf-8")

@@ -1,7 +1,5 @@
 """`intertie bill usage|export|settlement|payback|reconcile` (docs/reports.md)."""
 
-import csv
-import io
 from collections.abc import AsyncIterator
 from decimal import Decimal
 from enum import StrEnum
@@ -10,13 +8,13 @@ from typing import Annotated, BinaryIO, Literal
 
 import typer
 
-from intertie.billing.reports.table import Page, Row, spreadsheet_row
+from intertie.billing.reports.table import Page, Row
 from intertie.cli.clients import call_api, open_reports
 from intertie.cli.formatting import format_decimal
 from intertie.cli.options import Format
 from intertie.cli.printing import print_document, print_notice, print_structured, print_table
 from intertie.errors import invalid
-from intertie.sdk.metering.reports import ReportClient, ReportKind, write_parquet
+from intertie.sdk.metering.reports import ReportClient, ReportKind, to_csv, write_parquet
 
 app = typer.Typer()
 
@@ -90,7 +88,7 @@ def export(
         if is_parquet:
             await write_parquet(pages, file)
         else:
-            async for text in _csv(pages):
+            async for text in to_csv(pages):
                 file.write(text.encode())
 
     if out.exists() and not out.is_file():
@@ -163,7 +161,7 @@ def _show(ctx: typer.Context, kind: ReportKind, output: ReportFormat, **query: s
 
     async def read(client: ReportClient) -> None:
         if output is ReportFormat.CSV:
-            async for text in _csv(pages(client)):
+            async for text in to_csv(pages(client)):
                 print_document(text)
             return
         async for page in pages(client):
@@ -194,16 +192,3 @@ async def _with_notices(pages: AsyncIterator[Page]) -> AsyncIterator[Page]:
         for line in page.notice.splitlines():
             print_notice(f"notice: {line}")
         yield page
-
-
-async def _csv(pages: AsyncIterator[Page]) -> AsyncIterator[str]:
-    """Yield CSV text (RFC 4180, with Unix line ends), starting with a header."""
-    is_first = True
-    async for page in pages:
-        text = io.StringIO()
-        writer = csv.writer(text, lineterminator="\n")
-        if is_first:
-            writer.writerow(page.columns)
-        writer.writerows(spreadsheet_row(page.columns, row) for row in page.rows)
-        is_first = False
-        yield text.getvalue()

@@ -16,7 +16,7 @@ from intertie.cli.formatting import (
 from intertie.cli.pools.health import health_summary
 from intertie.cli.printing import Column, View
 from intertie.model.names import TaskName
-from intertie.model.pool import NodeClass
+from intertie.model.pool import Capacity, NodeClass
 from intertie.model.states import Reachability
 from intertie.model.units import format_millis
 from intertie.sdk.protojson import json_of
@@ -34,30 +34,23 @@ def _classes(region: Region) -> tuple[NodeClass, ...]:
     return region.summary.classes if region.summary is not None else ()
 
 
-def _hosts(region: Region) -> list[NodeClass]:
-    """Return the classes in which each node appears exactly once."""
-    return [node_class for node_class in _classes(region) if not node_class.is_secondary]
-
-
 def _nodes(region: Region) -> str:
-    nodes = sum(node_class.nodes for node_class in _hosts(region))
-    saturated = sum(node_class.saturated for node_class in _hosts(region))
-    startable = sum(node_class.startable for node_class in _hosts(region))
-    text = f"{nodes - startable} ({saturated} saturated)" if saturated else str(nodes - startable)
-    return f"{text} (+{startable} on demand)" if startable else text
+    capacity = Capacity.of(_classes(region))
+    nodes, saturated = capacity.nodes - capacity.startable, capacity.saturated
+    text = f"{nodes} ({saturated} saturated)" if saturated else str(nodes)
+    return f"{text} (+{capacity.startable} on demand)" if capacity.startable else text
 
 
 def _free_cpu(region: Region) -> str:
-    return format_cores(sum(node_class.free_cpu for node_class in _hosts(region)))
+    return format_cores(Capacity.of(_classes(region)).free_cpu)
 
 
 def _free_memory(region: Region) -> str:
-    return format_size(sum(node_class.free_memory for node_class in _hosts(region)))
+    return format_size(Capacity.of(_classes(region)).free_memory)
 
 
 def _free_devices(region: Region) -> str:
-    blocks = [node_class.free_blocks for node_class in _classes(region)]
-    return str(sum(devices * nodes for block in blocks for devices, nodes in block.items()))
+    return str(Capacity.of(_classes(region)).free_devices)
 
 
 def _queue(region: Region) -> str:

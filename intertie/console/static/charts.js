@@ -1,10 +1,10 @@
 // <data-chart> draws the JSON in its `data-chart` attribute with Apache ECharts (see charts.html).
 // Everything is drawn on a canvas, also the tooltips, so no HTML is ever built from data.
 
-export const PALETTE = ["#2f7ed8", "#f08c00", "#2f9e77", "#ae5bd4", "#e0526c", "#15aabf", "#94a024", "#8792a2"];
+const PALETTE = ["#2f7ed8", "#f08c00", "#2f9e77", "#ae5bd4", "#e0526c", "#15aabf", "#94a024", "#8792a2"];
 const THEMES = {
-  light: { text: "#1f2937", muted: "#556070", line: "#e5e7eb", surface: "#ffffff", land: "#e9eef5" },
-  dark: { text: "#e5e7eb", muted: "#a3adbd", line: "#374151", surface: "#1f2937", land: "#2d3a4d" },
+  light: { text: "#1f2937", muted: "#556070", line: "#e5e7eb", surface: "#ffffff", land: "#e8eef7", coast: "#c3d0e3" },
+  dark: { text: "#e5e7eb", muted: "#a3adbd", line: "#474747", surface: "#262626", land: "#313a48", coast: "#465368" },
 };
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const root = document.documentElement;
@@ -84,7 +84,7 @@ function bars({ categories, series, horizontal, unit: unitName }, theme) {
   return { ...options, xAxis, yAxis, series: series.map(bar) };
 }
 
-const KINDS = { lines, bars };
+const KINDS = { lines, bars, map: async (...args) => (await import("./map.js")).map(...args) };
 
 class DataChart extends HTMLElement {
   static observedAttributes = ["data-chart"];
@@ -124,7 +124,7 @@ class DataChart extends HTMLElement {
     const tooltip = { ...options.tooltip, ...box, renderMode: "richText", confine: true };
     const textStyle = { fontFamily: getComputedStyle(this).fontFamily };
     const shared = { animation: false, useUTC: true, color: PALETTE, textStyle, tooltip };
-    this.#chart.setOption({ ...options, ...shared }, { replaceMerge: ["series"] });
+    this.#chart.setOption({ ...options, ...shared }, { replaceMerge: ["series", "geo"] });
   }
 }
 customElements.define("data-chart", DataChart);

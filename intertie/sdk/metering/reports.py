@@ -1,12 +1,14 @@
-"""Client for the federation's reports, and a writer for Parquet files (docs/reports.md)."""
+"""Client for the federation's reports, and writers for CSV and Parquet (docs/reports.md)."""
 
+import csv
+import io
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import BinaryIO, Literal
 
 from intertie.api.metering.v1 import report_service_pb2 as pb
 from intertie.api.metering.v1.report_service_pb2_grpc import ReportServiceStub
-from intertie.billing.reports.table import CellType, Page, Row
+from intertie.billing.reports.table import CellType, Page, Row, spreadsheet_row
 from intertie.errors import invalid
 from intertie.sdk.calls.client import ServiceClient
 
@@ -30,6 +32,19 @@ class ReportClient(ServiceClient):
             async for response in responses:
                 columns = {column.name: CellType(column.type) for column in response.columns}
                 yield Page(columns, [list(row.cells) for row in response.rows], response.notice)
+
+
+async def to_csv(pages: AsyncIterator[Page]) -> AsyncIterator[str]:
+    """Yield CSV text (RFC 4180, with Unix line ends), starting with a header."""
+    is_first = True
+    async for page in pages:
+        text = io.StringIO()
+        writer = csv.writer(text, lineterminator="\n")
+        if is_first:
+            writer.writerow(page.columns)
+        writer.writerows(spreadsheet_row(page.columns, row) for row in page.rows)
+        is_first = False
+        yield text.getvalue()
 
 
 async def write_parquet(pages: AsyncIterator[Page], file: BinaryIO) -> None:

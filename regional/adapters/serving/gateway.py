@@ -32,7 +32,8 @@ from intertie.values import changed
 from regional.adapters.serving.addresses import Addresses
 from regional.adapters.serving.drain import Drains
 from regional.adapters.serving.files import Settings, gateway_files, replica_options, service_id
-from regional.adapters.serving.load import count_request, load_report
+from regional.adapters.serving.load import load_report
+from regional.adapters.serving.requests import RequestLog
 from regional.adapters.serving.routes import StoredRoutes
 from regional.config import Config
 from regional.domain.core import RegionCore
@@ -76,7 +77,7 @@ class ServiceGateway:
         self._config = config
         self._bans = bans
         self._clock = clock
-        self._metrics = metrics
+        self._requests = RequestLog(metrics, config.region, clock)
         self._report = report
         self._routes = StoredRoutes(config.state_dir)
         self._drains = Drains(send_to_node)
@@ -232,13 +233,14 @@ class ServiceGateway:
         ready = defaultdict(list)
         for name in self._ready & replicas.keys():
             ready[replicas[name].service].append(replicas[name].task)
-        if (report := load_report(settings.routes, stats, ready)) != self._reported:
+        report = load_report(settings.routes, stats, ready, self._requests)
+        if report != self._reported:
             self._report(report)
             self._reported = report
 
     def _on_line(self, line: str) -> None:
         if line.startswith("request "):
-            count_request(self._metrics, self._config.region, line)
+            self._requests.add(line)
         elif line == "waiting" or " is UP" in line:
             self._wake.set()
 

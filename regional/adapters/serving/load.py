@@ -1,17 +1,19 @@
-"""Derive load reports and metrics from HAProxy's counters and log lines."""
+"""Derive load reports from HAProxy's counters."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from intertie.haproxy.process import Stat
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceRoute
-from intertie.telemetry.metrics import SERVICE_REQUESTS, SERVICE_SECONDS, SERVICE_SPILLS
-from intertie.telemetry.registry import Metrics
 from regional.adapters.serving.files import service_id
+from regional.adapters.serving.requests import RequestLog
 
 
 def load_report(
-    routes: Iterable[ServiceRoute], stats: Sequence[Stat], ready: Mapping[str, list[str]]
+    routes: Iterable[ServiceRoute],
+    stats: Sequence[Stat],
+    ready: Mapping[str, list[str]],
+    requests: RequestLog,
 ) -> ServiceLoadReport:
     """Return the peak load since the previous counters. `ready` lists tasks by `service_id`."""
     in_flight, queued, spilled = Counter[str](), Counter[str](), Counter[str]()
@@ -33,20 +35,9 @@ def load_report(
             queued=queued[key],
             spilled=spilled[key],
             ready=tuple(sorted(ready.get(key, ()))),
+            traffic=requests.traffic(route),
         )
         for route in routes
         for key in [service_id(route.project, route.name)]
     ]
     return ServiceLoadReport(services=tuple(loads))
-
-
-def count_request(metrics: Metrics, region: str, line: str) -> None:
-    """Count a caller's request from its log line. gateway.cfg.j2 defines the format."""
-    match line.split():
-        case ["request", name, status, ms, served_by] if "/" in name and ms.isdigit():
-            project, _, service = name.partition("/")
-            code = status if status.isdigit() else "aborted"
-            metrics.counter(SERVICE_REQUESTS, project, service, code).inc()
-            metrics.histogram(SERVICE_SECONDS, project, service).observe(int(ms) / 1000)
-            if served_by not in ("-", region):
-                metrics.counter(SERVICE_SPILLS, project, service, served_by).inc()

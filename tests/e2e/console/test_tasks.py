@@ -42,6 +42,7 @@ async def open_task(page: Page, name: str) -> None:
 async def test_a_user_follows_tasks(cluster: RealCluster, user: User, browser: Browser) -> None:
     page, release = browser.page, cluster.layout.root / "release"
     await browser.sign_in(cluster)
+    await page.get_by_role("link", name="Tasks", exact=True).click()
     await expect(page.get_by_text("No tasks yet")).to_be_visible()
     await browser.check("empty")
 

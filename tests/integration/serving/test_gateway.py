@@ -14,12 +14,14 @@ import grpc.aio
 import httpx
 import pytest
 
+from intertie.clock import SystemClock
 from intertie.haproxy import config
 from intertie.model.spec import ServiceProtocol
 from intertie.pki.load import load
 from intertie.telemetry.registry import Metrics
 from regional.adapters.serving.files import REPLAY_BYTES
-from regional.adapters.serving.load import count_request, load_report
+from regional.adapters.serving.load import load_report
+from regional.adapters.serving.requests import RequestLog
 from tests.support import serving
 from tests.support.pki import TRUST_DOMAIN, Forgery
 from tests.support.serving import KEY, ROUTE, Campus, Replica
@@ -141,7 +143,9 @@ async def test_requests_spill_nearest_first_then_queue(campus: Campus) -> None:
     held.append(await fill(client, replicas[2]))
     waiting = asyncio.create_task(client.get("/"))
     await edge.wait_for("local", "BACKEND", queued=1)
-    [report] = load_report([ROUTE], await edge.sync(), {}).services
+    metrics = Metrics()
+    requests = RequestLog(metrics, "edge", SystemClock())
+    [report] = load_report([ROUTE], await edge.sync(), {}, requests).services
     assert (report.in_flight, report.queued, report.spilled) == (1, 1, 2)
     for replica in replicas:
         replica.release.set()
@@ -149,9 +153,8 @@ async def test_requests_spill_nearest_first_then_queue(campus: Campus) -> None:
     assert [a.headers["intertie-region"] for a in answers] == ["edge", "near", "far", "edge"]
 
     await eventually(lambda: sum(line.startswith("request ") for line in edge.lines) == 6)
-    metrics = Metrics()
     for line in edge.lines:
-        count_request(metrics, "edge", line)
+        requests.add(line)
     labels = {"project": "vision", "service": "inspect"}
     value = metrics.registry.get_sample_value
     assert value("intertie_service_requests_total", labels | {"code": "200"}) == 6
@@ -165,7 +168,8 @@ async def test_a_request_waits_for_the_first_replica_but_not_for_a_full_one(camp
     client = edge.client()
     first = asyncio.create_task(client.post("/hold", content=b"x" * 1_000_000))
     await eventually(lambda: "waiting" in edge.lines)
-    assert load_report([ROUTE], await edge.sync(), {}).services[0].queued == 1
+    requests = RequestLog(Metrics(), "edge", SystemClock())
+    assert load_report([ROUTE], await edge.sync(), {}, requests).services[0].queued == 1
     await edge.load(queue_timeout_ms=50)
     replica = await edge.add_replica()
     await eventually(lambda: replica.paths)

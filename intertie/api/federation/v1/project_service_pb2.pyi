@@ -2,6 +2,7 @@ import datetime
 
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from google.type import money_pb2 as _money_pb2
+from intertie.api.federation.v1 import states_pb2 as _states_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
@@ -108,3 +109,43 @@ class UpdateProjectRequest(_message.Message):
     settings: ProjectSettings
     reason: str
     def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[ProjectSettings, _Mapping]] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class GetActivityRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class Activity(_message.Message):
+    __slots__ = ("counts", "moves")
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
+    MOVES_FIELD_NUMBER: _ClassVar[int]
+    counts: _containers.RepeatedCompositeFieldContainer[TaskCount]
+    moves: _containers.RepeatedCompositeFieldContainer[Move]
+    def __init__(self, counts: _Optional[_Iterable[_Union[TaskCount, _Mapping]]] = ..., moves: _Optional[_Iterable[_Union[Move, _Mapping]]] = ...) -> None: ...
+
+class TaskCount(_message.Message):
+    __slots__ = ("state", "region", "count")
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    REGION_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    state: _states_pb2.TaskState
+    region: str
+    count: int
+    def __init__(self, state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., region: _Optional[str] = ..., count: _Optional[int] = ...) -> None: ...
+
+class Move(_message.Message):
+    __slots__ = ("task", "display_name", "source", "target", "outcome", "event_time")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    DISPLAY_NAME_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    EVENT_TIME_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    display_name: str
+    source: str
+    target: str
+    outcome: _states_pb2.Outcome
+    event_time: _timestamp_pb2.Timestamp
+    def __init__(self, task: _Optional[str] = ..., display_name: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...

@@ -46,6 +46,11 @@ class ProjectServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ListProjectsRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ListProjectsResponse.FromString,
                 _registered_method=True)
+        self.GetActivity = channel.unary_unary(
+                '/intertie.api.federation.v1.ProjectService/GetActivity',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.GetActivityRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.Activity.FromString,
+                _registered_method=True)
         self.CreateProject = channel.unary_unary(
                 '/intertie.api.federation.v1.ProjectService/CreateProject',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.CreateProjectRequest.SerializeToString,
@@ -77,6 +82,13 @@ class ProjectServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetActivity(self, request, context):
+        """Counts unfinished tasks by state and region. Its cost does not depend on the number of tasks.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateProject(self, request, context):
         """Creates a project. Fails with ALREADY_EXISTS if it exists with other settings.
         """
@@ -103,6 +115,11 @@ def add_ProjectServiceServicer_to_server(servicer, server):
                     servicer.ListProjects,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ListProjectsRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ListProjectsResponse.SerializeToString,
+            ),
+            'GetActivity': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetActivity,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.GetActivityRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.Activity.SerializeToString,
             ),
             'CreateProject': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateProject,
@@ -171,6 +188,33 @@ class ProjectService(object):
             '/intertie.api.federation.v1.ProjectService/ListProjects',
             intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ListProjectsRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.ListProjectsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetActivity(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.ProjectService/GetActivity',
+            intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.GetActivityRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2.Activity.FromString,
             options,
             channel_credentials,
             insecure,

@@ -51,20 +51,43 @@ class ServiceRoutes(_message.Message):
     def __init__(self, routes: _Optional[_Iterable[_Union[ServiceRoute, _Mapping]]] = ..., peers: _Optional[_Iterable[_Union[ServicePeer, _Mapping]]] = ...) -> None: ...
 
 class ServiceLoad(_message.Message):
-    __slots__ = ("project", "name", "in_flight", "queued", "spilled", "ready")
+    __slots__ = ("project", "name", "in_flight", "queued", "spilled", "ready", "traffic")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
     QUEUED_FIELD_NUMBER: _ClassVar[int]
     SPILLED_FIELD_NUMBER: _ClassVar[int]
     READY_FIELD_NUMBER: _ClassVar[int]
+    TRAFFIC_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     in_flight: int
     queued: int
     spilled: int
     ready: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., spilled: _Optional[int] = ..., ready: _Optional[_Iterable[str]] = ...) -> None: ...
+    traffic: ServiceTraffic
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., spilled: _Optional[int] = ..., ready: _Optional[_Iterable[str]] = ..., traffic: _Optional[_Union[ServiceTraffic, _Mapping]] = ...) -> None: ...
+
+class ServiceTraffic(_message.Message):
+    __slots__ = ("requests", "errors", "p50_ms", "p95_ms", "spills")
+    class SpillsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    ERRORS_FIELD_NUMBER: _ClassVar[int]
+    P50_MS_FIELD_NUMBER: _ClassVar[int]
+    P95_MS_FIELD_NUMBER: _ClassVar[int]
+    SPILLS_FIELD_NUMBER: _ClassVar[int]
+    requests: int
+    errors: int
+    p50_ms: int
+    p95_ms: int
+    spills: _containers.ScalarMap[str, int]
+    def __init__(self, requests: _Optional[int] = ..., errors: _Optional[int] = ..., p50_ms: _Optional[int] = ..., p95_ms: _Optional[int] = ..., spills: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class ServiceLoadReport(_message.Message):
     __slots__ = ("services",)

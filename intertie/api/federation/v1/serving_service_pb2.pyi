@@ -2,6 +2,7 @@ import datetime
 
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from intertie.api.federation.v1 import forecast_pb2 as _forecast_pb2
+from intertie.api.federation.v1 import service_routes_pb2 as _service_routes_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
@@ -95,7 +96,7 @@ class ServiceKey(_message.Message):
     def __init__(self, id: _Optional[str] = ..., sha256: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class ServiceRegion(_message.Message):
-    __slots__ = ("region", "peers", "url", "trust_pem", "reachable", "desired", "in_flight", "queued", "forecast")
+    __slots__ = ("region", "peers", "url", "trust_pem", "reachable", "desired", "in_flight", "queued", "forecast", "traffic")
     REGION_FIELD_NUMBER: _ClassVar[int]
     PEERS_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
@@ -105,6 +106,7 @@ class ServiceRegion(_message.Message):
     IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
     QUEUED_FIELD_NUMBER: _ClassVar[int]
     FORECAST_FIELD_NUMBER: _ClassVar[int]
+    TRAFFIC_FIELD_NUMBER: _ClassVar[int]
     region: str
     peers: _containers.RepeatedScalarFieldContainer[str]
     url: str
@@ -114,7 +116,8 @@ class ServiceRegion(_message.Message):
     in_flight: int
     queued: int
     forecast: _forecast_pb2.Forecast
-    def __init__(self, region: _Optional[str] = ..., peers: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., trust_pem: _Optional[str] = ..., reachable: bool = ..., desired: _Optional[int] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., forecast: _Optional[_Union[_forecast_pb2.Forecast, _Mapping]] = ...) -> None: ...
+    traffic: _service_routes_pb2.ServiceTraffic
+    def __init__(self, region: _Optional[str] = ..., peers: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., trust_pem: _Optional[str] = ..., reachable: bool = ..., desired: _Optional[int] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., forecast: _Optional[_Union[_forecast_pb2.Forecast, _Mapping]] = ..., traffic: _Optional[_Union[_service_routes_pb2.ServiceTraffic, _Mapping]] = ...) -> None: ...
 
 class Replica(_message.Message):
     __slots__ = ("task", "revision", "region", "state", "age_ms", "message")

@@ -1,0 +1,160 @@
+"""Spending, balances, invoices and exports. The API decides which payers a user may read."""
+
+import json
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from decimal import Decimal
+
+from starlette.responses import Response, StreamingResponse
+
+from intertie.billing.invoice import PAYLOAD_TYPE, Invoice
+from intertie.cli.billing.invoices import document_of, render_html
+from intertie.console.rendering import translatable
+from intertie.console.visit import Section, Visit
+from intertie.errors import IntertieError, invalid
+from intertie.metering.dsse import StatementKey, open_envelope
+from intertie.metering.intervals import month_of
+from intertie.model.account import format_amount
+from intertie.pki.spiffe import Role
+from intertie.sdk.metering.client import MeteringClient
+from intertie.sdk.metering.grants import parse_keys
+from intertie.sdk.metering.reports import ReportClient, ReportKind, to_csv
+from intertie.sdk.projects import ProjectClient
+
+MAX_ROWS = 200
+INVOICES_PER_PAGE = 50
+
+
+def _usage_query(visit: Visit) -> dict[str, str]:
+    """Return the report's request. Grouping by task reads every charge, so only the CLI does it."""
+    by = visit.query("by", "project")
+    if by not in ("project", "region", "label"):
+        raise invalid("by", "must be project, region or label")
+    if by == "label" and not visit.query("label"):
+        raise invalid("label", "is required", remedy="Enter the key of a label, such as team.")
+    group_by = f"label:{visit.query('label')}" if by == "label" else by
+    return {"month": _month(visit), "payer": visit.query("payer"), "group_by": group_by}
+
+
+def _month(visit: Visit) -> str:
+    return visit.query("month", month_of(visit.connection.clock.now().utc_ms))
+
+
+async def show_spending(visit: Visit) -> Response:
+    """Show a month's cost by project, region or label, highest first."""
+    rows, notices, problem = list[dict[str, str]](), list[str](), None
+    try:
+        query = _usage_query(visit)
+        async for page in ReportClient(visit.connection).read("usage", **query):
+            names = ["group" if name == query["group_by"] else name for name in page.columns]
+            rows += (dict(zip(names, row, strict=True)) for row in page.rows)
+            notices += page.notice.splitlines()
+    except IntertieError as exc:
+        if exc.entry.code not in ("INVALID_ARGUMENT", "NOT_FOUND"):
+            raise
+        problem = exc  # Keep the form, so that the user can correct it.
+    rows.sort(key=lambda row: -Decimal(row["cost"]))
+    costs = defaultdict[str, defaultdict[str, Decimal]](lambda: defaultdict(Decimal))
+    for row in rows:  # Several payers can have the same group. Currencies are never added up.
+        costs[row["currency"]][row["group"]] += Decimal(row["cost"])
+    values = {"rows": rows, "costs": costs, "notices": notices, "problem": problem}
+    return visit.render("billing/spending.html", month=_month(visit), limit=MAX_ROWS, **values)
+
+
+async def export_usage(visit: Visit) -> Response:
+    """Send the table of the spending page, with exact amounts and all columns."""
+    return await stream_report(visit, "usage", **_usage_query(visit))
+
+
+async def export_focus(visit: Visit) -> Response:
+    """Send a month's hourly charges in the FOCUS format."""
+    return await stream_report(visit, "focus", month=_month(visit), payer=visit.query("payer"))
+
+
+async def stream_report(visit: Visit, kind: ReportKind, *, month: str, **query: str) -> Response:
+    """Send a report as a CSV file, one page at a time."""
+    pages = ReportClient(visit.connection).read(kind, month=month, **query)
+    texts = to_csv(pages)
+    first = await anext(texts)  # A refusal must come before the headers are sent.
+
+    async def body() -> AsyncGenerator[str, None]:
+        async with aclosing(pages):
+            yield first
+            async for text in texts:
+                yield text
+
+    headers = _attachment(f"{kind}-{month}.csv")
+    return StreamingResponse(body(), media_type="text/csv", headers=headers)
+
+
+def _attachment(name: str) -> dict[str, str]:
+    return {"Content-Disposition": f'attachment; filename="{name}"'}
+
+
+async def list_accounts(visit: Visit) -> Response:
+    """Show the balance and the packages of each billing account."""
+    accounts = [each async for each in ProjectClient(visit.connection).accounts()]
+    now_ms = visit.connection.clock.now().utc_ms
+    return visit.render(
+        "billing/accounts.html", accounts=accounts, now_ms=now_ms, format_amount=format_amount
+    )
+
+
+async def list_invoices(visit: Visit) -> Response:
+    """Show one page of invoices, oldest first, and whether their signatures are valid."""
+    client, found, next_page = MeteringClient(visit.connection), list[tuple[Invoice, bool]](), ""
+    keys = await _signing_keys(client)
+    stream = client.invoices(visit.query("month"), visit.query("payer"), after=visit.number("page"))
+    async with aclosing(stream):
+        async for invoice, envelope in stream:
+            if len(found) == INVOICES_PER_PAGE:
+                next_page = found[-1][0].number.rpartition("-")[2]
+                break
+            found.append((invoice, _is_signed(envelope, keys)))
+    return visit.render("billing/invoices.html", invoices=found, next_page=next_page)
+
+
+async def show_invoice(visit: Visit) -> Response:
+    """Show an invoice, or send it as a file if the URL has a `format`."""
+    client, number = MeteringClient(visit.connection), visit.request.path_params["number"]
+    ((invoice, envelope),) = [each async for each in client.invoices(number=number)]
+    match visit.query("format"):
+        case "json":
+            text = json.dumps(document_of(invoice, envelope), indent=2)
+        case "html":
+            text = render_html(invoice, envelope)
+        case "":
+            is_signed = _is_signed(envelope, await _signing_keys(client))
+            return visit.render("billing/invoice.html", invoice=invoice, is_signed=is_signed)
+        case _:
+            raise invalid("format", "must be json or html")
+    headers = _attachment(f"{invoice.number}.{visit.query('format')}")
+    return Response(text, media_type="application/octet-stream", headers=headers)
+
+
+async def _signing_keys(client: MeteringClient) -> Sequence[StatementKey]:
+    return parse_keys(await client.grant_keys(), "the federation's signing keys")
+
+
+def _is_signed(envelope: bytes, keys: Sequence[StatementKey]) -> bool:
+    try:
+        open_envelope(envelope, PAYLOAD_TYPE, keys, len(envelope))
+    except IntertieError:
+        return False
+    return True
+
+
+SECTION = Section(
+    title=translatable("Billing"),
+    path="/billing",
+    roles=(Role.PROJECT, Role.ADMIN, Role.BILLING),
+    pages={
+        "GET /billing": show_spending,
+        "GET /billing/usage.csv": export_usage,
+        "GET /billing/focus.csv": export_focus,
+        "GET /billing/accounts": list_accounts,
+        "GET /billing/invoices": list_invoices,
+        "GET /billing/invoices/{number}": show_invoice,
+    },
+)

@@ -1,0 +1,82 @@
+"""The start page: the regions, and where the user's tasks run. It reads no task."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from starlette.responses import Response
+
+from intertie.console.rendering import translatable
+from intertie.console.visit import Section, Visit
+from intertie.model.activity import Activity
+from intertie.model.pool import Capacity
+from intertie.model.position import Position, parse_position
+from intertie.model.states import Reachability, RegionState
+from intertie.pki.spiffe import Role
+from intertie.sdk.client import Client
+from intertie.sdk.projects import ProjectClient
+from intertie.sdk.resources import Region, Rtt
+
+MAX_LINKS = 3
+"""How many of its nearest regions are shown for a region."""
+DEGRADED_BELOW = 0.9
+_MEMBERS = (RegionState.ACTIVE, RegionState.CORDONED, RegionState.DRAINING)
+
+
+@dataclass(frozen=True, slots=True)
+class RegionRow:
+    """A region on the map and in the table. `capacity` is None while its summary is stale."""
+
+    region: Region
+    status: str
+    position: Position | None
+    capacity: Capacity | None
+    running: int
+    nearest: Sequence[Rtt]
+
+
+async def show_overview(visit: Visit) -> Response:
+    """Show the regions, with the tasks of the user's project or, for an administrator, of all."""
+    client = Client(visit.connection)
+    rtts = defaultdict(list)
+    async for rtt in client.list_rtts():
+        if rtt.measured and rtt.origin != rtt.region:
+            rtts[rtt.origin].append(rtt)
+    activity = await ProjectClient(visit.connection).activity()
+    regions = [region async for region in client.list_regions() if region.state in _MEMBERS]
+    rows = [_row(region, activity, rtts[region.id]) for region in regions]
+    return visit.render("overview/page.html", rows=rows, activity=activity)
+
+
+def _row(region: Region, activity: Activity, rtts: Sequence[Rtt]) -> RegionRow:
+    summary = region.summary if region.reachability is Reachability.REACHABLE else None
+    if summary is None:
+        status = "UNREACHABLE" if region.reachability is Reachability.UNREACHABLE else "UNKNOWN"
+    elif region.state is not RegionState.ACTIVE:
+        status = region.state
+    elif not summary.accepting:
+        status = "NOT_ACCEPTING"
+    else:
+        status = "DEGRADED" if summary.health < DEGRADED_BELOW else "HEALTHY"
+    return RegionRow(
+        region=region,
+        status=status,
+        position=parse_position(region.coordinates),
+        capacity=None if summary is None else Capacity.of(summary.classes),
+        running=activity.count("RUNNING", region=region.id),
+        nearest=sorted(rtts, key=lambda rtt: rtt.p50_us)[:MAX_LINKS],
+    )
+
+
+async def show_spending(visit: Visit) -> Response:
+    """Show this month's charges. Reading them rates new usage, so this is polled less often."""
+    spent = [each.spent async for each in ProjectClient(visit.connection).list() if each.spent]
+    return visit.render("overview/spending.html", spent=sum(spent[1:], spent[0]) if spent else None)
+
+
+SECTION = Section(
+    title=translatable("Overview"),
+    path="/overview",
+    roles=(Role.PROJECT, Role.ADMIN),
+    pages={"GET /overview": show_overview, "GET /overview/spending": show_spending},
+)
