@@ -67,7 +67,6 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             offer=self.offer,
             variant=run.variant,
             local_retries=self.local_retries,
-            attempts_left=max(0, task.spec.tolerance.max_attempts - task.attempts),
             index=task.index,
             spec=spec,
             principal=task.principal,

@@ -36,8 +36,6 @@ class MemberStatus:
 
     endpoint: str
     version: str = ""
-    is_leader: bool = False
-    database_bytes: int = 0
     error: str = ""
 
 
@@ -196,6 +194,4 @@ class EtcdClient:
         return MemberStatus(
             member.target,
             version=response.version,
-            is_leader=response.leader == response.header.member_id,
-            database_bytes=response.db_size,
         )

@@ -319,7 +319,6 @@ class Assignment(Value, frozen=True, kw_only=True):
     offer: str
     variant: int
     local_retries: int
-    attempts_left: int
     index: int
     spec: bytes
     principal: str

@@ -110,7 +110,6 @@ class WaitReason(StrEnum):
     """Why a task is waiting."""
 
     NO_CAPACITY = "NO_CAPACITY"
-    FRAGMENTED = "FRAGMENTED"
     QUOTA = "QUOTA"
     RESIDENCY = "RESIDENCY"
     BUDGET = "BUDGET"

@@ -29,9 +29,6 @@ from intertie.model.validate.violations import Violations
 from intertie.sdk.strictyaml import MAX_BYTES, Node, Scalar, from_python, parse, parse_documents
 from intertie.values import fields, is_value
 
-RESERVED = frozenset({"data.credentials", "model_weights.credentials"})
-"""Field names reserved for features that are not supported yet."""
-
 _UNITS: Mapping[Unit, Callable[..., int]] = {
     Unit.BYTES: parse_bytes,
     Unit.MILLIS: parse_millis,
@@ -433,11 +430,10 @@ class _Converter:
             return self._reject(f"{path}.{first.field}", first.description)
 
     def _unknown(self, path: str, name: str, known: Iterable[str]) -> None:
-        if re.sub(r"\[\d+\]", "", path) in RESERVED:
-            self._reject(path, "is reserved and not supported in this version")
-            return
         matches = difflib.get_close_matches(name, list(known), n=1)
         hint = f"did you mean {matches[0]}?" if matches else f"valid fields are {', '.join(known)}"
+        if name == "credentials":
+            hint = "list the variables with the credentials in run.secrets (docs/data.md)"
         self._reject(path, f"unknown field; {hint}", Reason.UNKNOWN_FIELD)
 
     def _enum(self, enum: type[StrEnum], node: Node, path: str) -> object:

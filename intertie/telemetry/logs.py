@@ -30,7 +30,6 @@ class Field(StrEnum):
     REQUEST_ID = "request_id"
     METHOD = "method"
     PEER = "peer"
-    ERROR_ID = "error_id"
 
 
 SECRET_PARTS = ("join_token", "secret", "password", "private_key", "key_pem")

@@ -3,16 +3,15 @@
 from intertie.api.federation.v1 import files_pb2, forecast_pb2, pool_pb2, token_pb2
 from intertie.api.regional.v1 import providers_pb2, queue_pb2
 from intertie.model.forecast import Forecast
-from intertie.model.pool import NodeCapability, ResourceRequest, Summary
+from intertie.model.pool import NodeCapability, Summary
 from intertie.model.providers import PilotInfo, ProviderStatus
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
 from intertie.model.task import CheckpointRef
-from intertie.model.token import Epoch, Token
+from intertie.model.token import Token
 from intertie.wire.mapping import mapper
 
 CAPABILITY = mapper(NodeCapability, pool_pb2.NodeCapability)
 SUMMARY = mapper(Summary, pool_pb2.Summary)
-RESOURCE_REQUEST = mapper(ResourceRequest, pool_pb2.ResourceRequest)
 QUEUE_STATUS = mapper(QueueStatus, queue_pb2.QueueStatus)
 QUEUED_RUN = mapper(QueuedRun, queue_pb2.QueuedRun)
 RESERVED_NODES = mapper(ReservedNodes, queue_pb2.ReservedNodes)
@@ -21,7 +20,6 @@ PROVIDER_STATUS = mapper(ProviderStatus, providers_pb2.ProviderStatus)
 PILOT_INFO = mapper(PilotInfo, providers_pb2.PilotInfo)
 FORECAST = mapper(Forecast, forecast_pb2.Forecast)
 TOKEN = mapper(Token, token_pb2.Token)
-EPOCH = mapper(Epoch, token_pb2.Epoch)
 CHECKPOINT = mapper(CheckpointRef, files_pb2.CheckpointRef)
 
 capability_to_pb = CAPABILITY.to_pb

@@ -15,7 +15,7 @@ from intertie.model.names import TaskName
 from intertie.model.retry import RetryLimits
 from intertie.model.services import Service, ServiceKey
 from intertie.model.spec import FileRef, Replicas, TaskSpec
-from intertie.model.task import Plan, Run, StoredFile, Task, TaskEvent, Verdict
+from intertie.model.task import Plan, Run, StoredFile, Task, TaskEvent
 from intertie.wire.mapping import mapper
 from intertie.wire.matching import Override
 
@@ -46,7 +46,6 @@ TASK = mapper(
 RUN = mapper(Run, task_pb2.Run)
 EVENT = mapper(TaskEvent, task_pb2.TaskEvent)
 PLAN = mapper(Plan, task_pb2.Plan)
-VERDICT = mapper(Verdict, task_pb2.Verdict)
 WHAT_IF_RECLAIM = mapper(WhatIfReclaim, task_service_pb2.WhatIfReclaim)
 RETRY_LIMITS = mapper(RetryLimits, task_service_pb2.RetryLimits)
 FILE_REF = mapper(FileRef, task_spec_pb2.FileRef)

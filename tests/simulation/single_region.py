@@ -299,7 +299,6 @@ class SingleRegion:
             offer=effect.offer,
             variant=run.variant,
             local_retries=effect.local_retries,
-            attempts_left=1,
             index=effect.task.index,
             spec=b"",
             principal="p",

@@ -162,7 +162,6 @@ class Region:
             "offer": "",
             "variant": -1,
             "local_retries": retries,
-            "attempts_left": 2,
             "index": 0,
             "spec": b"",
             "principal": "p-1",

@@ -18,7 +18,6 @@ from intertie.wire.matching import unset_is_default
 TEXT = st.text(max_size=8)
 INT32 = st.integers(-(2**31), 2**31 - 1)
 DURATION = st.integers(0, 10**12)
-INSTANT = st.integers(-(10**12), 10**13)
 TASK_ID = st.uuids().map(lambda u: f"2a-{u}")
 MONEY = st.builds(
     Money, st.sampled_from(("EUR", "CNY")), st.integers(0, 2**40), st.integers(0, 999_999_999)

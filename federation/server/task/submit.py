@@ -56,7 +56,6 @@ while the next is parsed.
 
 CoreRequest = tuple[EventFactory, RequestKey]
 """A factory for the core's request event, and the idempotency key of the request."""
-_UNSUPPORTED_ORDER = "is not supported by this version"
 
 
 class Uploads(Protocol):
@@ -111,8 +110,6 @@ class Submissions:
     async def create(self, request: pb.CreateTaskRequest, caller: Identity, principal: str) -> Task:
         """Create a task or an array. Return it after it is committed."""
         project = parse_project(request.parent)
-        if request.submitter_signature:
-            raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Omit it.")
         requested = self._check_and_default(_validated(_parse_spec(request)), project)
         if request.pending_uploads and not request.validate_only:
             raise invalid("pending_uploads", "needs validate_only", remedy="Upload them first.")
@@ -147,8 +144,6 @@ class Submissions:
     ) -> pb.BatchCreateTasksResponse:
         """Create several tasks. Each item succeeds or fails independently."""
         project = parse_project(request.parent)
-        if request.submitter_signature:
-            raise invalid("submitter_signature", _UNSUPPORTED_ORDER, remedy="Omit it.")
         if not 1 <= len(request.requests) <= MAX_BATCH:
             raise error(
                 Reason.TOO_LARGE if request.requests else Reason.INVALID_FIELD,

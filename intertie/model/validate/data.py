@@ -8,11 +8,13 @@ from intertie.model.inputs import BLOB, LOCAL, digest_of, items_of, path_of, var
 from intertie.model.names import REGION
 from intertie.model.spec import DataItem, TaskSpec
 from intertie.model.texts import path_conflicts, relative_path_error, text_error
+from intertie.model.units import format_size
 from intertie.model.uris import VARIABLE, parse_https, parse_hub, parse_s3
 from intertie.model.validate import limits
 from intertie.model.validate.violations import Violations
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,62}")
+_SCHEMES = "file:, https://, s3://, hf://, volume: or task:"
 _CLASS = re.compile(r"[a-z][a-z0-9_-]{0,62}")
 _PARSERS = {inputs.S3: parse_s3, inputs.HUB: parse_hub, inputs.HTTPS: parse_https}
 _MAX_URI_CHARS = 4_096
@@ -110,7 +112,7 @@ def _uri_error(uri: str) -> str:
         scheme = uri.partition(":")[0] if ":" in uri else ""
         if not scheme:
             return f"{uri[:120]!r} has no scheme"
-        return f"the scheme {scheme[:40]}: is not supported by this version"
+        return f"the scheme {scheme[:40]}: is unknown; use {_SCHEMES}"
     if not digest_of(DataItem(name="", uri=uri)):
         return f"{uri[:120]!r} must have a digest of 64 lowercase hexadecimal digits"
     return ""
@@ -142,5 +144,5 @@ def _check_against_files(spec: TaskSpec, violations: Violations) -> None:
     copied = (i for _, i in items if inputs.is_file_blob(i) or i.mode == inputs.COPY)
     size = sum(item.size for item in copied) + sum(ref.size for ref in spec.run.files)
     if size > spec.resources.disk:
-        message = f"data, weights and files need {size} bytes, which exceeds resources.disk"
+        message = f"data, weights and files need {format_size(size)}, which exceeds resources.disk"
         violations.contradiction("resources.disk", message)

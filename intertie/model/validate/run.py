@@ -7,6 +7,7 @@ from intertie.model.manifest import entry_errors
 from intertie.model.secrets import MAX_SECRETS_PER_TASK, NAME, OPAQUE_ID
 from intertie.model.spec import FileRef, RunSpec, TaskSpec
 from intertie.model.texts import path_conflicts, relative_path_error, text_error
+from intertie.model.units import format_size
 from intertie.model.validate import limits
 from intertie.model.validate.software import check_software
 from intertie.model.validate.task import check_duration
@@ -41,7 +42,8 @@ def check_run(spec: TaskSpec, violations: Violations, *, packed: bool) -> None:
     if total > spec.resources.disk:
         violations.contradiction(
             "resources.disk",
-            f"run.files need {total} bytes, but resources.disk is {spec.resources.disk} bytes",
+            f"run.files need {format_size(total)}, "
+            f"but resources.disk is {format_size(spec.resources.disk)}",
         )
     if len(spec.outputs) > limits.MAX_OUTPUTS:
         violations.too_large(

@@ -160,6 +160,7 @@ def _check_checkpoint(spec: TaskSpec, violations: Violations) -> None:
     if 0 < checkpoint.interval <= checkpoint.write_time:
         violations.contradiction(
             "checkpoint.write_time",
-            f"{checkpoint.write_time} ms is not below checkpoint.interval {checkpoint.interval} ms:"
+            f"{format_millis(checkpoint.write_time)} is not below checkpoint.interval "
+            f"{format_millis(checkpoint.interval)}:"
             " the task would only write checkpoints",
         )

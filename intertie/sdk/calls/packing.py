@@ -14,6 +14,7 @@ from intertie.model.inputs import BLOB, LOCAL, items_of, path_of
 from intertie.model.manifest import tree_size
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
 from intertie.model.texts import relative_path_error
+from intertie.model.units import format_size
 from intertie.model.validate import validate
 from intertie.sdk.workdir import file_ref, pack_directory
 from intertie.tree.bundle import Bundle, bundle_small_files
@@ -86,7 +87,7 @@ def _pack_files(
     except (OSError, RefusedError) as exc:
         raise invalid("run.workdir", str(exc)) from None
     if bundles and (size := tree_size(files.values())) > spec.resources.disk:
-        raise invalid("resources.disk", f"is less than the {size} bytes of run.workdir")
+        raise invalid("resources.disk", f"is less than the {format_size(size)} of run.workdir")
     blobs |= {bundle.ref: bundle for bundle in bundles}
     for ref in refs[len(bundles) :]:
         if ref.is_file and (file := named.get(ref.path, tree.root / local_name(ref.path))):

@@ -20,7 +20,6 @@ from intertie.sdk.changes import Gate
 from intertie.sdk.membership.values import (
     BAN,
     CREDENTIAL,
-    CREDENTIALS,
     DRAIN,
     IDENTITY,
     JOIN,
@@ -28,7 +27,6 @@ from intertie.sdk.membership.values import (
     WHO_AM_I,
     Ban,
     Credential,
-    Credentials,
     Drain,
     IssuedIdentity,
     Join,
@@ -101,11 +99,6 @@ class AdminClient(ServiceClient):
         if ttl_ms:
             fill_duration(ttl_ms, request.ttl)
         return TOKEN.from_pb(await self._enrollment("CreateJoinToken", request))
-
-    async def renew_certificate(self, csr_pem: bytes) -> Credentials:
-        """Return a new certificate for the caller, given a PEM certificate signing request."""
-        request = pb.RenewCertificateRequest(csr_pem=csr_pem)
-        return CREDENTIALS.from_pb(await self._enrollment("RenewCertificate", request))
 
     async def revoke(self, *, subject: str = "", serial: str = "", reason: str) -> Ban:
         """Ban a SPIFFE ID (`subject`) or one certificate (`serial`, in hex)."""

@@ -19,8 +19,8 @@ from intertie.sdk.lending_file import load_lending
 from intertie.sdk.policy.file import load_policy
 from intertie.sdk.snapshot_file import read_file
 from intertie.sdk.tariff_file import parse_tariff
-from intertie.twin.rehearsal.compare import check_region
 from intertie.twin.rehearsal.metrics import has_devices
+from intertie.twin.workload.federation import check_region
 from intertie.values import changed
 from regional.config import PlacementSection, QueueSection
 

@@ -15,7 +15,7 @@ from intertie.scheduling.snapshot import Snapshot
 from intertie.twin.learning.steering import Steering
 from intertie.twin.rehearsal.metrics import Figures, MetricKey, measure, storm_size
 from intertie.twin.rehearsal.sampling import with_jitter
-from intertie.twin.workload.federation import FederationSimulation
+from intertie.twin.workload.federation import FederationSimulation, check_region
 from intertie.values import Value, changed
 
 Demand = Callable[[Snapshot, Random], Snapshot]
@@ -169,13 +169,6 @@ def _grouped(stranded: Mapping[str, tuple[str, str]]) -> tuple[StrandedTasks, ..
         is_listed = key in groups or len(groups) < _MAX_GROUPS
         groups[key if is_listed else ("various projects", "other reasons")].append(name)
     return tuple(StrandedTasks(*key, len(v), tuple(v[:20])) for key, v in sorted(groups.items()))
-
-
-def check_region(snapshot: Snapshot, name: str) -> None:
-    """Raise INVALID_FIELD if the snapshot has no such region."""
-    regions = [region.name for region in snapshot.regions]
-    if name not in regions:
-        raise invalid("region", f"the snapshot has no {name!r}, only {', '.join(regions)}")
 
 
 def _describe(snapshot: Snapshot, change: Change) -> tuple[str, ...]:

@@ -399,13 +399,19 @@ def _prices(text: str) -> PriceList:
         raise invalid("tariff", f"is not JSON: {exc}") from None
 
 
-def _check_regions(snapshot: Snapshot, change: Change) -> None:
-    known = sorted(region.name for region in snapshot.regions)
-    names = {each.region for each in snapshot.arrivals if each.is_native or each.is_running}
-    names.update(change.lending, change.scheduler, change.tariffs, change.drains, change.lost)
-    for name in sorted(names.union(change.added_nodes).difference(known)):
+def check_region(snapshot: Snapshot, name: str) -> None:
+    """Raise INVALID_FIELD if the snapshot has no such region."""
+    known = [region.name for region in snapshot.regions]
+    if name not in known:
         remedy = f"The snapshot has these regions: {', '.join(known)}."
         raise invalid("region", f"{name!r} is unknown", remedy=remedy)
+
+
+def _check_regions(snapshot: Snapshot, change: Change) -> None:
+    names = {each.region for each in snapshot.arrivals if each.is_native or each.is_running}
+    names.update(change.lending, change.scheduler, change.tariffs, change.drains, change.lost)
+    for name in sorted(names.union(change.added_nodes)):
+        check_region(snapshot, name)
 
 
 def _size(task: SimulatedTask) -> tuple[int, int, int]:

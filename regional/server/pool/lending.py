@@ -12,6 +12,7 @@ from intertie.model.lending import (
     Reclaim,
 )
 from intertie.model.tags import suggestion
+from intertie.model.units import format_millis
 from intertie.model.validate.lending import MAX_DURATION_MS, check_policy, check_quantity
 from intertie.ports import IdSource, Store
 from intertie.residency.parser import decode_policy
@@ -132,7 +133,8 @@ class LendingMethods:
         if deadline_ms < self._kill_ms:
             raise invalid(
                 "deadline",
-                f"{deadline_ms} ms is too short: killing a task may take {self._kill_ms} ms",
+                f"{format_millis(deadline_ms)} is too short: "
+                f"killing a task may take {format_millis(self._kill_ms)}",
             )
         duration_ms = request.duration.ToMilliseconds()
         if not 0 <= duration_ms <= MAX_DURATION_MS:

@@ -171,16 +171,11 @@ async def test_validate_only_checks_everything_and_creates_nothing(tasks: TaskSe
         (lambda r: setattr(r.spec, "array", -1), Reason.INVALID_FIELD, "array"),
         (lambda r: setattr(r.spec, "project", "other"), Reason.INVALID_FIELD, "project"),
         (lambda r: setattr(r, "request_id", ""), Reason.INVALID_FIELD, "request_id"),
-        (
-            lambda r: setattr(r, "submitter_signature", b"signed"),
-            Reason.INVALID_FIELD,
-            "submitter_signature",
-        ),
         (lambda r: r.spec.run.env.update(A="x" * 300_000), Reason.TOO_LARGE, "run.env.A"),
         (lambda r: r.spec.run.command.append("y" * 200_000), Reason.TOO_LARGE, "run.command"),
         (lambda r: setattr(r.spec.run, "image", "Busy Box"), Reason.INVALID_FIELD, "run.image"),
     ],
-    ids=["nothing-to-run", "array", "project", "no-id", "order", "env", "argv", "unsupported"],
+    ids=["nothing-to-run", "array", "project", "no-id", "env", "argv", "image"],
 )
 async def test_invalid_request_names_the_field(
     tasks: TaskServiceStub,

@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from intertie.api.federation.v1.enrollment_service_pb2 import RenewCertificateRequest
+from intertie.api.federation.v1.enrollment_service_pb2_grpc import EnrollmentServiceStub
 from intertie.enrollment.pending_key import load_or_create_key
 from intertie.errors import Exit, IntertieError, Reason
 from intertie.model.spec import RunSpec, TaskSpec
@@ -168,7 +170,8 @@ def test_certificate_cannot_be_renewed_apart_from_its_credential(harness: JoinHa
 
     async def scenario() -> None:
         async with AdminClient.from_context(config=harness.path / "ann.toml") as ann:
-            await ann.renew_certificate(create_csr(new_key()))
+            request = RenewCertificateRequest(csr_pem=create_csr(new_key()))
+            await ann.connection.unary(EnrollmentServiceStub, "RenewCertificate", request)
 
     with pytest.raises(IntertieError) as caught:
         asyncio.run(scenario())

@@ -120,11 +120,6 @@ class FakeAgent(Peer[FromRegionToAgent]):
         self._task = None
         self.welcome = None
 
-    def lose_everything(self) -> None:
-        """Simulate a supervisor crash, which loses all runs."""
-        self.runs.clear()
-        self.supervisor += "+"
-
     # --- Actions ---------------------------------------------------------------------------------
 
     def run_of(self, task: str) -> FakeAgentRun:

@@ -42,7 +42,6 @@ from intertie.wire.canonical import encode_spec, spec_sha256
 from intertie.wire.federation_session import federation_message_to_pb, region_message_from_pb
 from tests.support.fakes.peer import Peer, PendingReads, cancel
 
-NEVER_MS = 1 << 50
 PROJECT = "vision"
 Altered = Callable[[Assign], Assign]
 
@@ -135,7 +134,6 @@ class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer)
             offer="",
             variant=0,
             local_retries=retries,
-            attempts_left=2,
             index=0,
             spec=encode_spec(spec),
             principal="p-1",

@@ -25,7 +25,6 @@ SECRETS = (
     "token",
     "csr_pem",
     "log_key_proof",
-    "submitter_signature",
     "body",
     "spec",
     "id_token",

@@ -51,7 +51,7 @@ def test_valid_inputs_are_staged_in_working_directory() -> None:
     ("invalid", "field", "message"),
     [
         (item(uri=""), "data[0].uri", "is required"),
-        (item(uri="gs://bucket/x"), "data[0].uri", "gs: is not supported by this version"),
+        (item(uri="gs://bucket/x"), "data[0].uri", "gs: is unknown"),
         (item(uri="s3://"), "data[0].uri", "s3://BUCKET/PREFIX"),
         (item(uri="s3://bucket/a/../b"), "data[0].uri", "'..'"),
         (item(uri="hf://a/b/../c"), "data[0].uri", "'..'"),

@@ -239,7 +239,7 @@ def test_invalid_value_reports_its_field(invalid: TaskSpec, field: str, text: st
                 resources=Resources(disk=1 << 20),
             ),
             "resources.disk",
-            "resources.disk is 1048576",
+            "resources.disk is 1.0MiB",
         ),
         (
             with_run(variants=(Variant(when=When()), Variant(when=When(architecture=("arm64",))))),

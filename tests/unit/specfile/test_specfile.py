@@ -24,7 +24,7 @@ from intertie.model.spec import (
     When,
 )
 from intertie.model.states import OnDisconnect
-from intertie.sdk.specfile import RESERVED, load_spec, parse_spec, spec_from_dict
+from intertie.sdk.specfile import load_spec, parse_spec, spec_from_dict
 
 ROOT = Path(__file__).resolve().parents[3]
 RUN = "run: {command: [a]}\n"
@@ -198,14 +198,14 @@ def test_invalid_value_is_rejected_with_field_path(text: str, field: str, expect
     assert expected in found[field]
 
 
-def test_reserved_fields_are_rejected() -> None:
+def test_credentials_of_an_input_point_to_secrets() -> None:
     text = (
         "run: {command: [a]}\n"
         "data: [{name: a, credentials: x}]\nmodel_weights: [{name: a, credentials: x}]"
     )
     found = field_errors(text)
-    assert {field.replace("[0]", "") for field in found} == RESERVED
-    assert all("is reserved and not supported" in expected for expected in found.values())
+    assert set(found) == {"data[0].credentials", "model_weights[0].credentials"}
+    assert all("run.secrets" in expected for expected in found.values())
 
 
 def test_contradiction_reports_field_line() -> None:

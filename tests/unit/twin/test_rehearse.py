@@ -169,8 +169,8 @@ def test_progress_advances_within_a_seed() -> None:
     ("flags", "message"),
     [
         ("", "change: is empty"),
-        ("--drain north", "no 'north', only east, west"),
-        ("--add-nodes north=1", "no 'north'"),
+        ("--drain north", "'north' is unknown"),
+        ("--add-nodes north=1", "'north' is unknown"),
         ("--add-nodes -1", "--add-nodes"),
         ("--share 2", "--share"),
         ("--price 2", "--price"),

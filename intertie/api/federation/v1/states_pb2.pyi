@@ -79,7 +79,6 @@ class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     WAIT_REASON_UNSPECIFIED: _ClassVar[WaitReason]
     WAIT_REASON_NO_CAPACITY: _ClassVar[WaitReason]
-    WAIT_REASON_FRAGMENTED: _ClassVar[WaitReason]
     WAIT_REASON_QUOTA: _ClassVar[WaitReason]
     WAIT_REASON_RESIDENCY: _ClassVar[WaitReason]
     WAIT_REASON_BUDGET: _ClassVar[WaitReason]
@@ -156,7 +155,6 @@ FAILURE_CLASS_BUDGET: FailureClass
 FAILURE_CLASS_UPSTREAM: FailureClass
 WAIT_REASON_UNSPECIFIED: WaitReason
 WAIT_REASON_NO_CAPACITY: WaitReason
-WAIT_REASON_FRAGMENTED: WaitReason
 WAIT_REASON_QUOTA: WaitReason
 WAIT_REASON_RESIDENCY: WaitReason
 WAIT_REASON_BUDGET: WaitReason

@@ -11,13 +11,12 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class CreateTaskRequest(_message.Message):
-    __slots__ = ("parent", "spec", "request_id", "validate_only", "fail_if_unmatched", "submitter_signature", "canonical_spec", "pending_uploads")
+    __slots__ = ("parent", "spec", "request_id", "validate_only", "fail_if_unmatched", "canonical_spec", "pending_uploads")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     VALIDATE_ONLY_FIELD_NUMBER: _ClassVar[int]
     FAIL_IF_UNMATCHED_FIELD_NUMBER: _ClassVar[int]
-    SUBMITTER_SIGNATURE_FIELD_NUMBER: _ClassVar[int]
     CANONICAL_SPEC_FIELD_NUMBER: _ClassVar[int]
     PENDING_UPLOADS_FIELD_NUMBER: _ClassVar[int]
     parent: str
@@ -25,10 +24,9 @@ class CreateTaskRequest(_message.Message):
     request_id: str
     validate_only: bool
     fail_if_unmatched: bool
-    submitter_signature: bytes
     canonical_spec: bytes
     pending_uploads: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., request_id: _Optional[str] = ..., validate_only: bool = ..., fail_if_unmatched: bool = ..., submitter_signature: _Optional[bytes] = ..., canonical_spec: _Optional[bytes] = ..., pending_uploads: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., request_id: _Optional[str] = ..., validate_only: bool = ..., fail_if_unmatched: bool = ..., canonical_spec: _Optional[bytes] = ..., pending_uploads: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CheckResidencyRequest(_message.Message):
     __slots__ = ("parent", "spec")
@@ -109,14 +107,12 @@ class BatchCreateTasksItem(_message.Message):
     def __init__(self, spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., request_id: _Optional[str] = ..., canonical_spec: _Optional[bytes] = ...) -> None: ...
 
 class BatchCreateTasksRequest(_message.Message):
-    __slots__ = ("parent", "requests", "submitter_signature")
+    __slots__ = ("parent", "requests")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     REQUESTS_FIELD_NUMBER: _ClassVar[int]
-    SUBMITTER_SIGNATURE_FIELD_NUMBER: _ClassVar[int]
     parent: str
     requests: _containers.RepeatedCompositeFieldContainer[BatchCreateTasksItem]
-    submitter_signature: bytes
-    def __init__(self, parent: _Optional[str] = ..., requests: _Optional[_Iterable[_Union[BatchCreateTasksItem, _Mapping]]] = ..., submitter_signature: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., requests: _Optional[_Iterable[_Union[BatchCreateTasksItem, _Mapping]]] = ...) -> None: ...
 
 class BatchCreateTasksResult(_message.Message):
     __slots__ = ("task", "status")

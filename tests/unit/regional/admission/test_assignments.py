@@ -131,7 +131,6 @@ def test_invalid_grant_is_rejected_with_its_reason(connected: Region) -> None:
         offer="",
         variant=-1,
         local_retries=0,
-        attempts_left=0,
         index=0,
         spec=b"",
         principal="p",

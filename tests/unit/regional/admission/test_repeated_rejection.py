@@ -22,7 +22,6 @@ def assignment(task: str) -> Assignment:
         offer="",
         variant=-1,
         local_retries=2,
-        attempts_left=2,
         index=0,
         spec=b"",
         principal="p",
