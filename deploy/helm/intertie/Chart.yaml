@@ -3,5 +3,5 @@ name: intertie
 description: A federation, a region or the agents of Intertie (see docs/kubernetes.md)
 type: application
 version: 0.2.0
-appVersion: 0.2.0.dev0
+appVersion: 0.2.0
 kubeVersion: ">=1.27.0-0"
