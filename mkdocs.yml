@@ -64,11 +64,12 @@ nav:
       - Glossary: glossary.md
   - Run tasks:
       - Get started:
-          - Run and inspect a task: debugging.md
+          - "Tutorial: train a model": training-tutorial.md
           - Coming from Slurm: from-slurm.md
           - Coming from Kubernetes: from-kubernetes.md
           - Coming from SkyPilot: from-skypilot.md
       - How-to guides:
+          - Inspect a running task: debugging.md
           - Use images and Python packages: environments.md
           - Upload files and get results: files.md
           - Read data sets and weights: data.md
@@ -82,6 +83,7 @@ nav:
           - Keep data in a jurisdiction: residency.md
           - Stay close to your users: latency.md
           - Limit the cost of a task: budgets.md
+          - Call the API from other languages: clients.md
       - Concepts:
           - The runtime environment: runtime.md
           - The sandbox: sandbox.md
@@ -89,8 +91,9 @@ nav:
           - Queues and placement: scheduling.md
           - Failures and retries: failures.md
   - Operate:
-      - Tutorials:
-          - Estimate earnings and rehearse a change: twin-tutorial.md
+      - Get started:
+          - "Tutorial: lend your machines": operator-tutorial.md
+          - "Tutorial: estimate earnings": twin-tutorial.md
       - Set up:
           - Start or join a federation: joining.md
           - Run a region: operators.md
@@ -110,6 +113,7 @@ nav:
           - The digital twin: twin.md
   - Billing:
       - Get started:
+          - "Tutorial: verify an invoice": billing-tutorial.md
           - The monthly routine: billing.md
       - How-to guides:
           - Set up projects and quotas: projects.md

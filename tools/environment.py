@@ -51,6 +51,7 @@ TEST_PROGRAMS = {
     "docker-registry": ("docker-registry",),
     "gcc": ("gcc", "libc6-dev"),
     "go": ("golang-go",),
+    "jq": ("jq",),
     "make": ("make",),
     "openssl": ("openssl",),
     "promtool": ("prometheus",),

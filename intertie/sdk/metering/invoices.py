@@ -21,7 +21,7 @@ from intertie.charges.rater import Rater
 from intertie.charges.store import ChargeStore
 from intertie.charges.usage import Record
 from intertie.clock import SystemClock
-from intertie.errors import IntertieError, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.metering.cursor import Cursor
 from intertie.metering.dsse import StatementKey, open_envelope
 from intertie.metering.errors import MeteringError
@@ -58,8 +58,14 @@ def read_invoice(path: Path, keys: Sequence[StatementKey]) -> Invoice:
     except (ValueError, KeyError, TypeError):
         remedy = "Save one with: intertie bill invoice NUMBER -o json"
         raise invalid(str(path), "is not an invoice", remedy=remedy) from None
+    except IntertieError as exc:
+        if exc.reason is not Reason.GRANT_INVALID:
+            raise
+        raise error(Reason.DIGEST_MISMATCH, f"{path} cannot be verified: {exc.message}") from None
     if json.loads(payload) != shown:
-        raise invalid(str(path), "was changed: the invoice differs from the signed one")
+        raise error(
+            Reason.DIGEST_MISMATCH, f"{path} was changed: the invoice differs from the signed one."
+        )
     return decode_invoice(payload)
 
 

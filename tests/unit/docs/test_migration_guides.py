@@ -1,6 +1,6 @@
-"""The task files and fields in the introductory pages pass the parser that `submit` uses.
+"""Every complete task file in docs/, and each field in the "Coming from" pages, passes `submit`.
 
-test_usage.py checks their commands.
+test_usage.py checks fragments and commands. tests/e2e/test_migration_guides.py runs the main files.
 """
 
 import re
@@ -17,6 +17,7 @@ TASK = b"array: 100\nrun: {image: 'python:3.12', command: [python]}"
 _TASK_FILE = re.compile(
     r"^```yaml\n(?!# (?:Kubernetes|SkyPilot):)(.*?)^```", re.DOTALL | re.MULTILINE
 )
+_IS_COMPLETE = re.compile(r"^run:.*\b(command|image):", re.DOTALL | re.MULTILINE)
 _SECOND_CELL = re.compile(r"^\|[^|\n]*\|([^|\n]*)\|", re.MULTILINE)
 
 
@@ -25,11 +26,15 @@ def _in_intertie_column(page: str, pattern: str) -> list[str]:
     return re.findall(f"`({pattern})`", " ".join(cells))
 
 
-@pytest.mark.parametrize("page", ["concepts.md", *GUIDES])
-def test_task_files_are_valid(page: str) -> None:
-    files = _TASK_FILE.findall((DOCS / page).read_text(encoding="utf-8"))
-    assert files
-    for text in files:
+def test_task_files_are_valid() -> None:
+    files = [
+        (page.name, text)
+        for page in DOCS.glob("*.md")
+        for text in _TASK_FILE.findall(page.read_text(encoding="utf-8"))
+        if _IS_COMPLETE.search(text)
+    ]
+    assert {page for page, _ in files} > {"README.md", "concepts.md", *GUIDES}
+    for page, text in files:
         assert parse_pipeline(text.encode(), page)
 
 

@@ -1,0 +1,61 @@
+"""Run the tutorials as they are written, and compare the output with what they show."""
+
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from intertie.devcluster.ports import free_ports
+from tests.support.tutorial import Shell, missing_lines, open_shell
+
+pytestmark = pytest.mark.timeout(600)
+
+
+@pytest.fixture
+def shell() -> Iterator[Shell]:
+    with open_shell() as shell:
+        yield shell
+
+
+def test_only_figures_and_spacing_may_differ_from_the_sample() -> None:
+    output = "sweep[2]  SUCCEEDED   1m12s  0.25 EUR  agent-1\n"
+    assert not missing_lines("sweep[0] SUCCEEDED 3s 1.00 EUR ...", output)
+    for wrong in ("sweep[0] FAILED 3s", "SUCCEEDED 3s 1.00 USD", "EUR 7 agent-1"):
+        assert missing_lines(wrong, output) == [wrong]
+
+
+@pytest.mark.heavy
+def test_the_training_tutorial(shell: Shell) -> None:
+    """It installs scikit-learn from the package index."""
+    output = shell.follow("training-tutorial.md")
+    assert "resuming after epoch 3\nepoch 4:" in output
+    assert "[7, 8, 9]" in output
+    assert shell.run("ls digits/sweep/*/model.joblib").count("model.joblib") == 3
+
+
+@pytest.mark.heavy
+def test_the_operator_tutorial(shell: Shell) -> None:
+    ports = dict(zip((":7171", ":7172"), (f":{port}" for port in free_ports(2)), strict=True))
+    output = shell.follow("operator-tutorial.md", ports)
+    [earnings] = re.findall(r"^lab +EUR +\S+ +\S+ +(\S+)", output, re.MULTILINE)
+    assert float(earnings) >= 0.95  # Two GPUs for five seconds at 0.10 EUR, less the fee of 5%.
+
+
+def test_the_billing_tutorial(shell: Shell) -> None:
+    output = shell.follow("billing-tutorial.md")
+    [total] = re.findall(r"its total is (\S+) EUR", output)
+    assert float(total) >= 1.2  # Six GPUs for two seconds at 0.10 EUR.
+
+
+@pytest.mark.heavy
+def test_the_grpcurl_and_node_clients(shell: Shell) -> None:
+    """It installs the Node client's packages with npm."""
+    assert shell.follow("clients.md").count("\n42\n") == 2
+
+
+def test_the_twin_tutorial(shell: Shell) -> None:
+    output = shell.follow("twin-tutorial.md")
+    shell.run("grep -q data:image/svg+xml earnings.html")
+    # Guests ask for 30% of 32 GPUs at 1.50 EUR, and the pool has room for nearly all of them.
+    [earned] = re.findall(r"pool earns ([\d,]+) ±", output)
+    assert int(earned.replace(",", "")) == pytest.approx(0.3 * 32 * 1.5 * 24 * 30, rel=0.2)
