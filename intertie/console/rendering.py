@@ -14,7 +14,7 @@ from babel.messages.pofile import read_po
 from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
-from intertie.cli.formatting import format_coarse_duration, format_cores, format_size
+from intertie.cli.formatting import format_coarse_duration, format_cores, format_size, trim_zeros
 from intertie.model.money import minor_digits
 from intertie.ports import Clock
 
@@ -65,6 +65,7 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
         "money": lambda amount, code: f"{_format_decimal(amount, minor_digits(code))} {code}",
         "relative": partial(_format_relative, locale, clock),
         "size": format_size,
+        "trim_zeros": trim_zeros,
         "utc": lambda ms: f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
     }
     return environment

@@ -41,7 +41,8 @@ from tests.support.waiting import eventually
 
 @pytest.fixture
 async def web(harness: FederationHarness) -> AsyncIterator[httpx.AsyncClient]:
-    harness.overrides["console.listen"] = "127.0.0.1:0"
+    # The default timing, because a fake region does not reconnect after a stall.
+    harness.overrides = {"jurisdiction": "DE/DE-HE", "console.listen": "127.0.0.1:0"}
     async with httpx.AsyncClient(trust_env=False, verify=False, timeout=60) as client:
         yield client
 
@@ -81,7 +82,9 @@ async def test_a_project_sees_only_its_own_tasks_and_services(
 
     async def shows_traffic() -> bool:
         page = (await web.get("/projects/demo/services/web")).text
-        return "1,200 ms" in page and "25%" in page and HTML not in page
+        assert "1,200 ms" in page, page[-2_000:]
+        assert "25%" in page
+        return HTML not in page
 
     for identity in ("project/demo/ann", "admin/root"):
         assert await sign_in(harness, web, identity) == "/overview"
