@@ -47,7 +47,7 @@ async def sign_in(cluster: RealCluster, browser: Browser, path: str) -> None:
     browser.errors.clear()
     await browser.check("roles")
     await page.get_by_role("button", name="Administrator").click()
-    await expect(page).to_have_url(url)
+    await page.wait_for_url(url)  # and until it has loaded
 
 
 async def test_an_administrator_approves_a_region(cluster: RealCluster, browser: Browser) -> None:
