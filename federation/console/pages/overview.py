@@ -49,9 +49,10 @@ async def show_overview(visit: Visit) -> Response:
 
 
 def _row(region: Region, activity: Activity, rtts: Sequence[Rtt]) -> RegionRow:
-    summary = region.summary if region.reachability is Reachability.REACHABLE else None
+    is_reachable = region.reachability is Reachability.REACHABLE
+    summary = region.summary if is_reachable else None
     if summary is None:
-        status = "UNREACHABLE" if region.reachability is Reachability.UNREACHABLE else "UNKNOWN"
+        status = "UNKNOWN" if is_reachable else "UNREACHABLE"
     elif region.state is not RegionState.ACTIVE:
         status = region.state
     elif not summary.accepting:
@@ -64,7 +65,7 @@ def _row(region: Region, activity: Activity, rtts: Sequence[Rtt]) -> RegionRow:
         position=parse_position(region.coordinates),
         capacity=None if summary is None else Capacity.of(summary.classes),
         running=activity.count("RUNNING", region=region.id),
-        nearest=sorted(rtts, key=lambda rtt: rtt.p50_us)[:MAX_LINKS],
+        nearest=sorted(rtts, key=lambda rtt: rtt.p50_us)[:MAX_LINKS] if is_reachable else (),
     )
 
 

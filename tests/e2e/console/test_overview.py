@@ -140,7 +140,7 @@ async def test_regions_services_and_bills(four_regions: RealCluster, browser: Br
     await browser.check("service")
 
     await page.get_by_role("link", name="Billing").click()
-    await page.get_by_label("Group by").select_option("label")
+    await page.get_by_role("combobox", name="Group by").select_option("label")
     await page.get_by_label("Label key").fill("team")
     await page.keyboard.press("Enter")
     await expect(page.get_by_role("cell", name="vision")).to_be_visible(timeout=180_000)
