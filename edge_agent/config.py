@@ -347,6 +347,13 @@ class ServicesSection(Section):
             "empty, the node runs no replicas. Needs HAProxy."
         ),
     )
+    without_sandbox: bool = Field(
+        default=False,
+        description=(
+            "Run replicas even if there is no sandbox. Each gets another `$PORT`, at which every "
+            "process of the node can call it without a key. For development only."
+        ),
+    )
 
 
 class VolumeSection(Section):
@@ -525,6 +532,7 @@ class Config(Settings):
             check_command=self.check_command,
             check_timeout_ms=self.timing.check,
             services_listen=self.services.listen,
+            services_without_sandbox=self.services.without_sandbox,
             sandbox=self.sandbox.as_settings(),
             images=self.images.as_settings(),
             python=self.python.as_settings(),

@@ -115,7 +115,7 @@ done
 def main(purpose: str) -> int:
     """Bring the environment up to date for `purpose`: `demo`, `test`, `heavy` or `figures`."""
     install_debian_packages(missing_packages(purpose))
-    install_python_packages()
+    install_python_packages(with_tools=purpose != "demo")
     compile_sources()
     if purpose == "figures":
         pip_install(["--group", "figures"])
@@ -172,10 +172,12 @@ def missing_packages(purpose: str) -> list[str]:
         programs |= {"node": ("nodejs",), "npm": ("npm",)}
     if purpose == "heavy":
         programs |= SLURM_PROGRAMS | KUBERNETES_PROGRAMS | BROWSER_PROGRAMS
+    search = f"{os.environ.get('PATH', '')}:/usr/sbin"  # Only root has it in PATH on Debian.
     missing = [
         package
         for program, packages in programs.items()
-        if shutil.which(program) is None and not any(DEBIAN_POSTGRES.glob(f"*/bin/{program}"))
+        if shutil.which(program, path=search) is None
+        and not any(DEBIAN_POSTGRES.glob(f"*/bin/{program}"))
         for package in packages
     ]
     if importlib.util.find_spec("ensurepip") is None:
@@ -200,22 +202,28 @@ def install_debian_packages(packages: list[str]) -> None:
         sys.exit(f"apt-get failed; {by_hand}")
 
 
-def install_python_packages() -> None:
-    """Install this project and the pinned tools into `.venv/`, unless the stamp is current.
+def install_python_packages(*, with_tools: bool) -> None:
+    """Install this project into `.venv/`, unless the stamp is current.
 
-    A `.venv/` made by another interpreter is recreated.
+    `with_tools` adds the development tools. A `.venv/` is recreated if another interpreter made it,
+    or if its first installation was interrupted.
     """
-    stamp = VENV / "intertie.stamp"
-    expected = environment_digest()
-    if stamp.exists() and stamp.read_text(encoding="ascii") == expected:
+    stamp, unfinished = VENV / "intertie.stamp", TOOLS / "venv.unfinished"
+    complete = environment_digest()
+    expected = complete if with_tools else f"{complete} without tools"
+    is_intact = not unfinished.exists()
+    if is_intact and stamp.exists() and stamp.read_text(encoding="ascii") in (expected, complete):
         return
     progress("installing Python packages into .venv/")
-    python = VENV / "bin" / "python"
-    if python.resolve() != Path(sys.executable).resolve():
+    TOOLS.mkdir(exist_ok=True)
+    if not is_intact or (VENV / "bin" / "python").resolve() != Path(sys.executable).resolve():
+        unfinished.touch()
         subprocess.run([sys.executable, "-m", "venv", "--clear", str(VENV)], check=True)
     subprocess.run([*PIP_INSTALL, PIP], check=True, cwd=ROOT)
-    pip_install(["--editable", ".[server,examples,postgres,twin]", "--group", "dev"])
+    tools = ["--group", "dev"] if with_tools else []
+    pip_install(["--editable", ".[server,examples,postgres,twin]", *tools])
     stamp.write_text(expected, encoding="ascii")
+    unfinished.unlink(missing_ok=True)
 
 
 def compile_sources() -> None:
@@ -293,4 +301,7 @@ def progress(message: str) -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1] if len(sys.argv) > 1 else "test"))
+    try:
+        sys.exit(main(sys.argv[1] if len(sys.argv) > 1 else "test"))
+    except KeyboardInterrupt:
+        sys.exit("interrupted; run make again to continue")

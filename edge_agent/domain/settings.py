@@ -108,6 +108,7 @@ class Settings(Value, frozen=True, kw_only=True):
     check_command: str = ""
     check_timeout_ms: int = 120_000
     services_listen: str = ""
+    services_without_sandbox: bool = False
     pilot_grace_ms: int | None = None
     """Set only on a pilot: the time between SIGTERM and SIGKILL for its job."""
     sandbox: SandboxSettings

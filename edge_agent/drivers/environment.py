@@ -16,6 +16,7 @@ from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
 from intertie.model.agent_session import StartRun
 from intertie.model.inputs import VARIABLE
 from intertie.model.pool import Device
+from intertie.model.service_routes import host_port, replica_id
 from intertie.model.spec import RunSpec
 from intertie.model.validate.run import RESERVED_ENV
 from intertie.model.variables import expand_variables
@@ -161,6 +162,15 @@ def expanded_environment(
 def _data_variables(env: Mapping[str, str], work: str) -> dict[str, str]:
     """Make the region's relative data paths absolute, because a program may change directory."""
     return {name: f"{work}/{path}" for name, path in env.items() if name.startswith(VARIABLE)}
+
+
+def with_host_port(command: StartRun) -> StartRun:
+    """Give a replica without a sandbox its own port, because it shares the node's network."""
+    if command.service is None:
+        return command
+    port = str(host_port(replica_id(command.task, command.token)))
+    env = {**command.execution.env, "PORT": port, "INTERTIE_SERVICE_PORT": port}
+    return changed(command, execution=changed(command.execution, env=env))
 
 
 def rendezvous_port(uid_base: int, slot: int) -> int:

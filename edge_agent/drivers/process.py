@@ -32,6 +32,7 @@ from edge_agent.drivers.environment import (
     search_path,
     task_argv,
     task_environment,
+    with_host_port,
 )
 from edge_agent.drivers.supervisor_client import SupervisorClient, TooLargeError
 from edge_agent.drivers.supervisor_session import SupervisorSession
@@ -143,6 +144,7 @@ class ProcessDriver(TaskDriver):
         prepared, uid = Prepared.read(directories), self._directories.uid(request.slot)
         if self._sandbox.unavailable:
             link_mounts(directories, prepared)
+            command = with_host_port(command)
             paths, cwd, container = directories, directories.work, None
             user = User(register_account(uid, cwd), 0, 0, cwd)
             fallback = str(self._directories.bin)

@@ -1,1 +1,1 @@
-"""The end-to-end demo that `intertie demo` runs: real tasks, failures and a verified bill."""
+"""The demo that `make demo` runs: one model, from training to a verified invoice."""

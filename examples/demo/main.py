@@ -1,79 +1,137 @@
-"""Entry point of the demo: start the cluster, run the steps and clean up."""
+"""Start a federation on this machine, run the three parts of the demo, and stop it again."""
 
 import asyncio
+import os
+import shlex
 import shutil
 import signal
+import sys
+from dataclasses import replace
 from pathlib import Path
 
 import typer
 
-from examples.demo.context import WEST
-from examples.demo.reporter import Reporter
-from examples.demo.sequence import run_steps
+from edge_agent.staging.tree_pool import remove_tree
+from examples.demo.billing import bill
+from examples.demo.report import Report
+from examples.demo.serving import serve
+from examples.demo.training import train
 from intertie.cli.clients import INTERRUPTED
 from intertie.devcluster.cluster import Cluster
-from intertie.devcluster.configs import isolation_warning
 from intertie.devcluster.plan import read_plan
-from intertie.errors import IntertieError, Reason, error
+from intertie.devcluster.readiness import wait_connected
+from intertie.errors import IntertieError, error
+from intertie.model.spec import TaskSpec
+from intertie.sdk.client import Client
+from intertie.sdk.membership.sandbox_probe import sandbox_problems
+from intertie.sdk.specfile import load_spec
+from intertie.values import changed
+
+HERE = Path(__file__).parent
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def run_demo(state: Path, examples: Path, *, keep: bool) -> None:
-    """Run the demo in the state directory `state`. With `keep`, leave the cluster running."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up on SIGTERM too.
-    reporter = Reporter()
-    cluster = Cluster(state, reporter.info)
-    _remove_previous_cluster(cluster)
-    try:
-        _start_and_run(cluster, examples, reporter)
-    except KeyboardInterrupt:
-        reporter.heading("Interrupted")
-        raise typer.Exit(INTERRUPTED) from None
-    except IntertieError as exc:
-        raise _with_debug_hint(exc, cluster, keep=keep) from None
-    finally:
-        if not keep and cluster.layout.description_file.exists():
-            reporter.info("stopping the cluster")
-            Cluster(state).down()
-    reporter.heading(f"All {reporter.checks} checks passed in {reporter.seconds():.0f} s.")
-    if keep:
-        reporter.info(f"use it: export INTERTIE_CONFIG={cluster.layout.context_file}")
-        reporter.info(f"stop it: intertie dev down --state {state}")
+async def run_story(cluster: Cluster, report: Report) -> None:
+    """Train a model, serve it, and verify the invoice for both."""
+    async with Client.from_context("dev", config=cluster.layout.context_file) as client:
+        model = await train(client, _load("train.yaml"), cluster.layout, report)
+        service = _load("service.yaml")
+        await serve(client, service, model, report)
+        # Usage is recorded at every full minute and when a run ends. Ending the replicas is faster.
+        await client.delete_service(service.name)
+        await bill(client, cluster.layout, report)
+        await client.create_task(service, base=HERE)  # The console then has a service to show.
 
 
-def _remove_previous_cluster(cluster: Cluster) -> None:
-    """Stop and delete the cluster of an earlier demo."""
-    root = cluster.layout.root
-    if cluster.layout.description_file.exists():
-        Cluster(root).down()
-        shutil.rmtree(root)
+def _load(name: str) -> TaskSpec:
+    spec = load_spec(HERE / name)
+    if sandbox_problems()["sandbox"]:  # Only the sandbox can enforce `network: none`.
+        return changed(spec, run=changed(spec.run, network=""))
+    return spec
 
 
-def _start_and_run(cluster: Cluster, examples: Path, reporter: Reporter) -> None:
-    reporter.heading(
-        "Start: etcd, a federation replica and three regions with two agents each, using mTLS "
-        "and realistic latencies"
+def run_demo(state: Path, *, keep: bool) -> None:
+    """Run the demo in the state directory `state`. With `keep`, leave the federation running."""
+    handlers = {number: signal.signal(number, _interrupt) for number in STOP_SIGNALS}
+    report = Report()
+    cluster = Cluster(state, report.progress)
+    report.line("Intertie demo: one model, from training to a verified invoice", "bold")
+    with report.status:
+        try:
+            _start(cluster, report)
+            asyncio.run(run_story(cluster, report))
+        except KeyboardInterrupt:
+            keep = False
+            report.line("Interrupted.")
+            raise typer.Exit(INTERRUPTED) from None
+        except IntertieError as exc:
+            raise _with_logs(exc, state, keep=keep) from None
+        finally:
+            _ignore_signals()
+            if not keep and cluster.layout.description_file.exists():
+                cluster.down()
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
+    _print_next_steps(state, report, keep=keep)
+
+
+def _interrupt(*_: object) -> None:
+    _ignore_signals()  # A second Ctrl-C must not interrupt the clean-up.
+    raise KeyboardInterrupt
+
+
+def _ignore_signals() -> None:
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+
+
+def _start(cluster: Cluster, report: Report) -> None:
+    report.step("1. Four regions, each with its own owner, prices and laws, form a federation")
+    _remove_previous(cluster)
+    report.progress("checking what this machine can isolate")
+    has_sandbox = not sandbox_problems()["sandbox"]
+    plan = read_plan(HERE / "regions.toml")
+    cluster.describe(plan=plan)
+    # Without a sandbox, a node builds `run.python` only for tasks that run as the agent's user.
+    cluster.layout.save(replace(cluster.description, fake_gpus="H100:2", same_user=not has_sandbox))
+    cluster.up(plan=plan)
+    wait_connected(cluster)
+    running = cluster.processes.alive()
+    report.check(
+        len(running) == len(cluster.names),
+        f"{len(running)} processes run on this machine, and every region and node is connected.",
     )
-    cluster.up(plan=read_plan(_plan_file(examples)).with_deferred(WEST))
-    if note := isolation_warning():
-        reporter.info(f"[yellow]note[/yellow]  {note}")
-    asyncio.run(run_steps(cluster, examples, reporter))
+    report.note("GPUs, distances and prices are simulated. The model really trains, on your CPU.")
+    if not has_sandbox:
+        report.note("Tasks run as you, without a sandbox. `intertie agent doctor` says why.")
 
 
-def _plan_file(examples: Path) -> Path:
-    path = examples / "regions.toml"
-    if not path.exists():
-        raise error(
-            Reason.NOT_FOUND,
-            f"{path} does not exist.",
-            remedy="Run this command in a checkout of Intertie, or pass --examples DIR.",
-        )
-    return path
+def _remove_previous(cluster: Cluster) -> None:
+    layout = cluster.layout
+    if layout.description_file.exists():
+        cluster.down()
+        # The description goes last, so that the next run finishes an interrupted removal.
+        for path in set(layout.root.iterdir()) - {layout.description_file}:
+            remove_tree(str(path)) if path.is_dir() else path.unlink()
+        shutil.rmtree(layout.root)
 
 
-def _with_debug_hint(exc: IntertieError, cluster: Cluster, *, keep: bool) -> IntertieError:
-    """Return the error with debugging hints added to its remedy."""
-    root = cluster.layout.root
-    left = f"run intertie dev status --state {root}" if keep else "run the demo again with --keep"
-    look = f"The process logs are in {root}/*/log.jsonl. To inspect the cluster, {left}."
-    remedy = f"{exc.remedy} {look}".strip()
+def _with_logs(exc: IntertieError, state: Path, *, keep: bool) -> IntertieError:
+    hint = "" if keep else " To inspect the running federation, repeat the demo with --keep."
+    remedy = f"{exc.remedy} The logs are in {state}/*/log.jsonl.{hint}".strip()
     return error(exc.reason, exc.message, remedy=remedy, metadata=dict(exc.metadata))
+
+
+def _print_next_steps(state: Path, report: Report, *, keep: bool) -> None:
+    program = Path(sys.executable).with_name("intertie")
+    is_in_path = shutil.which("intertie") == str(program)
+    intertie = "intertie" if is_in_path else shlex.quote(os.path.relpath(program))
+    directory = shlex.quote(str(state))
+    left = "is still running" if keep else "is stopped"
+    report.step(
+        f"Done in {report.seconds():.0f}s. The federation {left}. To see it in the console:"
+    )
+    if not keep:
+        report.line(f"  {intertie} dev up --state {directory}")
+    report.line(f"  INTERTIE_CONFIG={directory}/context.toml {intertie} ui")
+    report.line(f"To stop it: {intertie} dev down --state {directory}")

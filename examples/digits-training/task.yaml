@@ -7,5 +7,5 @@ run:
   timeout: 5m
 resources: {cpu: 1, memory: 512MiB, disk: 200MiB}
 checkpoint: {interval: 1s}
-outputs: [{path: model.npz}, {path: metrics.json}]
+outputs: [{path: model.npz}, {path: metrics.json}, {path: test.npz}]
 tolerance: {on_disconnect: move, move_after: 8s, max_attempts: 3}

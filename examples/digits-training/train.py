@@ -118,6 +118,7 @@ def main() -> None:
     out.mkdir(parents=True, exist_ok=True)
     weights = {name: array for name, array in state.items() if not name.startswith("m_")}
     np.savez(out / "model.npz", **weights)
+    np.savez(out / "test.npz", images=data[2], labels=data[3])
     metrics = {
         "epochs": options.epochs,
         "train_images": len(data[1]),

@@ -4,9 +4,14 @@ Commands parse arguments, call the SDK and print the result. Heavy modules are i
 command that needs them, so that startup is fast.
 """
 
+import os
+
 
 def main() -> None:
     """Run the command line and exit."""
+    # gRPC's core would print a log line whenever a server that we are connected to stops.
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+
     import rich  # noqa: F401 - first: `intertie.runtime.process` blocks it unless it is loaded
 
     from intertie.runtime.process.collector import reduced_frequency

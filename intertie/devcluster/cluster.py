@@ -9,6 +9,7 @@ import os
 import shutil
 import signal
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -27,7 +28,7 @@ from intertie.devcluster.layout import (
     with_free_telemetry,
 )
 from intertie.devcluster.plan import Plan
-from intertie.devcluster.processes import POSTGRES, Process, Processes, interpreter
+from intertie.devcluster.processes import POSTGRES, Process, Processes, interpreter, wait_exited
 from intertie.errors import Reason, error
 from intertie.sdk.policy.file import load_policy
 
@@ -314,10 +315,13 @@ class Cluster:
             run_blocking(joining.enroll(self.layout, entry, agent))
 
     def down(self) -> None:
-        """Stop all processes gracefully."""
-        for name in reversed(self.names):
-            self._on_progress(f"stopping {name}")
-            self._stop_process(name)
+        """Stop all processes gracefully, and wait until they and their tasks have exited."""
+        for wave in reversed(self.waves):
+            self._on_progress(f"stopping {', '.join(wave)}")
+            supervisors = [pid for name in wave for pid in self._supervisors(name)]
+            with ThreadPoolExecutor(len(wave) or 1) as pool:
+                list(pool.map(self._stop_process, wave))
+            wait_exited(supervisors)
 
     def _supervisors(self, name: str) -> list[int]:
         return supervisor_pids(self.layout.process(name)) if name in self.description.agents else []

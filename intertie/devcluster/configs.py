@@ -5,8 +5,10 @@ Leases are short, so that an experiment such as killing a node takes only second
 
 import json
 import os
+import tomllib
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import tomli_w
 
@@ -15,6 +17,8 @@ from intertie.devcluster.identities import operator, replica_id
 from intertie.devcluster.layout import PROJECT, TRUST_DOMAIN, Description, Layout, Ports, Region
 from intertie.devcluster.plan import Plan, PricesPlan
 from intertie.devcluster.processes import interpreter
+from intertie.errors import Reason, error
+from intertie.pki.files import write_private
 from intertie.sdk.membership.node_setup import find_private_path
 from intertie.sdk.membership.sandbox_probe import sandbox_problems
 
@@ -238,7 +242,7 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
             "renew": region.joins,
             "metrics_port": description.agents[name].telemetry,
             "task_path": str(Path(interpreter()).parent),
-            "uid_base": first_uid(number),
+            "uid_base": 0 if description.same_user else first_uid(number),
             "uid_count": UIDS_PER_AGENT,
             "fake_gpus": description.fake_gpus_of(name),
         },
@@ -247,7 +251,7 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
         "timing": {"kill": "2s"},
         # The agents share one host, whose load says nothing about one of them.
         "telemetry": {"host": False, "probe_cache": str(layout.root / "probes")},
-        "services": {"listen": "127.0.0.1:0"},
+        "services": {"listen": "127.0.0.1:0", "without_sandbox": True},
         "sandbox": sandbox.settings(description.allow_egress, description.host_paths),
     }
 
@@ -287,9 +291,15 @@ def isolation_warning() -> str:
         return " ".join(
             f"{text}: {problems[key]}." for key, text in effects.items() if problems[key]
         )
-    missing = f"There is no sandbox, so images and `run.python` do not work: {problems['sandbox']}."
+    missing = (
+        f"There is no sandbox: {problems['sandbox']}. Images do not work, and services must listen "
+        "on $PORT."
+    )
     if not (why := shared_user_reason()):
-        return f"{missing} Tasks see this machine's files, processes and network."
+        return (
+            f"{missing} Tasks see this machine's files, processes and network, and cannot use "
+            "`run.python`."
+        )
     return (
         f"{missing} Tasks run as your user, because {why}. They can read, modify and kill anything "
         "that you can, including the federation's keys. Run only tasks that you trust."
@@ -297,12 +307,44 @@ def isolation_warning() -> str:
 
 
 def write(layout: Layout, name: str, tables: Mapping[str, Table]) -> None:
-    """Write the configuration file of a process."""
+    """Write the configuration file of a process, and keep what the user has changed in it.
+
+    A copy of the generated settings shows what those changes are. Comments are kept as long as the
+    generated settings stay the same.
+
+    Raises:
+        IntertieError: CONFIG_INVALID if the user's file is not valid TOML.
+    """
     settings = {**tables[""], **{key: table for key, table in tables.items() if key}}
     path = layout.config(name)
+    copy = path.with_name("generated.toml")
     path.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
-    path.touch(mode=0o600)
-    path.write_text(tomli_w.dumps(settings), encoding="utf-8")
+    base, current = (_read(copy), _read(path)) if path.exists() and copy.exists() else ({}, {})
+    if (merged := _merge(base, current, settings)) != current:
+        write_private(path, tomli_w.dumps(merged).encode())
+    if settings != base:
+        write_private(copy, tomli_w.dumps(settings).encode())
+
+
+def _read(path: Path) -> dict[str, Any]:
+    try:
+        return tomllib.loads(path.read_text(encoding="utf-8"))
+    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as exc:
+        remedy = "Fix the file, or delete it to get the generated settings again."
+        raise error(Reason.CONFIG_INVALID, f"{path}: {exc}.", remedy=remedy) from None
+
+
+def _merge(
+    base: Mapping[str, Any], edited: Mapping[str, Any], new: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Apply the differences between `base` and `edited` to `new`."""
+    merged = {key: value for key, value in new.items() if key in edited or key not in base}
+    for key, value in edited.items():
+        if value == base.get(key):
+            continue
+        is_table = isinstance(value, dict) and isinstance(new.get(key), dict)
+        merged[key] = _merge(base.get(key, {}), value, new[key]) if is_table else value
+    return merged
 
 
 def _etcd(layout: Layout, description: Description) -> Table:

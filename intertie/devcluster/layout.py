@@ -103,6 +103,7 @@ class Description:
         postgres: PostgreSQL port. 0 selects SQLite.
         etcd_others: Ports of the other etcd members, by process name.
         fake_gpus: Simulated devices, such as `H100:8`, or a list that the agents take in turn.
+        same_user: Tasks run as the current user, even if that is root.
         allow_egress: The user's additions to `sandbox.allow_egress` of every agent.
         host_paths: The user's additions to `sandbox.host_paths` of every agent.
     """
@@ -120,6 +121,7 @@ class Description:
     postgres: int = 0
     etcd_others: Mapping[str, tuple[int, int, int]] = field(default_factory=dict)
     fake_gpus: str = ""
+    same_user: bool = False
     allow_egress: tuple[str, ...] = ()
     host_paths: tuple[str, ...] = ()
     format: int = FORMAT
@@ -481,6 +483,7 @@ def _description(raw: Mapping[str, Any]) -> Description:
         postgres=raw.get("postgres", 0),
         etcd_others={name: tuple(ports) for name, ports in raw.get("etcd_others", {}).items()},
         fake_gpus=raw.get("fake_gpus", ""),
+        same_user=raw.get("same_user", False),
         allow_egress=tuple(raw.get("allow_egress", ())),
         host_paths=tuple(raw.get("host_paths", ())),
     )

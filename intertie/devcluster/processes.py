@@ -143,6 +143,11 @@ class Processes:
         )
 
 
+def wait_exited(pids: Sequence[int]) -> None:
+    """Wait up to `STOP_S` until processes that are not our children have exited."""
+    _poll_until(lambda: not any(map(start_time, pids)), STOP_S)
+
+
 def _is_gone(process: Process) -> bool:
     """Return whether a process has exited, reaping it if it is a child."""
     with contextlib.suppress(ChildProcessError):

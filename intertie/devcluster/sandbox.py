@@ -3,9 +3,12 @@
 import configparser
 import os
 import re
+import sys
+import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 from intertie.model.egress import parse_egress_rule
@@ -19,14 +22,17 @@ _PASSED = re.compile(
     r"|(?i:(https?|all|no)_proxy)"
 )
 """Tokens are absent, because `submit --secret` delivers them to one task. So are cache paths."""
-_PIP_OPTIONS = ("index-url", "find-links", "trusted-host", "cert")
+_PIP_OPTIONS = ("index-url", "extra-index-url", "find-links", "trusted-host", "cert")
 
 
 def settings(
     allow_egress: Sequence[str], host_paths: Sequence[str]
 ) -> dict[str, str | bool | list[str] | dict[str, str]]:
     """Return an agent's `[sandbox]` table. The arguments are the user's additions."""
-    env = _pip_configuration() | {k: v for k, v in os.environ.items() if _PASSED.fullmatch(k) and v}
+    env = _pip_configuration() | _uv_configuration()
+    env |= {name: value for name, value in os.environ.items() if _PASSED.fullmatch(name) and value}
+    if bundle := env.get("PIP_CERT") or env.get("REQUESTS_CA_BUNDLE"):
+        env.setdefault("SSL_CERT_FILE", bundle)  # uv reads only this variable.
     values = [
         word if "://" in word or not name.lower().endswith("_proxy") else f"http://{word}"
         for name, value in env.items()
@@ -34,7 +40,8 @@ def settings(
         if name.lower() != "no_proxy"
     ]
     paths = [word.removeprefix("file://") for word in values]
-    paths = [path for path in paths if path.startswith("/") and Path(path).exists()]
+    paths += list(_package_directories(paths))
+    paths = [path for path in paths if path.startswith("/") and os.access(path, os.F_OK)]
     return {
         "network": "host" if sandbox_problems()["network"] else "filtered",
         "gang_host_network": True,
@@ -57,14 +64,53 @@ def _servers(urls: Sequence[str]) -> Iterator[str]:
                 yield rule
 
 
+def _package_directories(paths: Sequence[str]) -> Iterator[str]:
+    """Yield the directories to which the pages of a local index usually link."""
+    for index in map(Path, paths):
+        if index.name == "simple":
+            yield from (str(index.with_name(name)) for name in ("files", "packages"))
+
+
+def _in_home(path: str) -> str:
+    return os.path.expanduser(f"~/{path}")  # noqa: PTH111 - pathlib raises if there is no home
+
+
+def _configuration_directories() -> list[Path]:
+    """Return the XDG configuration directories, with the one that takes precedence last."""
+    system = (os.environ.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(":")
+    user = os.environ.get("XDG_CONFIG_HOME") or _in_home(".config")
+    return [Path(directory) for directory in (*reversed(system), user)]
+
+
 def _pip_configuration() -> dict[str, str]:
     """Return the index settings of pip's configuration files as variables."""
+    *system, user = (directory / "pip" / "pip.conf" for directory in _configuration_directories())
+    files = [*system, "/etc/pip.conf", _in_home(".pip/pip.conf"), user]
+    files += [Path(sys.prefix, "pip.conf"), os.environ.get("PIP_CONFIG_FILE", "")]
     parser = configparser.RawConfigParser()
-    files = ("/etc/pip.conf", "~/.pip/pip.conf", "~/.config/pip/pip.conf")
     with suppress(configparser.Error, UnicodeError):
-        parser.read([*map(os.path.expanduser, files), os.environ.get("PIP_CONFIG_FILE", "")])
+        parser.read(files)
     return {
         f"PIP_{option.upper().replace('-', '_')}": " ".join(value.split())
+        for section in ("global", "install")
         for option in _PIP_OPTIONS
-        if (value := parser.get("global", option, fallback=""))
+        if (value := parser.get(section, option, fallback=""))
     }
+
+
+def _uv_configuration() -> dict[str, str]:
+    """Return the index settings of uv's system and user configuration files as variables."""
+    options: dict[str, Any] = {}
+    for directory in (Path("/etc"), *_configuration_directories()):
+        with suppress(OSError, ValueError):
+            options |= tomllib.loads((directory / "uv" / "uv.toml").read_text(encoding="utf-8"))
+    options |= options.get("pip", {})
+    indexes = [index for index in options.get("index", ()) if not index.get("explicit")]
+    values = {
+        "UV_INDEX_URL": options.get("index-url", ""),
+        "UV_EXTRA_INDEX_URL": " ".join(options.get("extra-index-url", ())),
+        "UV_DEFAULT_INDEX": next((index["url"] for index in indexes if index.get("default")), ""),
+        "UV_INDEX": " ".join(index["url"] for index in indexes if not index.get("default")),
+        "UV_FIND_LINKS": ",".join(options.get("find-links", ())),
+    }
+    return {name: value for name, value in values.items() if value}

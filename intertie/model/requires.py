@@ -26,7 +26,7 @@ PYTHON_BUILDS = "python_builds"
 SERVICES = "services"
 SANDBOX = "task_isolation>=sandbox"
 INTERNET = "task_network!=none"
-OWN_NETWORK = "task_network!=host"
+OWN_PORTS = "shared_ports==false"
 GANG_NETWORK = "gang_network==host"
 """The requirements that other fields of a task imply."""
 

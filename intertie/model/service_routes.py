@@ -12,11 +12,21 @@ from intertie.model.token import Token
 from intertie.values import Value, field
 
 REPLICA_PREFIX = "replica-"
+_HOST_PORTS = range(61_000, 65_536)
 
 
 def replica_id(task: str, token: Token) -> str:
     """Return the name by which a gateway and a node know one placement of a replica."""
     return REPLICA_PREFIX + sha256(f"{task}@{token}".encode()).hexdigest()[:24]
+
+
+def host_port(replica: str) -> int:
+    """Return the port of a replica that has no network namespace, given its `replica_id`.
+
+    It is above the ephemeral ports of Linux. If it is taken, the replica fails, and its replacement
+    gets another one.
+    """
+    return _HOST_PORTS[int(replica.removeprefix(REPLICA_PREFIX), 16) % len(_HOST_PORTS)]
 
 
 class ServiceRoute(Value, frozen=True, kw_only=True):

@@ -90,6 +90,11 @@ TAGS: Mapping[str, Tag] = {
     "services": Tag(
         Flag(), "The node runs replicas of services: its gateway can reach it.", default="false"
     ),
+    "shared_ports": Tag(
+        Flag(),
+        "Replicas would share the node's ports, so they need `run.network: none`.",
+        default="false",
+    ),
     "guests": Tag(
         Flag(),
         "The node runs the federation's tasks: it has a sandbox, or its operator opted in.",
@@ -126,7 +131,15 @@ TAGS: Mapping[str, Tag] = {
     ),
 }
 
-SANDBOX_TAGS = ("task_network", "gang_network", "images", "python_builds", "services", "guests")
+SANDBOX_TAGS = (
+    "task_network",
+    "gang_network",
+    "images",
+    "python_builds",
+    "services",
+    "shared_ports",
+    "guests",
+)
 """The tags that an agent reports itself, in `NodeCapability.sandbox_tags`."""
 
 

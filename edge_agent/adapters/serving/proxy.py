@@ -21,7 +21,7 @@ from intertie.haproxy.process import CONFIG, HAProxy
 from intertie.model.agent_session import StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import SERVICES
-from intertie.model.service_routes import REPLICA_PREFIX, replica_id
+from intertie.model.service_routes import REPLICA_PREFIX, host_port, replica_id
 from intertie.model.spec import ServiceProtocol, ServiceSpec
 from intertie.pki.load import Credentials, IdentityDirectory
 from intertie.runtime.background import cancel_and_wait
@@ -51,6 +51,7 @@ class NodeProxy:
         self._running = running
         self._directory = Path(settings.state_dir, "proxy", "node")
         self._listener: socket.socket | None = None
+        self._has_sandbox = True
         self._bridges: dict[str, HAProxy] = {}
         self._loaded: Credentials | None = None
         self._changed = asyncio.Event()
@@ -70,13 +71,17 @@ class NodeProxy:
         if not self._settings.services_listen:
             return node
         problem = config.installation_problem()
-        if node.isolation != "sandbox":
+        self._has_sandbox = node.isolation == "sandbox"
+        if not self._has_sandbox and not self._settings.services_without_sandbox:
             problem = "replicas need the sandbox; run intertie agent doctor"
         if problem:
             _log.warning("this node runs no replicas of services", reason=problem)
             return changed(node, probe_details={**node.probe_details, SERVICES: problem})
         self._listener = config.bind(self._settings.services_listen, "services.listen")
-        return changed(node, sandbox_tags={**node.sandbox_tags, SERVICES: "true"})
+        tags = {**node.sandbox_tags, SERVICES: "true"}
+        if self._has_sandbox and tags.get("task_network") == "host":
+            tags["shared_ports"] = "true"
+        return changed(node, sandbox_tags=tags)
 
     def start(self, identity: IdentityDirectory) -> None:
         """Start following the runs. Call it after they were reconciled with the supervisor."""
@@ -150,12 +155,13 @@ class NodeProxy:
         if name not in self._bridges:
             user = () if os.geteuid() == 0 else ("--user", "--preserve-credentials")
             enter = (config.program("nsenter"), f"--target={pid}", *user, "--net")
-            self._bridges[name] = HAProxy(self._directory / name, prefix=enter)
+            prefix = enter if self._has_sandbox else ()
+            self._bridges[name] = HAProxy(self._directory / name, prefix=prefix)
         if (bridge := self._bridges[name]).is_running:
             return
         text = config.render(
             _TEMPLATES / "replica.cfg.j2",
-            port=service.port,
+            port=service.port if self._has_sandbox else host_port(name),
             path=quote(service.readiness.path, safe="/%?&=+,:@"),
             is_grpc=service.protocol is ServiceProtocol.GRPC,
         )

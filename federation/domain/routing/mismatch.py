@@ -12,7 +12,7 @@ from intertie.model.requires import (
     GANG_NETWORK,
     IMAGES,
     INTERNET,
-    OWN_NETWORK,
+    OWN_PORTS,
     PYTHON_BUILDS,
     SANDBOX,
     SERVICES,
@@ -33,7 +33,7 @@ _SANDBOX_ADVICE = {
         "The closest node runs no replicas of services: its operator can install HAProxy, and set "
         "`gateway.services_listen` on the region and `services.listen` on the node."
     ),
-    OWN_NETWORK: (
+    OWN_PORTS: (
         "The closest node gives tasks the host's network, where replicas would share their ports: "
         f"set `run.network: none`, or {_DOCTOR}"
     ),

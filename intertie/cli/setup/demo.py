@@ -24,7 +24,7 @@ def demo(
         bool, typer.Option("--keep", help="Leave the cluster running when the demo ends.")
     ] = False,
 ) -> None:
-    """Start a local federation, run real tasks, inject failures and verify the bill.
+    """Train a model through failures on a local federation, serve it, and verify the invoice.
 
     The demo needs a checkout of the Intertie repository.
     """
@@ -38,4 +38,4 @@ def demo(
     package = ModuleSpec("examples", None)
     package.submodule_search_locations = [str(examples.resolve())]
     sys.modules.setdefault("examples", module_from_spec(package))
-    import_module("examples.demo.main").run_demo(state, examples, keep=keep)
+    import_module("examples.demo.main").run_demo(state, keep=keep)

@@ -1,46 +1,21 @@
-"""The demo's task files, output and errors. `make demo` runs the demo itself."""
+"""The demo's task files, output and errors. tests/e2e/test_demo.py runs the demo itself."""
 
 from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner, Result
 
-from examples.demo.context import CORE, EDGE, EUROPE, WEST
-from examples.demo.reporter import Reporter
-from examples.demo.verdicts import failed_checks, show_plan
+from examples.demo.report import Report
 from intertie.cli.app import app
 from intertie.devcluster.plan import read_plan
 from intertie.errors import Exit, IntertieError
-from intertie.model.money import Money
-from intertie.model.states import WaitReason
-from intertie.model.task import Check, Plan, Verdict
 from intertie.model.validate import validate
 from intertie.sdk.policy.file import load_policy
 from intertie.sdk.specfile import load_spec
+from tests.e2e.tour.context import CORE, EDGE, EUROPE, WEST
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 FILES = sorted((EXAMPLES / "placement").glob("*.yaml"))
-PLAN = Plan(
-    chosen="west",
-    verdicts=(
-        Verdict(
-            region="west",
-            feasible=True,
-            units_now=2,
-            cost=Money("EUR", 1),
-            checks=(Check("residency", "within CN", "CN/CN-GZ", True),),
-        ),
-        Verdict(
-            region="far",
-            feasible=False,
-            reason=WaitReason.RESIDENCY,
-            checks=(
-                Check("state", "an active region", "active", True),
-                Check("residency", "within CN", "DE/DE-HE", False),
-            ),
-        ),
-    ),
-)
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
@@ -67,26 +42,17 @@ def test_example_plan_can_defer_west_region() -> None:
     assert [region.id for region in plan.with_deferred(WEST).region if region.later] == [WEST]
 
 
-def test_show_plan_lists_chosen_region_checks_and_other_failures(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    show_plan(Reporter(), PLAN)
-    lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
-    assert "* west can run now - 1.00 EUR -" in lines
-    assert "far cannot run - - - - residency: needs within CN, has DE/DE-HE" in lines
-    assert "west residency within CN CN/CN-GZ yes" in lines
-    assert "far residency within CN DE/DE-HE NO" in lines
-    assert not [line for line in lines if line.startswith("far state")]
-    assert failed_checks(PLAN.verdicts[1]) == ["residency"]
+@pytest.mark.parametrize("name", ["train.yaml", "service.yaml"])
+def test_demo_file_is_valid(name: str) -> None:
+    validate(load_spec(EXAMPLES / "demo" / name), packed=False)
 
 
 def test_failed_check_ends_demo(capsys: pytest.CaptureFixture[str]) -> None:
-    reporter = Reporter()
-    reporter.check([1], "there is one")
+    report = Report()
+    report.check([1], "there is one")
     with pytest.raises(IntertieError, match="nothing is lost"):
-        reporter.check(condition=None, text="nothing is lost")
-    assert reporter.checks == 1
-    assert "there is one" in capsys.readouterr().out
+        report.check(None, "nothing is lost")
+    assert capsys.readouterr().out.endswith("ok  there is one\n")
 
 
 def demo(state: Path, *arguments: str) -> Result:

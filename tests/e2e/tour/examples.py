@@ -1,10 +1,9 @@
-"""The example tasks that the demo submits, and their expected results."""
+"""The example tasks that the tour submits, and their expected results."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from intertie.errors import Reason, error
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, TaskState
 from intertie.sdk.specfile import load_spec
@@ -41,10 +40,4 @@ def _load(
     exit_code: int | None = 0,
 ) -> Example:
     path = directory / name / "task.yaml"
-    if not path.exists():
-        raise error(
-            Reason.NOT_FOUND,
-            f"{path} does not exist.",
-            remedy="Run this command in a checkout of Intertie, or pass --examples DIR.",
-        )
     return Example(name, load_spec(path), path.parent, state, failure, exit_code)

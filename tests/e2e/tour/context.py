@@ -1,24 +1,21 @@
-"""State and helpers that all steps of the demo share."""
+"""State and helpers that all steps of the tour share."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
-from tenacity import AsyncRetrying, RetryError, retry_if_result, stop_after_delay, wait_fixed
-
-from examples.demo.examples import Example
-from examples.demo.reporter import Reporter
 from intertie.devcluster.cluster import Cluster
-from intertie.errors import Reason, error
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
-from intertie.model.task import Plan, Run, Task
+from intertie.model.task import Plan, Run, Task, Verdict
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.policy.client import PolicyClient
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.specfile import load_spec
+from tests.e2e.tour.examples import Example
+from tests.support.waiting import eventually
 
 POLL_S = 0.2
 WAIT_TIMEOUT_S = 300.0
@@ -29,27 +26,20 @@ EDGE, CORE, WEST, EUROPE = "suzhou-edge", "suzhou-core", "cn-guian", "eu-frankfu
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class Change:
-    """A routing decision before and after one of its inputs changed."""
-
-    changed: str
-    task: str
-    before: str
-    after: str
+def failed_checks(verdict: Verdict) -> list[str]:
+    """Return the names of the checks that a region failed."""
+    return [check.name for check in verdict.checks if not check.passed]
 
 
 @dataclass(slots=True)
-class Demo:
-    """The running demo. `names` maps each example to the full names of its submitted tasks."""
+class Tour:
+    """The running tour. `names` maps each example to the full names of its submitted tasks."""
 
     cluster: Cluster
     client: Client
     directory: Path
     examples: Sequence[Example]
-    reporter: Reporter
     names: dict[str, list[str]] = field(default_factory=dict)
-    changes: list[Change] = field(default_factory=list)
 
     # --- requests --------------------------------------------------------------------------------
 
@@ -65,11 +55,9 @@ class Demo:
         """Return the current plan for a task file."""
         return await self.client.plan_task(self.spec(name), base=self.file(name).parent)
 
-    async def submit(self, name: str, changes: Mapping[str, str] | None = None) -> str:
-        """Submit a task file with overrides as for `--set`, and return the task's full name."""
-        options = "".join(f" --set {key}={value}" for key, value in (changes or {}).items())
-        self.reporter.command(f"intertie submit {self.file(name)}{options}")
-        spec = load_spec(self.file(name), changes)
+    async def submit(self, name: str) -> str:
+        """Submit a task file, and return the task's full name."""
+        spec = load_spec(self.file(name))
         task = await self.client.create_task(spec, base=self.file(name).parent)
         self.names.setdefault(name, []).append(str(task.name))
         return str(task.name)
@@ -93,23 +81,13 @@ class Demo:
     async def until(
         self, poll: Callable[[], Awaitable[T]], condition: Callable[[T], object], what: str
     ) -> T:
-        """Poll until the result satisfies the condition. Raise DEADLINE_EXCEEDED on timeout."""
-        retrying = AsyncRetrying(
-            stop=stop_after_delay(WAIT_TIMEOUT_S),
-            wait=wait_fixed(POLL_S),
-            retry=retry_if_result(lambda answer: not condition(answer)),
-        )
+        """Poll until the result satisfies the condition, and return it."""
 
-        async def attempt() -> T:
-            return await poll()
+        async def satisfied() -> list[T]:
+            result = await poll()
+            return [result] if condition(result) else []
 
-        try:
-            return await retrying(attempt)
-        except RetryError:
-            raise error(
-                Reason.DEADLINE_EXCEEDED,
-                f"Timed out after {WAIT_TIMEOUT_S:g} s waiting for {what}.",
-            ) from None
+        return (await eventually(satisfied, WAIT_TIMEOUT_S, POLL_S, what=what))[0]
 
     async def until_task(self, name: str, condition: Callable[[Task], object], what: str) -> Task:
         """Wait until a task satisfies the condition, and return it."""

@@ -1,0 +1,81 @@
+"""The demo's output: steps, checked statements, and a progress line on a terminal."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
+
+from intertie.clock import SystemClock
+from intertie.errors import Reason, error
+
+WIDTH = 100
+INDENT = " " * 10
+POLL_S = 0.4
+TIMEOUT_S = 300
+
+T = TypeVar("T")
+
+
+class Report:
+    """Prints the demo. Stop `status` before the process exits, to restore the cursor."""
+
+    def __init__(self) -> None:
+        self._console = Console(highlight=False, markup=False, emoji=False)
+        is_terminal = self._console.is_terminal
+        self._console.width = min(self._console.width, WIDTH) if is_terminal else WIDTH
+        self._clock = SystemClock()
+        self._start_ns = self._clock.now().boot_ns
+        self.status = self._console.status("")
+
+    def seconds(self) -> float:
+        """Return the seconds since the demo started."""
+        return (self._clock.now().boot_ns - self._start_ns) / 1e9
+
+    def line(self, text: str = "", style: str = "") -> None:
+        """Print a line without wrapping it, so that a command can be copied."""
+        self._console.print(text, style=style, soft_wrap=True)
+
+    def step(self, title: str, command: str = "") -> None:
+        """Start a step. `command` is what a user would type to do the same."""
+        self.line()
+        self.line(title, "bold")
+        if command:
+            self.line(f"{INDENT}$ {command}", "dim")
+
+    def note(self, text: str) -> None:
+        """Print an explanation."""
+        self.line(INDENT + text)
+
+    def table(self, *rows: Sequence[str]) -> None:
+        """Print a table whose first row has the titles."""
+        table = Table(*rows[0], box=None, pad_edge=False, header_style="dim")
+        for row in rows[1:]:
+            table.add_row(*row)
+        for segments in self._console.render_lines(table, pad=False):
+            text = Text.assemble(INDENT, *((each.text, each.style or "") for each in segments))
+            text.rstrip()
+            self._console.print(text, soft_wrap=True)
+
+    def check(self, condition: object, statement: str) -> None:
+        """Print a statement if it is true, and end the demo otherwise."""
+        if not condition:
+            raise error(Reason.INTERNAL, f"This check of the demo failed: {statement}")
+        elapsed = f"{self.seconds():4.0f}s "
+        self._console.print(Text.assemble((elapsed, "dim"), ("ok  ", "green"), statement))
+
+    def progress(self, text: str) -> None:
+        """Replace the progress line."""
+        self.status.update(Text(INDENT[2:] + text, no_wrap=True))
+
+    async def until(self, what: str, poll: Callable[[], Awaitable[T | None]]) -> T:
+        """Return the first result of `poll` that is not None. `poll` may show its own progress."""
+        deadline = self.seconds() + TIMEOUT_S
+        self.progress(f"waiting for {what}")
+        while (result := await poll()) is None:
+            if self.seconds() > deadline:
+                raise error(Reason.DEADLINE_EXCEEDED, f"Waited {TIMEOUT_S}s for {what}.")
+            await asyncio.sleep(POLL_S)
+        return result

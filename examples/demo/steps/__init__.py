@@ -1,1 +1,0 @@
-"""The steps of the demo. Each one acts on the federation and checks the result."""

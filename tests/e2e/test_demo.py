@@ -1,0 +1,70 @@
+"""`intertie demo` on different kinds of machines, and the commands that it prints at the end."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+
+from intertie.devcluster.cluster import Cluster
+from tests.support import unprivileged
+from tests.support.examples import EXAMPLES
+
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
+
+MAX_LINES = 58
+"""`make demo` may print 60 lines, of which two are about the installation."""
+MACHINES = {
+    "this": (),
+    "no-root-no-tun": ("env", "TUN_MODE=600", *unprivileged.COMMAND),
+    # As in an ordinary container, root cannot create namespaces.
+    "no-sandbox": ("setpriv", "--bounding-set=-sys_admin,-setfcap"),
+}
+
+
+@pytest.fixture
+def home() -> Iterator[Path]:
+    """A directory that any user can write to, with the demo's state in `demo`."""
+    path = Path(tempfile.mkdtemp(prefix="it-"))
+    path.chmod(0o777)
+    yield path
+    if (cluster := Cluster(path / "demo")).layout.description_file.exists():
+        cluster.down()
+    shutil.rmtree(path, ignore_errors=True)
+
+
+@pytest.mark.parametrize("machine", MACHINES)
+def test_demo_passes_and_its_console_opens(machine: str, home: Path) -> None:
+    if MACHINES[machine] and os.geteuid() != 0:
+        pytest.skip("only root can imitate another machine")
+
+    def shell(command: str) -> str:
+        done = subprocess.run(
+            [*MACHINES[machine], "/bin/sh", "-c", command],
+            cwd=home,
+            env={**os.environ, "HOME": str(home)},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout
+        return done.stdout
+
+    printed = shell(f"{sys.executable} -m intertie.cli demo --state demo --examples {EXAMPLES}")
+    *story, start, console, stop = printed.splitlines()
+    assert len(story) + 3 <= MAX_LINES, printed
+    assert max(map(len, story)) <= 100, printed
+    assert machine != "no-sandbox" or "without a sandbox" in printed
+    assert not Cluster(home / "demo").processes.alive()
+
+    shell(start)
+    link = shell(console).splitlines()[-1]
+    assert httpx.get(link, trust_env=False, follow_redirects=True).is_success
+    shell(stop.removeprefix("To stop it:"))
+    assert not Cluster(home / "demo").processes.alive()

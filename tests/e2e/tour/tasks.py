@@ -1,0 +1,55 @@
+"""Steps: submit the example tasks and check that each ends as expected."""
+
+import json
+
+from intertie.model.states import TaskState
+from intertie.model.task import Task
+from tests.e2e.tour.context import Tour
+from tests.e2e.tour.examples import Example
+from tests.e2e.tour.failures import TRAINING
+
+
+async def submit(tour: Tour) -> None:
+    """Submit the tasks that run in the background during the following steps."""
+    await tour.submit(TRAINING)
+    for example in tour.examples:
+        task = await tour.client.create_task(example.spec, base=example.directory)
+        tour.names[example.name] = [str(task.name)]
+        if task.members is not None:
+            members = [t async for t in tour.client.list_members(task)]
+            tour.names[example.name] = sorted(str(t.name) for t in members)
+
+
+async def results(tour: Tour) -> None:
+    """Wait for all tasks, then check their results."""
+    tasks = [await tour.ended(name) for name in tour.tasks]
+    by_name = {str(task.name): task for task in tasks}
+    expected = {name: e for e in tour.examples for name in tour.names[e.name]}
+    for name, example in expected.items():
+        _check_end(tour, example, by_name[name])
+    others = [task for name, task in by_name.items() if name not in expected]
+    good = all(task.state is TaskState.SUCCEEDED for task in others)
+    assert good, f"{', '.join(_label(task) for task in others)} succeeded"
+    await _check_outputs(tour)
+
+
+def _check_end(tour: Tour, example: Example, task: Task) -> None:
+    exit_code = task.exit_code if example.exit_code is not None else None
+    seen = (task.state, task.failure_class, exit_code)
+    as_expected = seen == (example.state, example.failure, example.exit_code)
+    assert as_expected, f"{_label(task)} ended as {seen}: {task.message}"
+
+
+async def _check_outputs(tour: Tour) -> None:
+    for example, path in ((TRAINING, "metrics.json"), ("ci-build", "report.json")):
+        name = tour.names[example][0]
+        outputs = {output.path: output async for output in tour.client.list_outputs(name)}
+        assert path in outputs
+        directory = tour.cluster.layout.root / "outputs" / example
+        written = await tour.client.download_output(name, outputs[path], directory, force=True)
+        assert json.loads(written.read_text(encoding="utf-8"))
+
+
+def _label(task: Task) -> str:
+    assert task.spec is not None, "GetTask returns the spec"
+    return f"{task.spec.name}[{task.index}]" if task.group else task.spec.name
