@@ -99,10 +99,11 @@ async def test_an_operator_runs_a_region(
     cluster: RealCluster, user: User, browser: Browser
 ) -> None:
     page = browser.page
+    page.set_default_navigation_timeout(180_000)  # A form waits for its rehearsal.
     links = json.loads(cluster.cli("--context", f"{REGION}-operator", "ui", "-o", "json").stdout)
     for console in ("federation", "region"):
         await page.goto(links[f"{console}_url"])
-        await page.get_by_role("button", name="Sign in").click()
+        await page.get_by_role("button", name="Sign in", exact=True).click()
         await expect(page.get_by_role("button", name="Sign out")).to_be_visible()
 
     resources = changed(SMALL, accelerators=Accelerators(count=6))
@@ -130,6 +131,7 @@ async def test_an_operator_runs_a_region(
     await expect(page.get_by_role("group", name="Drains")).to_contain_text("<b>fan</b>")
     await browser.check("operator-drain")
     await user.clear()
+    await expect(page.get_by_role("group", name="Drains")).to_contain_text("Done")
     await submit(page, "Uncordon")
     await expect(page.locator("#region-state")).to_contain_text("Active")
     await follow(page, "Earnings")
