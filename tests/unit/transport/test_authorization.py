@@ -88,6 +88,7 @@ def test_billing_reads_metering_and_nothing_else() -> None:
         "intertie.api.metering.v1.MeteringService",
         "intertie.api.metering.v1.ReportService",
         "intertie.api.federation.v1.AccountService",
+        "intertie.api.federation.v1.ConsoleService",
         "intertie.api.federation.v1.ProjectService",
         "grpc.health.v1.Health",
         "grpc.reflection.v1alpha.ServerReflection",
