@@ -28,7 +28,7 @@ from intertie.errors import IntertieError, Reason, error
 STOP_S = 15.0
 POSTGRES = "postgres:"
 """Prefix of the health address of PostgreSQL, which has no HTTP endpoint."""
-HEALTH_S = 60.0
+HEALTH_S = 180.0
 """Startup timeout. It is generous because a busy machine starts many interpreters at once."""
 
 
