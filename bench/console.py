@@ -193,11 +193,12 @@ async def run_phase(tabs: int, seconds: float, polls: list[int]) -> tuple[float,
         stub, numbers = TaskServiceStub(server.channel(USER)), count(1_000)
         task = re.findall(r'href="(/projects/[^"]+)"', (await get(web, "/tasks")).text)[0]
         filtered = ("/tasks?state=FAILED", "/tasks?label=team=t1", "/tasks?group_by=state")
-        await get(web, task)  # Compile its templates.
+        for url in (task, "/overview"):  # Compile their templates.
+            await get(web, url)
         await submit_for(stub, 2, numbers)
         consoles = [
             group.create_task(keep_open(web, url, 3 * n / CONSOLES, polls))
-            for n, url in zip(range(tabs), cycle(("/tasks",) * 4 + (task,) * 3 + filtered))
+            for n, url in zip(range(tabs), cycle(("/tasks", "/overview", task) * 2 + filtered))
         ]
         clock, used = asyncio.get_running_loop().time, server.cpu_seconds()
         started = clock()
