@@ -60,7 +60,8 @@ def make_application(site: Site, sessions: ConsoleSessions, api: Server, clock: 
         Route("/login", _login_form),
         Route("/logout", partial(_logout, sessions), methods=["POST"]),
     ]
-    for route, step in {"POST /login": partial(_redeem, sessions), **site.login_pages}.items():
+    steps: dict[str, LoginPage] = {"POST /login": partial(_redeem, sessions), **site.login_pages}
+    for route, step in steps.items():
         method, path = route.split()
         routes.append(Route(path, partial(_login_step, step), methods=[method]))
     for section in site.sections:

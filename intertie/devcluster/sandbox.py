@@ -85,7 +85,7 @@ def _configuration_directories() -> list[Path]:
 def _pip_configuration() -> dict[str, str]:
     """Return the index settings of pip's configuration files as variables."""
     *system, user = (directory / "pip" / "pip.conf" for directory in _configuration_directories())
-    files = [*system, "/etc/pip.conf", _in_home(".pip/pip.conf"), user]
+    files: list[str | Path] = [*system, "/etc/pip.conf", _in_home(".pip/pip.conf"), user]
     files += [Path(sys.prefix, "pip.conf"), os.environ.get("PIP_CONFIG_FILE", "")]
     parser = configparser.RawConfigParser()
     with suppress(configparser.Error, UnicodeError):

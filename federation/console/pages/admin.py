@@ -57,10 +57,13 @@ async def list_joins(visit: Visit) -> Response:
 async def decide_join(visit: Visit) -> Response:
     """Approve or reject a join request."""
     client, form = AdminClient(visit.connection), await read_form(visit.request)
-    decide = {"approve": client.approve, "reject": client.reject}.get(form.get("decision", ""))
-    if decide is None:
+    join, reason = visit.request.path_params["id"], form.get("reason", "").strip()
+    if form.get("decision") == "approve":
+        await client.approve(join, reason)
+    elif form.get("decision") == "reject":
+        await client.reject(join, reason)
+    else:
         raise invalid("decision", "must be approve or reject")
-    await decide(visit.request.path_params["id"], form.get("reason", "").strip())
     return RedirectResponse("/admin/joins", 303)
 
 
@@ -177,7 +180,7 @@ async def show_rehearsal(visit: Visit) -> Response:
     """Show a rehearsal. It has no report if its simulation failed."""
     rehearsal = await ChangeClient(visit.connection).get_rehearsal(visit.request.path_params["id"])
     report = msgspec.json.decode(rehearsal.report, type=Report) if rehearsal.report else None
-    rows = report_text.table(report)[1:] if report else []
+    rows = report_text.table(report)[1:] if report else ()
     return visit.render("admin/rehearsal.html", rehearsal=rehearsal, report=report, rows=rows)
 
 

@@ -42,7 +42,8 @@ async def show_usage(visit: Visit) -> Response:
         except IntertieError as exc:
             problems.add(exc.message)
         else:
-            problems |= {each.error for rank in ranks for each in (rank, *rank.devices)} - {""}
+            problems.update(rank.error for rank in ranks if rank.error)
+            problems.update(each.error for rank in ranks for each in rank.devices if each.error)
             if age_ms > GAP_MS:
                 history.append((now_ms - 1, {}))
             if not history or history[-1][0] < now_ms:  # Another page may have been faster.

@@ -86,7 +86,7 @@ async def run_and_move_tasks(cluster: RealCluster, user: User) -> None:
     run_as(cluster, "dev-admin", "region", "drain", "suzhou-edge", "--reason", "maintenance")
     await user.wait_until(moved, lambda task: task.region not in ("", "suzhou-edge"), "a move")
     run_as(cluster, "dev-admin", "region", "uncordon", "suzhou-edge", "--reason", "done")
-    specs = [training(user, name, Placement(only=(at,)), *rest) for name, at, *rest in TASKS]
+    specs = [training(user, name, Placement(only=(at,)), n, team) for name, at, n, team in TASKS]
     for task in [moved, *[await user.create(each) for each in specs]]:
         await user.wait_running(task)
     await user.create(training(user, "retrain", Placement(only=("suzhou-core",)), 4, "vision"))

@@ -54,7 +54,7 @@ class World:
 
     harness: CoreHarness = field(default_factory=lambda: CoreHarness(serves=True))
     slots: dict[str, int] = field(default_factory=lambda: dict.fromkeys(PLACES, 100))
-    load: dict[str, dict[str, int]] = field(default_factory=dict)
+    load: dict[str, dict[str, Any]] = field(default_factory=dict)
     crashing: set[str] = field(default_factory=set)
     unready: set[str] = field(default_factory=set)
     """Like `crashing`, the IDs of revisions."""
