@@ -25,6 +25,7 @@ def test_only_figures_and_spacing_may_differ_from_the_sample() -> None:
 
 
 @pytest.mark.heavy
+@pytest.mark.timeout(1200)
 def test_the_training_tutorial(shell: Shell) -> None:
     """It installs scikit-learn from the package index."""
     output = shell.follow("training-tutorial.md")
