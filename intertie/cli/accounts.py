@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.clients import call_api, fetch_all, open_projects
-from intertie.cli.formatting import format_time
+from intertie.cli.formatting import format_money, format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View
 from intertie.cli.projects import Why, parse_money
@@ -30,15 +30,21 @@ app = typer.Typer(no_args_is_help=True, help="Manage billing accounts and prepai
 Id = Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account ID.")]
 
 
+def _readable(unit: str, amount: int) -> str:
+    if unit == COMPUTE_UNITS:
+        return format_amount(unit, amount)
+    return format_money(f"{amount}E-9", unit)
+
+
 def _balances(status: AccountStatus) -> str:
     return ", ".join(
-        format_amount(unit, amount) + (" (LOW)" if unit in status.account.low_units else "")
+        _readable(unit, amount) + (" (LOW)" if unit in status.account.low_units else "")
         for unit, amount in sorted(status.balances.items())
     )
 
 
 def _reserved(status: AccountStatus) -> str:
-    return ", ".join(format_amount(*pair) for pair in sorted(status.reserved.items()))
+    return ", ".join(_readable(*pair) for pair in sorted(status.reserved.items()))
 
 
 def _packages(status: AccountStatus) -> str:
@@ -47,7 +53,7 @@ def _packages(status: AccountStatus) -> str:
         left, bought = status.unused[package.id], package.amount
         verb = "expires" if package.is_valid_at(SystemClock().now().utc_ms) else "expired"
         expiry = f", {verb} {format_time(package.expires_ms)}" if package.expires_ms else ""
-        amounts = " of ".join(format_amount(package.unit, amount) for amount in (left, bought))
+        amounts = " of ".join(_readable(package.unit, amount) for amount in (left, bought))
         lines.append(f"{package.id}: {amounts} unused{expiry}")
     return "\n".join(lines)
 

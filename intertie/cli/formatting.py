@@ -4,6 +4,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 
 from intertie.clock import SystemClock
+from intertie.model.money import minor_digits
 from intertie.model.units import format_milli, format_millis
 from intertie.model.units import format_size as format_size
 
@@ -54,11 +55,17 @@ def format_duration(ms: int) -> str:
     return format_millis(ms if ms < 1_000 else round(ms, -3)) if ms else ""
 
 
-def format_decimal(number: Decimal) -> str:
-    """Round an amount to two decimal places or, below 0.1, to two significant digits."""
-    rounded = f"{number:.{max(2, 1 - number.adjusted()) if number else 2}f}"
-    whole, _, places = rounded.partition(".")
-    return f"{whole}.{places.rstrip('0').ljust(2, '0')}"
+def format_decimal(number: Decimal | float | str, places: int = 2) -> str:
+    """Round a number to `places`. One that is smaller than the last place keeps two digits."""
+    value = Decimal(number)
+    if value and value.adjusted() < -places:
+        return trim_zeros(f"{value:.{1 - value.adjusted()}f}")
+    return f"{value:,.{places}f}"
+
+
+def format_money(amount: Decimal | str, currency: str) -> str:
+    """Round an amount for a reader, such as `1,234.57 EUR` or `0.0071 EUR`."""
+    return f"{format_decimal(amount, minor_digits(currency))} {currency}"
 
 
 def trim_zeros(number: str) -> str:

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from intertie.cli.clients import call_api, fetch_all, open_projects
-from intertie.cli.formatting import format_decimal, format_time
+from intertie.cli.formatting import format_money, format_time
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View
 from intertie.errors import invalid
@@ -50,9 +50,7 @@ def _used(name: str, text: Callable[[int], str] = str) -> Callable[[Project], st
 
 
 def _spent(project: Project) -> str:
-    spent = (
-        project.spent and f"{format_decimal(project.spent.to_decimal())} {project.spent.currency}"
-    )
+    spent = project.spent and format_money(project.spent.to_decimal(), project.spent.currency)
     return (spent or "0") + (f" of {project.monthly_budget}" if project.monthly_budget else "")
 
 

@@ -2,7 +2,6 @@
 
 import gettext
 from datetime import UTC, datetime
-from decimal import Decimal
 from functools import cache, partial
 from io import BytesIO
 from pathlib import Path
@@ -14,8 +13,14 @@ from babel.messages.pofile import read_po
 from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
-from intertie.cli.formatting import format_coarse_duration, format_cores, format_size, trim_zeros
-from intertie.model.money import minor_digits
+from intertie.cli.formatting import (
+    format_coarse_duration,
+    format_cores,
+    format_decimal,
+    format_money,
+    format_size,
+    trim_zeros,
+)
 from intertie.ports import Clock
 
 DIRECTORY = Path(__file__).parent
@@ -60,22 +65,15 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
     environment.globals |= {"language": language, "languages": LANGUAGES}
     environment.filters |= {
         "cores": format_cores,
-        "decimal": _format_decimal,
+        "decimal": format_decimal,
         "duration": format_coarse_duration,
-        "money": lambda amount, code: f"{_format_decimal(amount, minor_digits(code))} {code}",
+        "money": format_money,
         "relative": partial(_format_relative, locale, clock),
         "size": format_size,
         "trim_zeros": trim_zeros,
         "utc": lambda ms: f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
     }
     return environment
-
-
-def _format_decimal(number: Decimal | float | str, places: int = 2) -> str:
-    """Round to `places`. A number that is smaller than the last place keeps two digits."""
-    value = Decimal(number)
-    is_tiny = value and value.adjusted() < -places
-    return f"{value:,.{1 - value.adjusted() if is_tiny else places}f}"
 
 
 def _format_relative(locale: str, clock: Clock, at_ms: int) -> str:

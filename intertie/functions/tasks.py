@@ -12,7 +12,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.functions.options import Options
 from intertie.functions.protocol import CALLS_FILE, MAX_FRAME_BYTES, RESULTS_FILE, take_frames
 from intertie.functions.shipping import log, worker_program
-from intertie.model.states import TaskState
+from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task
 from intertie.runtime.background import wait_first
 from intertie.sdk.client import Client
@@ -56,8 +56,10 @@ async def report_waiting(client: Client, task: Task, reported: set[object]) -> N
             wait = (await client.explain_task(str(task.name))).wait
             if wait and wait.reason not in reported:
                 reported.add(wait.reason)
-                why = escape(f"{wait.reason}: {wait.detail}; see `intertie task explain {task.id}`")
-                log.warning("%s is waiting for a worker (%s)", task.display_name, why)
+                why = wait.detail
+                if wait.reason is not WaitReason.STARTING:
+                    why = f"{wait.reason}: {why}; see `intertie task explain {task.id}`"
+                log.warning("%s is waiting for a worker (%s)", task.display_name, escape(why))
 
 
 async def read_answers(

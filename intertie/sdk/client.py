@@ -14,6 +14,7 @@ from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
     AsyncIterator,
+    Callable,
     Iterable,
     Mapping,
     Sequence,
@@ -372,15 +373,22 @@ class Client(ServiceCalls):
         request = pb.GetTaskRequest(name=name)
         return task_from_pb(await self.connection.unary(TaskServiceStub, "GetTask", request))
 
-    async def find_task(self, text: str) -> Task:
+    async def find_task(
+        self, text: str, *, on_newest: Callable[[Task], None] | None = None
+    ) -> Task:
         """Return a task by full name, ID, display name, or a unique prefix of an ID or name.
 
         `[INDEX]` after any of these selects a member of an array.
 
+        Args:
+            text: The name, ID or prefix.
+            on_newest: If set, a display name that several tasks share selects the newest of them,
+                and this function is called with it.
+
         Raises:
             IntertieError: NOT_FOUND if none matches; INVALID_FIELD if several do.
         """
-        return await find_task(self, text)
+        return await find_task(self, text, on_newest=on_newest)
 
     def list_members(self, array: Task, *, created_only: bool = False) -> AsyncIterator[Task]:
         """Yield the members of an array by index. `created_only` omits future members."""

@@ -32,6 +32,7 @@ identity (`intertie context list`). Select another context with `--context NAME`
   in a table end in `...`; `-o wide` shows them in full.
 - A member of an array is named `NAME[INDEX]`.
 - Identify a task by its full name, ID, display name, or a unique prefix of its ID or display name.
+  If several tasks share a display name, commands that only read take the newest and say so.
   Identify other resources by ID or full name: `eu` or `regions/eu`.
 - An error prints a line `error: ...`, usually followed by a line `remedy: ...`.
   [errors.md](errors.md) lists the exit codes.

@@ -177,14 +177,20 @@ def format_request(request: ResourceRequest) -> str:
 
 
 def format_classes(classes: Sequence[NodeClass]) -> str:
-    """Format a region's node classes for messages."""
+    """Format a region's node classes for messages. Classes that read the same are merged."""
+    nodes: Counter[tuple[str, str]] = Counter()
+    for c in classes:
+        size = (
+            f"{c.max_cpu / 1000:g} cpu,"
+            f" {format_bytes(c.max_memory)} memory, {format_bytes(c.max_disk)} disk,"
+            f" {format_count(c.max_devices, 'MIG instance' if c.partition else 'accelerator')}"
+            f"{' ' + c.model if c.model else ''}"
+            f"{' of ' + format_bytes(c.device_memory) if c.device_memory else ''}"
+        )
+        nodes[c.architecture, size] += c.nodes
     return "; ".join(
-        f"{format_count(c.nodes, f'{c.architecture} node')} up to {c.max_cpu / 1000:g} cpu,"
-        f" {format_bytes(c.max_memory)} memory, {format_bytes(c.max_disk)} disk,"
-        f" {format_count(c.max_devices, 'MIG instance' if c.partition else 'accelerator')}"
-        f"{' ' + c.model if c.model else ''}"
-        f"{' of ' + format_bytes(c.device_memory) if c.device_memory else ''}"
-        for c in classes
+        f"{format_count(count, f'{architecture} node')} up to {size}"
+        for (architecture, size), count in nodes.items()
     )
 
 

@@ -258,9 +258,9 @@ def _format_seconds(ms: int) -> str:
 
 
 def _starting_wait(run: Run) -> Wait:
-    reason, detail = WaitReason.STARTING, f"{run.node_names or run.region} is preparing the run"
+    reason, detail = WaitReason.STARTING, f"preparing the run on {run.node_names or run.region}"
     if run.state is RunState.STAGING and run.message:
-        detail += f": {run.message}"
+        detail = run.message
     elif run.state is RunState.ASSIGNED:
         reason, detail = WaitReason.QUEUED_IN_REGION, f"sent to {run.region}, not yet on a node"
     elif run.state is RunState.QUEUED:

@@ -1,7 +1,6 @@
 """`intertie bill usage|export|settlement|payback|reconcile` (docs/reports.md)."""
 
 from collections.abc import AsyncIterator
-from decimal import Decimal
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, BinaryIO, Literal
@@ -183,8 +182,8 @@ def _show(ctx: typer.Context, kind: ReportKind, output: ReportFormat, **query: s
 
 def _readable(column: str, cell: str) -> str:
     """Round a cost or a quantity for a table. The other formats have the exact value."""
-    is_amount = column == "cost" or column.endswith(("_hours", "_kwh", "_gib"))
-    return format_decimal(Decimal(cell)) if is_amount and cell else cell
+    is_amount = column in ("cost", "credits") or column.endswith(("_hours", "_kwh", "_gib", "_kg"))
+    return format_decimal(cell) if is_amount and cell else cell
 
 
 async def _with_notices(pages: AsyncIterator[Page]) -> AsyncIterator[Page]:

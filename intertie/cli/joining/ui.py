@@ -16,8 +16,8 @@ from intertie.sdk.membership.admin import AdminClient
 
 def ui(
     ctx: typer.Context,
-    region: Annotated[
-        bool, typer.Option("--region", help="Open only the console of the context's region.")
+    pool: Annotated[
+        bool, typer.Option("--pool", help="Open only the console of the context's region.")
     ] = False,
     browser: Annotated[bool, typer.Option(help="Open the link in your browser.")] = True,
     output: Output = Format.TABLE,
@@ -29,7 +29,7 @@ def ui(
 
     Example: intertie ui --no-browser
     """
-    links = _create_links(ctx, ["region"] if region else _consoles_of(ctx))
+    links = _create_links(ctx, ["region"] if pool else _consoles_of(ctx))
     if output in (Format.JSON, Format.YAML):
         named = {f"{console}_url": url for console, url in links.items()}
         print_structured({"url": next(iter(links.values())), **named}, output)

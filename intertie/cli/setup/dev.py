@@ -140,8 +140,8 @@ def _print_usage(cluster: Cluster, state: Path) -> None:
         where = "on the agents in turn" if "," in gpus else "on every agent"
         print_lines([f"GPUs:     {gpus} {where}. They are simulated and compute nothing."])
     print_lines([f"Use it:   export INTERTIE_CONFIG={context}"])
-    print_lines(["Try:      intertie plan examples/numerical/task.yaml"])
-    print_lines(["Console:  intertie ui (for the operator: intertie ui --region)"])
+    print_lines(["Try:      intertie submit --name hello --follow -- echo hello"])
+    print_lines(["Console:  intertie ui (for the operator: intertie ui --pool)"])
     print_lines([f"Stop it:  intertie dev down --state {state}"])
 
 

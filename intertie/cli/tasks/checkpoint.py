@@ -10,7 +10,7 @@ from intertie.cli.formatting import format_size
 from intertie.cli.options import Format, Output, Project, TaskId
 from intertie.cli.printing import Column, View, print_notice
 from intertie.cli.tasks.files import download_progress
-from intertie.cli.tasks.resolve import resolve
+from intertie.cli.tasks.resolve import resolve_newest
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.checkpoints import Checkpoint
@@ -54,7 +54,7 @@ def checkpoint(
 
     async def fetch() -> Checkpoint:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
+            name = str((await resolve_newest(client, task_id)).name)
             snapshot = await client.get_checkpoint(name, rank=rank, previous=previous)
             if download is not None:
                 with download_progress() as on_progress:

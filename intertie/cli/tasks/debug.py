@@ -27,7 +27,7 @@ from intertie.cli.printing import (
     write_log,
     write_terminal,
 )
-from intertie.cli.tasks.resolve import resolve
+from intertie.cli.tasks.resolve import resolve, resolve_newest
 from intertie.errors import IntertieError, Reason
 from intertie.model.debug import DeviceStats, RankStats
 from intertie.model.units import format_size
@@ -90,7 +90,7 @@ def top(
 
     async def call() -> None:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
+            name = str((await resolve_newest(client, task_id)).name)
             _show(await client.task_stats(name), output, watch=watch)
             try:
                 while watch:

@@ -15,7 +15,7 @@ from intertie.cli.options import Format, Output, Project, TaskId, reject_options
 from intertie.cli.printing import print_lines, print_notice, should_show_progress, write_log
 from intertie.cli.tasks.log_tail import Chunks, last_lines
 from intertie.cli.tasks.merged_logs import print_logs
-from intertie.cli.tasks.resolve import resolve
+from intertie.cli.tasks.resolve import resolve_newest
 from intertie.cli.tasks.views import OUTPUTS
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.outputs import is_declared
@@ -77,7 +77,7 @@ def logs(
 
     async def read() -> None:
         async with open_client(ctx, project) as client:
-            task = await resolve(client, task_id)
+            task = await resolve_newest(client, task_id)
             name = str(task.name)
             if task.members is not None:
                 reject_options(ctx, "--run", *["--tail", "--rank"] * follow, why="for an array")
@@ -157,7 +157,7 @@ def outputs(
 
     async def call() -> list[TaskOutput]:
         async with open_client(ctx, project) as client:
-            task = await client.with_details(await resolve(client, task_id), payload=False)
+            task = await client.with_details(await resolve_newest(client, task_id), payload=False)
             name = str(task.name)
             selected = _select([item async for item in client.list_outputs(name)], only or [])
             if not task.is_final:

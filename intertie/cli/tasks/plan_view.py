@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from intertie.cli.formatting import (
     format_coarse_duration,
+    format_money,
     format_percent,
     format_time,
     with_due_time,
@@ -113,8 +114,9 @@ def plan_table(plan: Plan) -> tuple[Sequence[str], list[Sequence[str]]]:
 def _quote(verdict: Verdict) -> str:
     if not verdict.feasible or verdict.cost is None:
         return "-"
+    cost = format_money(verdict.cost.to_decimal(), verdict.cost.currency)
     grid = verdict.grid_g_per_kwh
-    return f"{verdict.cost}" if grid is None else f"{verdict.cost}, {grid:.0f} g CO2e/kWh"
+    return cost if grid is None else f"{cost}, {grid:.0f} g CO2e/kWh"
 
 
 def _is_assigned(plan: Plan, verdict: Verdict) -> bool:

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from intertie.cli.printing import print_notice
 from intertie.errors import Reason, error, invalid
 from intertie.model.task import Task
 from intertie.sdk.calls.names import quoted
@@ -34,6 +35,15 @@ async def resolve(client: Client, text: str) -> Task:
     return await client.find_task(text)
 
 
+async def resolve_newest(client: Client, text: str) -> Task:
+    """Like `resolve`, but take the newest of several tasks with that name. Use it only to read."""
+
+    def notify(task: Task) -> None:
+        print_notice(f"note: several tasks have this name; using the newest, {task.id}")
+
+    return await client.find_task(text, on_newest=notify)
+
+
 def label_filter(selector: Sequence[str] | None) -> list[str]:
     """Convert label selectors to the comparisons of a list filter."""
     comparisons = []
@@ -49,9 +59,15 @@ def label_filter(selector: Sequence[str] | None) -> list[str]:
 
 
 async def select(
-    client: Client, names: Sequence[str] | None, selector: Sequence[str] | None
+    client: Client,
+    names: Sequence[str] | None,
+    selector: Sequence[str] | None,
+    *,
+    newest: bool = False,
 ) -> list[Task]:
     """Return the named tasks in order, or those that match the selector, oldest first.
+
+    With `newest`, a name that several tasks share selects the newest of them.
 
     Raises:
         IntertieError: NOT_FOUND if a name or the selector matches nothing.
@@ -59,7 +75,8 @@ async def select(
     if bool(names) == bool(selector):
         raise typer.BadParameter("give either task names or --label", param_hint="ID")
     if names:
-        return [await resolve(client, text) for text in names]
+        find = resolve_newest if newest else resolve
+        return [await find(client, text) for text in names]
     tasks = [task async for task in client.list_tasks(" AND ".join(label_filter(selector)))]
     if not tasks:
         message = f"No task in project {client.project} has the labels {','.join(selector or ())}."

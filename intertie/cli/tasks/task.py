@@ -21,7 +21,7 @@ from intertie.cli.options import (
 from intertie.cli.printing import print_json_line, print_lines, print_notice, print_structured
 from intertie.cli.tasks import checkpoint, recovery
 from intertie.cli.tasks.plan_view import show_plan
-from intertie.cli.tasks.resolve import Selector, TaskIds, label_filter, resolve, select
+from intertie.cli.tasks.resolve import Selector, TaskIds, label_filter, resolve_newest, select
 from intertie.cli.tasks.views import EVENTS, MEMBERS, RUNS, TASK, TASKS, event_line
 from intertie.cli.tasks.waiting import combined_exit_code, interrupted_message, wait_for
 from intertie.errors import IntertieError, Reason, invalid
@@ -101,7 +101,7 @@ def list_(
 
     async def call() -> tuple[list[Task], int]:
         async with open_client(ctx, project) as client:
-            parent = await resolve(client, array) if array else None
+            parent = await resolve_newest(client, array) if array else None
             if parent is not None:
                 if parent.members is None:
                     raise invalid("ARRAY", f"{array} is not an array", remedy="Use task show.")
@@ -134,7 +134,7 @@ def show(
     """
 
     async def call(client: Client) -> Task:
-        return await client.with_details(await resolve(client, task_id))
+        return await client.with_details(await resolve_newest(client, task_id))
 
     TASK.print_one(call_api(open_client(ctx, project), call), output)
 
@@ -156,7 +156,7 @@ def watch(
 
     async def follow() -> None:
         async with open_client(ctx, project) as client:
-            names = [str((await resolve(client, text)).name) for text in task_ids or []]
+            names = [str((await resolve_newest(client, text)).name) for text in task_ids or []]
             await _watch(client, names, output)
 
     run(follow(), lambda: "")
@@ -204,7 +204,8 @@ def wait(
 
     async def call() -> list[Task]:
         async with open_client(ctx, project) as client:
-            names.extend(str(task.name) for task in await select(client, task_ids, selector))
+            tasks = await select(client, task_ids, selector, newest=True)
+            names.extend(str(task.name) for task in tasks)
             return await wait_for(client, names, timeout_s=timeout, quiet=False)
 
     ended = run(call(), lambda: interrupted_message(names))
@@ -223,7 +224,7 @@ def events(
 
     async def call() -> list[TaskEvent]:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
+            name = str((await resolve_newest(client, task_id)).name)
             return [event async for event in client.list_task_events(name)]
 
     EVENTS.print_list(run(call()), output)
@@ -240,7 +241,7 @@ def runs(
 
     async def call() -> list[Run]:
         async with open_client(ctx, project) as client:
-            return list((await client.with_details(await resolve(client, task_id))).runs)
+            return list((await client.with_details(await resolve_newest(client, task_id))).runs)
 
     task_runs = run(call())
     RUNS.print_list(task_runs, output)
@@ -271,7 +272,7 @@ def explain(
 
     async def call() -> Plan:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
+            name = str((await resolve_newest(client, task_id)).name)
             return await client.explain_task(name, decision=decision)
 
     show_plan(run(call()), output)

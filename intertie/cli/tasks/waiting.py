@@ -1,16 +1,18 @@
 """Wait for tasks, print their state changes and map their final states to exit codes."""
 
 import asyncio
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from intertie.cli.printing import print_notice
 from intertie.cli.tasks.log_tail import show_stderr_tail
 from intertie.cli.tasks.views import state_reason
+from intertie.clock import SystemClock
 from intertie.errors import Exit, IntertieError
 from intertie.model.gateway import WITHHELD
-from intertie.model.states import FailureClass, RunState, TaskState
-from intertie.model.task import Task
+from intertie.model.states import FailureClass, RunState, TaskState, WaitReason
+from intertie.model.task import Run, Task
 from intertie.runtime.background import cancel_and_wait
 from intertie.sdk.client import Client
 
@@ -24,6 +26,18 @@ _CODES: Mapping[TaskState, int] = {
 _SIGNALLED = 128
 _MAX_EXCERPTS = 3
 _PROGRESS_INTERVAL_S = 2
+_STAGING_INTERVAL_NS = 15 * 10**9
+_SIZE = re.compile(r"[0-9.]+(?:[KMGT]i)?B")
+_RUN_PHASES: Mapping[RunState, str] = {
+    RunState.ASSIGNED: "sent to",
+    RunState.QUEUED: "queued in",
+    RunState.STAGING: "preparing in",
+    RunState.STARTING: "starting in",
+    RunState.RUNNING: "running in",
+    RunState.STOPPING: "stopping in",
+    RunState.ENDED: "ended in",
+}
+_ROUTINE_WAITS = frozenset({WaitReason.QUEUED_IN_REGION, WaitReason.STARTING, WaitReason.STOPPING})
 
 
 def exit_code(task: Task, *, propagate: bool = False) -> int:
@@ -59,6 +73,8 @@ class StatePrinter:
         self._quiet = quiet
         self._print_final = print_final
         self._last_state: dict[str, tuple[object, ...]] = {}
+        self._clock = SystemClock()
+        self._started_ns = self._clock.now().boot_ns
         self.arrays: dict[str, Task] = {}
 
     def __call__(self, task: Task) -> None:
@@ -67,6 +83,8 @@ class StatePrinter:
             if task.version < self.arrays.get(task.id, task).version:
                 return
             self.arrays[task.id] = task
+        if self._quiet or (task.is_final and not self._print_final):
+            return
         run = task.run
         state_key = (
             task.members and state_reason(task),
@@ -74,28 +92,41 @@ class StatePrinter:
             run.n if run else 0,
             run.state if run else None,
             run and run.node_names,
-            run and run.state is RunState.STAGING and run.message,
+            run and run.state is RunState.STAGING and self._staging_step(run),
         )
-        if (
-            self._quiet
-            or self._last_state.get(task.id) == state_key
-            or (task.is_final and not self._print_final)
-        ):
-            return
-        self._last_state[task.id] = state_key
-        print_notice(state_line(task))
+        if self._last_state.get(task.id) != state_key:
+            self._last_state[task.id] = state_key
+            print_notice(state_line(task))
+
+    def _staging_step(self, run: Run) -> tuple[str, int]:
+        """Return a key that changes with each step, but only at intervals with its byte counts."""
+        elapsed_ns = self._clock.now().boot_ns - self._started_ns
+        return _SIZE.sub("", run.message), elapsed_ns // _STAGING_INTERVAL_NS
 
 
 def state_line(task: Task) -> str:
-    """Format a task's state as one line."""
-    run = task.run
-    where = ""
-    if run is not None and not task.is_final:
-        where = f" run {run.n} {run.state.lower()} at {run.region}"
-        where += f" on {run.node_names}" if run.node_names else ""
+    """Format a task's state as one line. An active task shows what its run is doing."""
     name = task.display_name or task.id
+    if task.run is not None and task.state in (TaskState.ASSIGNED, TaskState.RUNNING):
+        return f"{name}: {_run_progress(task, task.run)}"
     reason = state_reason(task)
-    return f"{name}: {task.state}{where}{f' ({reason})' if reason else ''}"
+    return f"{name}: {task.state}{f' ({reason})' if reason else ''}"
+
+
+def _run_progress(task: Task, run: Run) -> str:
+    if run.state is RunState.STAGING and run.message:
+        return run.message
+    text = f"{_RUN_PHASES[run.state]} {run.region}"
+    if len(run.nodes) > 1:
+        text += f" on {len(run.nodes)} nodes"
+    elif run.node_names:
+        text += f" on {run.node_names}"
+    if run.n > 1:
+        text += f", run {run.n}"
+    # Without a wait of its own, the run is in a normal step, and the reason only repeats that.
+    is_routine = run.wait is None and task.wait is not None and task.wait.reason in _ROUTINE_WAITS
+    reason = "" if is_routine else state_reason(task)
+    return f"{text} ({reason})" if reason else text
 
 
 async def wait_for(

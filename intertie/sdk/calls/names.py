@@ -1,7 +1,7 @@
 """Find a task by full name, ID, display name, or a unique prefix of an ID or display name."""
 
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Protocol
 
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -36,12 +36,18 @@ def split_member(text: str) -> tuple[str, int | None]:
     return (match[1], int(match[2])) if match else (text, None)
 
 
-async def find_task(client: TaskSource, text: str, *, by_prefix: bool = True) -> Task:
+async def find_task(
+    client: TaskSource,
+    text: str,
+    *,
+    by_prefix: bool = True,
+    on_newest: Callable[[Task], None] | None = None,
+) -> Task:
     """Return the only task that matches `text`. See `Client.find_task`."""
     if not text:  # an unset shell variable must not select a task
         raise invalid("ID", "is empty", remedy="Pass the name or ID of a task.")
     name, index = split_member(text)
-    task = await _find(client, name, by_prefix)
+    task = await _find(client, name, by_prefix, on_newest)
     if index is None:
         return task
     if task.members is None or task.spec is None:
@@ -52,7 +58,9 @@ async def find_task(client: TaskSource, text: str, *, by_prefix: bool = True) ->
     return await client.get_task(member_id(str(task.name), index))
 
 
-async def _find(client: TaskSource, text: str, by_prefix: bool) -> Task:
+async def _find(
+    client: TaskSource, text: str, by_prefix: bool, on_newest: Callable[[Task], None] | None
+) -> Task:
     if text.startswith("projects/"):
         return await client.get_task(str(TaskName.parse(text)))
     if TASK_ID.fullmatch(text):
@@ -69,7 +77,10 @@ async def _find(client: TaskSource, text: str, by_prefix: bool) -> Task:
             remedy="List the tasks: intertie task list.",
         )
     if len(matches) > 1:
-        raise _ambiguous(text, matches)
+        # A prefix can match unrelated tasks, so only an exact name selects the newest.
+        if on_newest is None or matches[0].display_name != text:
+            raise _ambiguous(text, matches)
+        on_newest(matches[0])
     return matches[0]
 
 

@@ -39,10 +39,14 @@ def test_ambiguous_prefix_lists_candidates(harness: CliHarness) -> None:
     assert "remedy: Pass the ID of one of them." in result.stderr
 
 
-def test_duplicate_display_name_is_ambiguous(harness: CliHarness) -> None:
+def test_shared_name_selects_the_newest_task_only_for_reading(harness: CliHarness) -> None:
     harness.submit("namesake")
-    harness.submit("namesake")
-    assert "is not unique" in harness.cli("task", "show", "namesake").stderr
+    newest = harness.submit("namesake")
+    shown = harness.cli("task", "show", "namesake", "-o", "name")
+    assert shown.stdout.strip() == newest
+    assert f"using the newest, {newest.rpartition('/')[2]}" in shown.stderr
+    for command in ("cancel", "retry", "delete"):
+        assert "is not unique" in harness.cli("task", command, "namesake").stderr
 
 
 def test_unknown_task_exits_3_with_remedy(harness: CliHarness) -> None:

@@ -1,5 +1,6 @@
 """Rejoining with the log key, cordons, drains and intermediate CAs."""
 
+import json
 import shutil
 from pathlib import Path
 
@@ -37,6 +38,25 @@ def test_region_that_lost_its_ca_rejoins_with_its_log_key(
     assert "has a new CA certificate" in rejoin(harness, tmp_path / "eu")
     harness.serve_region(tmp_path / "eu")
     eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
+
+
+def test_join_and_rejoin_print_only_json_to_stdout(harness: JoinHarness, tmp_path: Path) -> None:
+    directory, as_json = tmp_path / "eu", ("-o", "json")
+    token = harness.token("region", "--region", "eu", "--pre-approved")
+    checked = harness.join_region(token, directory, "--check", *as_json)
+    assert json.loads(checked.stdout) == {"role": "region", "joined": False}
+    joined = harness.join_region(token, directory, *as_json)
+    assert json.loads(joined.stdout) == {"role": "region", "joined": True}
+    region = harness.serve_region(directory)
+    eventually_sync(lambda: harness.reachability("eu") == "REACHABILITY_REACHABLE", what="eu")
+    harness.use_region_address("eu", region)
+    node = ("--endpoint", region.join_address, "--dir", str(tmp_path / "n1"), "--node", "n1")
+    token = harness.token("node", config="eu.toml")
+    assert harness.json("join", token, *node, config="n1.toml") == {"role": "node", "joined": True}
+    user = harness.join(harness.token("client", "--project", "demo", "--name", "ann"), *as_json)
+    assert json.loads(user.stdout)["joined"]
+    argv = ("rejoin", "--endpoint", harness.endpoint, "--dir", str(directory))
+    assert harness.json(*argv, config="eu.toml") == {"region": "eu", "directory": str(directory)}
 
 
 def test_rejoin_with_a_wrong_log_key_is_rejected(harness: JoinHarness, tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ from decimal import Decimal
 
 import pytest
 
-from intertie.cli.formatting import format_decimal, format_duration
+from intertie.cli.formatting import format_decimal, format_duration, format_money
 from intertie.cli.options import Format
 from intertie.cli.printing import Column, View, print_table
 
@@ -39,6 +39,8 @@ def test_a_wide_table_fits_and_loses_nothing(
 
 def test_amounts_and_durations_are_readable() -> None:
     amounts = [format_decimal(Decimal(text)) for text in ("0", "0.000423334", "0.5", "1234.5678")]
-    assert amounts == ["0.00", "0.00042", "0.50", "1234.57"]
+    assert amounts == ["0.00", "0.00042", "0.50", "1,234.57"]
+    assert format_money("0.007083333", "EUR") == "0.0071 EUR"
+    assert format_money("1234.6", "JPY") == "1,235 JPY"
     durations = [format_duration(ms) for ms in (312, 2_272, 30_000, 5_405_123)]
     assert durations == ["312ms", "2.3s", "30s", "1h30m5s"]

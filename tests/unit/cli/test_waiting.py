@@ -82,9 +82,23 @@ def test_state_change_is_printed_once(capsys: pytest.CaptureFixture[str]) -> Non
     assert capsys.readouterr().err == ""
 
 
+def test_staging_prints_each_step_but_not_each_size(capsys: pytest.CaptureFixture[str]) -> None:
+    printer = StatePrinter()
+    for message in ("building (16B)", "building (15.1MiB)", "downloading (1.0GiB)"):
+        printer(make_task(S.ASSIGNED, runs=(make_run(state=RunState.STAGING, message=message),)))
+    assert capsys.readouterr().err == "t: building (16B)\nt: downloading (1.0GiB)\n"
+
+
 def test_state_line_includes_location_and_reason() -> None:
     run = make_run(state=RunState.STAGING, node="n7")
-    assert state_line(make_task(S.ASSIGNED, runs=(run,))) == "t: ASSIGNED run 1 staging at eu on n7"
+    starting = Wait(reason=WaitReason.STARTING, detail="preparing the run on n7")
+    line = state_line(make_task(S.ASSIGNED, runs=(run,), wait=starting))
+    assert line == "t: preparing in eu on n7"
+    gang = make_run(n=2, state=RunState.RUNNING, nodes=("a", "b", "c"))
+    assert state_line(make_task(runs=(gang,))) == "t: running in eu on 3 nodes, run 2"
+    queued = Wait(reason=WaitReason.QUEUED_IN_REGION, detail="position 3")
+    run = make_run(state=RunState.QUEUED, wait=queued)
+    assert "position 3" in state_line(make_task(S.ASSIGNED, runs=(run,), wait=queued))
     wait = Wait(reason=WaitReason.NO_CAPACITY, detail="needs 4 devices")
     line = state_line(make_task(S.PENDING, wait=wait))
     assert line == "t: PENDING (NO_CAPACITY: needs 4 devices)"
