@@ -20,6 +20,8 @@ from intertie.errors import IntertieError, Reason, error, invalid
 
 MAX_BYTES = 1 << 20
 MAX_NODES = 100_000
+MAX_CHARACTERS = 2 * MAX_BYTES
+"""Of all keys and values, after aliases are expanded."""
 MAX_DEPTH = 32
 
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -40,7 +42,7 @@ Scalar = str | int | bool | Decimal | None
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A value and the 1-based line where it starts. `weight` is the number of nodes in it.
+    """A value and the 1-based line where it starts.
 
     `typed` is the raw text of a value from the command line, where the shell has removed any
     quotes.
@@ -48,7 +50,6 @@ class Node:
 
     value: "Scalar | list[Node] | dict[str, Node]"
     line: int
-    weight: int = 1
     typed: str | None = None
 
 
@@ -110,8 +111,9 @@ class _Reader:
     def __init__(self, loader: Any, source: str) -> None:  # noqa: ANN401 - PyYAML's C or Python loader
         self._loader = loader
         self._source = source
-        self._anchors: dict[str, Node] = {}
-        self._count = 0
+        self._anchors: dict[str, tuple[Node, int, int]] = {}
+        """Each node with its number of nodes and of characters."""
+        self._count = self._characters = 0
 
     def documents(self) -> list[Node]:
         self._loader.get_event()
@@ -129,14 +131,15 @@ class _Reader:
         if depth > MAX_DEPTH:
             raise _syntax_error(self._source, line, f"is nested more than {MAX_DEPTH} levels deep")
         if isinstance(event, yaml.AliasEvent):
-            node = self._anchors.get(event.anchor)
-            if node is None:
+            if event.anchor not in self._anchors:
                 raise _syntax_error(self._source, line, f"undefined anchor {event.anchor!r}")
-            self._add(node.weight, line)
-            return Node(node.value, line, node.weight)
-        self._add(1, line)
-        before = self._count
+            node, count, characters = self._anchors[event.anchor]
+            self._add(count, characters, line)
+            return Node(node.value, line)
+        count, characters = self._count, self._characters
+        self._add(1, 0, line)
         if isinstance(event, yaml.ScalarEvent):
+            self._add(0, len(event.value), line)
             value: Scalar | list[Node] | dict[str, Node] = self._scalar(event, line)
         elif isinstance(event, yaml.SequenceStartEvent):
             self._plain_tag(event, line)
@@ -144,9 +147,9 @@ class _Reader:
         else:
             self._plain_tag(event, line)
             value = self._dict(depth)
-        node = Node(value, line, self._count - before + 1)
+        node = Node(value, line)
         if event.anchor:
-            self._anchors[event.anchor] = node
+            self._anchors[event.anchor] = node, self._count - count, self._characters - characters
         return node
 
     def _list(self, depth: int) -> list[Node]:
@@ -168,6 +171,7 @@ class _Reader:
                     line,
                     f"duplicate key {event.value[:80]!r}, first set on line {first}",
                 )
+            self._add(0, len(event.value), line)
             items[event.value] = self._node(self._loader.get_event(), depth + 1)
         return items
 
@@ -189,9 +193,13 @@ class _Reader:
         if event.tag not in allowed:
             raise _syntax_error(self._source, line, f"the tag {event.tag!r} is not allowed")
 
-    def _add(self, weight: int, line: int) -> None:
-        self._count += weight
+    def _add(self, count: int, characters: int, line: int) -> None:
+        self._count += count
+        self._characters += characters
         if self._count > MAX_NODES:
-            raise _syntax_error(
-                self._source, line, f"has more than {MAX_NODES} values after expanding aliases"
-            )
+            limit = f"{MAX_NODES} values"
+        elif self._characters > MAX_CHARACTERS:
+            limit = f"{MAX_CHARACTERS} characters"
+        else:
+            return
+        raise _syntax_error(self._source, line, f"has more than {limit} after expanding aliases")

@@ -257,6 +257,12 @@ def test_alias_bomb_is_rejected() -> None:
     assert "more than 100000 values" in str(refused("\n".join(lines)))
 
 
+@pytest.mark.parametrize("anchored", ["LONG", "[LONG]", "{? LONG : 1}"])
+def test_aliases_cannot_multiply_a_long_text(anchored: str) -> None:
+    text = f"run: {{command: [&a {anchored}{', *a' * 30}]}}".replace("LONG", "x" * 100_000)
+    assert "characters after expanding aliases" in str(refused(text))
+
+
 def test_oversized_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "task.yaml"
     path.write_text(RUN + "env: " + "x" * 10_000_000)
