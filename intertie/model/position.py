@@ -6,12 +6,18 @@ from functools import lru_cache
 Position = tuple[float, float]
 """Latitude and longitude in degrees."""
 
+MAX_LENGTH = 100
+"""A region chooses the text, which is cached and stored."""
 _SYNTAX = re.compile(r"\s*(-?[0-9]{1,3}(?:\.[0-9]+)?)\s*,\s*(-?[0-9]{1,3}(?:\.[0-9]+)?)\s*")
 
 
-@lru_cache(maxsize=4_096)
 def parse_position(text: str) -> Position | None:
     """Parse `latitude,longitude`. Return None if the text is malformed or out of range."""
+    return _parse(text) if len(text) <= MAX_LENGTH else None
+
+
+@lru_cache(maxsize=4_096)
+def _parse(text: str) -> Position | None:
     match = _SYNTAX.fullmatch(text)
     if match is None:
         return None

@@ -49,6 +49,7 @@ FEATURES = ("read_bytes", "run_inventory", POLICY, BEACONS, BANS, RESTORES)
 """Optional protocol features that this version supports."""
 
 MAX_INCARNATION = 64
+MAX_SOFTWARE = 200
 MAX_TRUST_PEM = 16_384
 MAX_CLASSES = 1_000
 MAX_BLOCK = 1_024
@@ -84,6 +85,8 @@ def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
         )
     if not 1 <= len(hello.incarnation) <= MAX_INCARNATION:
         raise invalid("hello.incarnation", f"must have 1 to {MAX_INCARNATION} characters")
+    if len(hello.software) > MAX_SOFTWARE:
+        raise invalid("hello.software", f"has more than {MAX_SOFTWARE} characters")
     Jurisdiction.parse(hello.jurisdiction, "hello.jurisdiction")
     if hello.beacon and not _is_address(hello.beacon):
         raise invalid("hello.beacon", f"{hello.beacon[:80]!r} is not host:port")
@@ -169,6 +172,8 @@ def _check_update(update: RunUpdate) -> None:
         raise _protocol_error("run_update.image_digest: must be sha256:DIGEST")
     if not all(failure.diagnosis.is_valid for failure in update.failures if failure.diagnosis):
         raise _protocol_error("run_update.failures: a diagnosis is too long or out of range")
+    if len(update.nodes) > MAX_GANG:
+        raise _protocol_error(f"run_update.nodes: at most {MAX_GANG}")
     reasons = update.placement_reasons
     if len(reasons) > MAX_GANG or any(len(reason) > _MAX_REASON for reason in reasons):
         raise _protocol_error("run_update.placement_reasons: too many, or too long")

@@ -46,12 +46,13 @@ async def read_stats(connection: Connection, task: Task) -> list[RankStats]:
     async def read(rank: int, node: str) -> RankStats:
         start = pb.DebugStart(task=str(task.name), run=run.n, rank=rank)
         try:
-            responses = [each async for each in _session(connection, start, b"")]
+            async for response in _session(connection, start, b""):
+                stats = response.stats  # Keep only the last one: a region can send any number.
         except IntertieError as exc:
             if len(run.nodes) <= 1:
                 raise
             return RankStats(rank=rank, node=node, error=exc.message)
-        return RANK_STATS.from_pb(responses[-1].stats)
+        return RANK_STATS.from_pb(stats)
 
     return await asyncio.gather(*(read(*each) for each in enumerate(run.nodes or (run.node,))))
 

@@ -113,6 +113,12 @@ def test_invalid_beacon_address_is_rejected(address: str) -> None:
         check_hello(changed(HELLO, beacon=address), PEER, "intertie.example")
 
 
+@pytest.mark.parametrize("text", ["nan,0", "1e9,0", "91,0", "1,2" + " " * 100, "1,2." + "0" * 100])
+def test_invalid_coordinates_are_rejected(text: str) -> None:
+    with pytest.raises(IntertieError, match=r"hello\.coordinates"):
+        check_hello(changed(HELLO, coordinates=text), PEER, "intertie.example")
+
+
 async def test_unmeasured_pair_is_estimated_from_other_pairs() -> None:
     clock = FakeClock()
     known = make_tracker(clock)
