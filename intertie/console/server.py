@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 import uvicorn
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from intertie.config import ConsoleSection
 from intertie.console.application import make_application
@@ -20,6 +21,8 @@ from intertie.transport.server import Server
 
 STOP_GRACE_S = 1
 RELOAD_S = 60.0
+MAX_CONNECTIONS = 1_000
+HEADERS_TIMEOUT_S = 10.0
 
 _log = logger(__name__)
 
@@ -27,6 +30,33 @@ _log = logger(__name__)
 class _Uvicorn(uvicorn.Server):
     def capture_signals(self) -> AbstractContextManager[None]:  # type: ignore[override]  # a wider type
         return nullcontext()  # The service handles signals.
+
+
+class _Connection(H11Protocol):
+    """Limits the number of connections, and closes those that send no request.
+
+    Without this, uvicorn keeps any number of silent connections open forever. Anyone could then
+    lock users out and use up the service's file descriptors.
+    """
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as in uvicorn
+        super().connection_made(transport)
+        self._last_request: object = None
+        self._timer = self.loop.call_later(HEADERS_TIMEOUT_S, self._close_if_idle)
+        if len(self.connections) > MAX_CONNECTIONS:
+            transport.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._timer.cancel()
+        super().connection_lost(exc)
+
+    def _close_if_idle(self) -> None:
+        request = self.cycle
+        if request is self._last_request and (request is None or request.response_complete):
+            self.transport.close()
+            return
+        self._last_request = request
+        self._timer = self.loop.call_later(HEADERS_TIMEOUT_S, self._close_if_idle)
 
 
 class ConsoleServer:
@@ -48,6 +78,7 @@ class ConsoleServer:
             make_application(site, sessions, api, clock),
             ssl_certfile=config.cert_file,
             ssl_keyfile=config.key_file,
+            http=_Connection,
             ws="none",
             lifespan="off",
             log_config=None,
@@ -55,7 +86,7 @@ class ConsoleServer:
             access_log=False,
             proxy_headers=False,
             server_header=False,
-            limit_concurrency=1_000,
+            limit_concurrency=MAX_CONNECTIONS,
             timeout_graceful_shutdown=STOP_GRACE_S,
         )
         host, _, port = config.listen.rpartition(":")

@@ -1,11 +1,12 @@
 """What a page is given, and how a section of the console declares its pages."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import parse_qsl
 
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, Response
 
 from intertie.console.rendering import render
@@ -15,6 +16,7 @@ from intertie.pki.spiffe import Role
 from intertie.sdk.connection import Connection
 
 MAX_FORM_BYTES = 64 << 10
+FORM_TIMEOUT_S = 20.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,10 +89,16 @@ class Site:
 
 
 async def read_form(request: Request) -> dict[str, str]:
-    """Return the fields of a URL-encoded form. Raises TOO_LARGE."""
+    """Return the fields of a URL-encoded form. Raises TOO_LARGE or INVALID_FIELD."""
     body = b""
-    async for chunk in request.stream():
-        body += chunk
-        if len(body) > MAX_FORM_BYTES:
-            raise error(Reason.TOO_LARGE, f"A form may have at most {MAX_FORM_BYTES} bytes.")
+    try:
+        async with asyncio.timeout(FORM_TIMEOUT_S):
+            async for chunk in request.stream():
+                body += chunk
+                if len(body) > MAX_FORM_BYTES:
+                    raise error(
+                        Reason.TOO_LARGE, f"A form may have at most {MAX_FORM_BYTES} bytes."
+                    )
+    except (TimeoutError, ClientDisconnect):
+        raise invalid("form", "did not arrive in time", remedy="Send it again.") from None
     return dict(parse_qsl(body.decode(errors="replace")))

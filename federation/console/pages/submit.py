@@ -8,16 +8,18 @@ The form stays in memory: nothing is stored or logged before residency has been 
 import asyncio
 import logging
 import re
-from collections.abc import AsyncGenerator, Mapping, Sequence
+import time
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
+from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from starlette.datastructures import UploadFile
 from starlette.formparsers import MultiPartException, MultiPartParser
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from intertie.clock import SystemIds
@@ -35,11 +37,15 @@ from intertie.sdk.client import Client
 from intertie.sdk.specfile import parse_pipeline
 from intertie.sdk.specwriter import format_spec
 from intertie.values import changed
+from intertie.wire.canonical import encode_spec
 
 MAX_TEXT_BYTES = 256 << 10
 MAX_UPLOAD_BYTES = 16 << 20
 MAX_FILES = 100
 MAX_STEPS = 50
+UPLOAD_TIMEOUT_S = 120
+REST_FACTOR = 9
+"""So one project's task files take at most a tenth of a core."""
 EXAMPLE = """\
 name: hello
 run:
@@ -50,11 +56,13 @@ resources:
 estimate:
   duration: 1m
 """
+P = ParamSpec("P")
+T = TypeVar("T")
 _NO_DIRECTORY = Path("/dev/null")
 """The base of relative paths. Nothing can be read below it."""
 _USE_CLI = "Use the command line: intertie submit task.yaml"
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_uploads = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
+_turns = WeakValueDictionary[str, asyncio.Lock]()
 _warnings: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
 
 
@@ -77,7 +85,11 @@ async def show_form(visit: Visit) -> Response:
             raise error(Reason.RESIDENCY_VIOLATION, message, remedy=_USE_CLI)
         labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
         array = 0 if spec.indexes or spec.matrix else spec.array
-        text = format_spec(changed(spec, project="", labels=labels, array=array))
+        spec = changed(spec, project="", labels=labels, array=array)
+        if len(encode_spec(spec)) > MAX_TEXT_BYTES:
+            raise error(Reason.TOO_LARGE, "The task is too large for the form.", remedy=_USE_CLI)
+        async with _turn(project):
+            text = await _compute(format_spec, spec)
     return visit.render(
         "tasks/submit.html",
         project=project,
@@ -89,10 +101,42 @@ async def show_form(visit: Visit) -> Response:
 
 async def submit(visit: Visit) -> Response:
     """Plan or submit the tasks of the form. The response replaces only the panel next to it."""
-    client, warnings = Client(visit.connection, project=_project(visit)), list[str]()
+    project = _project(visit)
+    async with _turn(project):
+        return await _submit(visit, Client(visit.connection, project=project))
+
+
+def _turn(project: str) -> asyncio.Lock:
+    """Return the lock that lets a project have one form in memory, and one thread, at a time.
+
+    The API's rate limits do not cover this work, because it comes before the first call.
+    """
+    return _turns.setdefault(project, asyncio.Lock())
+
+
+async def _compute(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Call a function in a thread, then rest. A busy thread holds the GIL and slows the loop."""
+    cpu_s = 0.0
+
+    def timed() -> T:
+        nonlocal cpu_s
+        started_s = time.thread_time()
+        try:
+            return function(*args, **kwargs)
+        finally:
+            cpu_s = time.thread_time() - started_s
+
+    try:
+        return await asyncio.to_thread(timed)
+    finally:
+        await asyncio.sleep(REST_FACTOR * cpu_s)
+
+
+async def _submit(visit: Visit, client: Client) -> Response:
+    warnings: list[str] = []
     try:
         form = await _read_form(visit.request)
-        specs = await asyncio.to_thread(_load, form, warnings)
+        specs = await _compute(_load, form, warnings)
         linked = await client.link_pipeline(specs)
         sender = PayloadSender(visit.connection, f"projects/{client.project}")
         is_restricted = not all([await sender.may_relay(spec) for spec in linked])
@@ -121,9 +165,7 @@ def _project(visit: Visit) -> str:
 
 async def _create(client: Client, specs: Sequence[TaskSpec], form: _Form) -> str:
     """Upload the files, create the tasks, and return the URL that shows them."""
-    # A repeated request waits for the first one, which is uploading the same blobs.
-    async with _uploads.setdefault((client.project, form.request_id), asyncio.Lock()):
-        await Uploader(client.connection).upload(form.files)
+    await Uploader(client.connection).upload(form.files)
     if len(specs) == 1:
         task = await client.create_task(specs[0], base=_NO_DIRECTORY, request_id=form.request_id)
         return f"/{task.name}"
@@ -146,8 +188,11 @@ async def _read_form(request: Request) -> _Form:
     )
     parser.spool_max_size = limit  # Larger files would be written to the disk.
     try:
-        form = await parser.parse()
-    except (MultiPartException, KeyError) as exc:
+        async with asyncio.timeout(UPLOAD_TIMEOUT_S):
+            form = await parser.parse()
+    except TimeoutError:
+        raise invalid("files", f"took over {UPLOAD_TIMEOUT_S}s to send", remedy=_USE_CLI) from None
+    except (MultiPartException, KeyError, ClientDisconnect) as exc:
         raise invalid("form", f"cannot be read: {exc}", remedy=_USE_CLI) from None
     files: dict[FileRef, bytes] = {}
     for upload in form.getlist("files"):

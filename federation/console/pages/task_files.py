@@ -17,6 +17,8 @@ from intertie.sdk.resources import TaskOutput
 
 LOG_WINDOW_BYTES = 128 << 10
 MAX_OUTPUTS = 200
+MAX_LISTING_BYTES = 2 << 20
+"""About 3,000 files. The listing is built in the event loop."""
 _TERMINAL_CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 
 
@@ -65,9 +67,10 @@ async def _read_window(visit: Visit, offset: int, tail_bytes: int = 0) -> tuple[
 
 
 async def _list(visit: Visit, task: Task) -> list[TaskOutput]:
-    # The patterns of `outputs` are payload, which the federation does not relay.
-    has_patterns = task.spec is not None and task.spec.payload is None
-    return await list_outputs(visit.connection, task, only_declared=has_patterns)
+    # Nothing is written to a directory here, and the task's patterns can be very slow to match.
+    return await list_outputs(
+        visit.connection, task, only_declared=False, max_bytes=MAX_LISTING_BYTES
+    )
 
 
 async def show_outputs(visit: Visit) -> Response:

@@ -77,6 +77,8 @@ def parse_filter(text: str) -> Filter:
     """Parse a filter. Raises INVALID_FIELD with the position of the error and a hint."""
     if len(text) > MAX_FILTER:
         raise invalid("filter", f"is over {MAX_FILTER} characters")
+    if "\0" in text:  # Values become keys of the index, and PostgreSQL rejects NUL.
+        raise invalid("filter", "must not contain NUL")
     tokens = list(_tokens(text))
     if not tokens:
         return Filter()

@@ -2,6 +2,7 @@
 
 import hashlib
 import logging
+import math
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from pathlib import Path
@@ -24,21 +25,42 @@ from intertie.tree.bundle import read_bundle_header
 from intertie.tree.paths import local_name
 from intertie.values import changed
 
+_ENTRY_BYTES = 500
+
 _log = logging.getLogger("intertie.files")
 
 
+class _Budget:
+    """Limits the memory that a listing takes, and so also its CPU time."""
+
+    def __init__(self, max_bytes: float) -> None:
+        self._left = max_bytes
+
+    def spend(self, size: int) -> None:
+        self._left -= size
+        if self._left < 0:
+            raise error(Reason.TOO_LARGE, "The task has too many output files to list here.")
+
+    def spend_on(self, path: str) -> None:
+        # Merging builds the path of each parent directory.
+        self.spend(_ENTRY_BYTES + len(path) * (1 + path.count("/")))
+
+
 async def list_outputs(
-    connection: Connection, task: Task, *, only_declared: bool = True
+    connection: Connection, task: Task, *, only_declared: bool = True, max_bytes: float = math.inf
 ) -> list[TaskOutput]:
     """Return the outputs of all runs and ranks as one tree, sorted by path.
 
     `only_declared` leaves out files that the task's `outputs` does not name. Keep it if the files
     are written to a directory.
+
+    Raises:
+        IntertieError: TOO_LARGE if the listing needs more than about `max_bytes` of memory.
     """
-    outputs: list[TaskOutput] = []
-    for output in await _stored_outputs(connection, task):
+    outputs, budget = list[TaskOutput](), _Budget(max_bytes)
+    for output in await _stored_outputs(connection, task, budget):
         is_bundle = output.path.startswith(BUNDLE_PREFIX)
-        outputs += await _expand(connection, task, output) if is_bundle else [output]
+        outputs += await _expand(connection, task, output, budget) if is_bundle else [output]
     undeclared = set[str]()
     if only_declared:
         patterns = await _patterns(connection, task)
@@ -100,24 +122,39 @@ async def _patterns(connection: Connection, task: Task) -> list[str]:
     return [output.path for output in (await read_spec(connection, task)).outputs]
 
 
-async def _stored_outputs(connection: Connection, task: Task) -> list[TaskOutput]:
+async def _stored_outputs(connection: Connection, task: Task, budget: _Budget) -> list[TaskOutput]:
     """List outputs at the federation, or at the regions if they keep the task's details."""
     if task.spec is None or task.spec.payload is None:
         request = pb.ListTaskOutputsRequest(parent=str(task.name))
-        pages = connection.pages(TaskServiceStub, "ListTaskOutputs", request)
-        return [TASK_OUTPUT.from_pb(output) async for page in pages for output in page.outputs]
+        outputs = []
+        async for page in connection.pages(TaskServiceStub, "ListTaskOutputs", request):
+            for listed in page.outputs:
+                budget.spend_on(listed.path)
+                outputs.append(TASK_OUTPUT.from_pb(listed))
+        return outputs
     newest: dict[tuple[str, int], TaskOutput] = {}
     for run in (run for run in task.runs if run.outputs):
         for file in (await read_report(connection, task, run)).outputs:
+            budget.spend_on(file.path)
             entry = {name: getattr(file, name) for name in FileRef.__struct_fields__}
             output = TaskOutput(**entry, run=run.n, rank=file.rank, stored_path=file.path)
             newest[file.path, file.rank] = output
     return list(newest.values())
 
 
-async def _expand(connection: Connection, task: Task, bundle: TaskOutput) -> list[TaskOutput]:
-    stream = _stream(connection, task, bundle.run, bundle.stored_path, bundle.rank, 0)
-    entries, offsets = await read_bundle_header(stream)
+async def _expand(
+    connection: Connection, task: Task, bundle: TaskOutput, budget: _Budget
+) -> list[TaskOutput]:
+    async def chunks() -> AsyncGenerator[bytes, None]:
+        stream = _stream(connection, task, bundle.run, bundle.stored_path, bundle.rank, 0)
+        async with aclosing(stream):
+            async for chunk in stream:
+                budget.spend(len(chunk))
+                yield chunk
+
+    entries, offsets = await read_bundle_header(chunks())
+    for entry in entries:
+        budget.spend_on(entry.path)
     return [changed(bundle, **asdict(e), stored_offset=offsets.get(e.sha256, 0)) for e in entries]
 
 
