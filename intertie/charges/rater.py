@@ -14,11 +14,12 @@ from intertie.metering.intervals import month_of
 from intertie.metering.log.merkle import CompactRange
 from intertie.metering.observation import Observation
 from intertie.metering.verify import Leaf, hash_of
-from intertie.model.meters import ENERGY_METER, METERS
+from intertie.model.meters import ENERGY_METER, METERS, USED_METERS
 from intertie.ports import Clock, StoreUnavailableError
 from intertie.store.codec import decoder, encode
 
-_RATED_METERS = {ENERGY_METER, *(name for name, meter in METERS.items() if meter.billable)}
+_FREE_METERS = {ENERGY_METER, *USED_METERS}
+_RATED_METERS = _FREE_METERS | {name for name, meter in METERS.items() if meter.billable}
 decode_state = decoder(GrantState)
 
 
@@ -70,6 +71,11 @@ class Rater:
                 continue
             digest = record.get("grant_sha256", "")
             usage = grants.get(digest) or await self._load(digest, states.get(digest))
+            if record.get("meter") in USED_METERS:  # It is never billed, so it is never refused.
+                if usage is not None and not _check(region, record, usage):
+                    grants[digest] = usage
+                    usage.note(Kind.INFO, record["meter"], seq, record)
+                continue
             if usage is None and wait:
                 leaves = leaves[: seq - tree.size]
                 break
@@ -171,7 +177,7 @@ def _check(region: str, record: Record, usage: GrantUsage | None) -> str:
         return GrantMismatch.OTHER_LOG.value
     if usage is None:
         return GrantMismatch.NO_GRANT.value
-    is_free = record.get("meter", ENERGY_METER) == ENERGY_METER
+    is_free = "meter" not in record or record["meter"] in _FREE_METERS
     mismatch = find_mismatch(usage.observed.grant, {"meter": "", **record} if is_free else record)
     if mismatch is None or (is_free and mismatch is GrantMismatch.METER_NOT_GRANTED):
         return ""

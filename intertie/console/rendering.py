@@ -2,6 +2,7 @@
 
 import gettext
 from datetime import UTC, datetime
+from decimal import Decimal
 from functools import cache, partial
 from io import BytesIO
 from pathlib import Path
@@ -17,10 +18,12 @@ from intertie.cli.formatting import (
     format_coarse_duration,
     format_cores,
     format_decimal,
+    format_duration,
     format_money,
     format_size,
     trim_zeros,
 )
+from intertie.model.money import minor_digits
 from intertie.ports import Clock
 
 DIRECTORY = Path(__file__).parent
@@ -56,7 +59,7 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
         loader=jinja2.FileSystemLoader([templates, DIRECTORY / "templates"]),
         autoescape=True,
         undefined=jinja2.StrictUndefined,
-        extensions=["jinja2.ext.i18n"],
+        extensions=["jinja2.ext.i18n", "jinja2.ext.do"],
         trim_blocks=True,
         lstrip_blocks=True,
         auto_reload=False,
@@ -68,12 +71,20 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
         "decimal": format_decimal,
         "duration": format_coarse_duration,
         "money": format_money,
+        "precise_duration": format_duration,
+        "price": _format_price,
         "relative": partial(_format_relative, locale, clock),
         "size": format_size,
         "trim_zeros": trim_zeros,
         "utc": lambda ms: f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
     }
     return environment
+
+
+def _format_price(price: str, currency: str) -> str:
+    """Format a unit price exactly, with at least the decimal places of its currency."""
+    places = len(trim_zeros(price).partition(".")[2])
+    return f"{Decimal(price):,.{max(places, minor_digits(currency))}f} {currency}"
 
 
 def _format_relative(locale: str, clock: Clock, at_ms: int) -> str:

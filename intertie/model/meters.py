@@ -14,6 +14,8 @@ CU_METER = "cu.held_ms"
 STORAGE_METER = "storage.held_mib_ms"
 EGRESS_METER = "net.egress_bytes"
 ENERGY_METER = "energy.used_mj"
+USED_METERS = ("cpu.used_core_ms", "mem.used_mib_ms")
+"""What a run used of the CPU and memory that it held. These are shown, and never billed."""
 TIME_METERS = (DEVICE_METER, CU_METER, "cpu.held_core_ms", "mem.held_mib_ms")
 """The billable meters whose quantity follows from the request and the run time alone."""
 

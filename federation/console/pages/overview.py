@@ -20,7 +20,7 @@ from intertie.sdk.resources import Region, Rtt
 MAX_LINKS = 3
 """How many of its nearest regions are shown for a region."""
 DEGRADED_BELOW = 0.9
-_MEMBERS = (RegionState.ACTIVE, RegionState.CORDONED, RegionState.DRAINING)
+_JOINED_STATES = (RegionState.ACTIVE, RegionState.CORDONED, RegionState.DRAINING)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ async def show_overview(visit: Visit) -> Response:
         if rtt.measured and rtt.origin != rtt.region:
             rtts[rtt.origin].append(rtt)
     activity = await ProjectClient(visit.connection).activity()
-    regions = [region async for region in client.list_regions() if region.state in _MEMBERS]
+    regions = [region async for region in client.list_regions() if region.state in _JOINED_STATES]
     rows = [_row(region, activity, rtts[region.id]) for region in regions]
     return visit.render("overview/page.html", rows=rows, activity=activity)
 
@@ -70,7 +70,7 @@ def _row(region: Region, activity: Activity, rtts: Sequence[Rtt]) -> RegionRow:
 
 
 async def show_spending(visit: Visit) -> Response:
-    """Show this month's charges. Reading them rates new usage, so this is polled less often."""
+    """Show this month's charges. Reading them is expensive, so they load separately."""
     spent = [each.spent async for each in ProjectClient(visit.connection).list() if each.spent]
     return visit.render("overview/spending.html", spent=sum(spent[1:], spent[0]) if spent else None)
 

@@ -1,4 +1,4 @@
-"""An operator's pages: cordon, drain and earnings. The region's own console has the others."""
+"""An operator's pages: cordon, drain and earnings. The region serves the other pages."""
 
 from starlette.responses import Response
 
@@ -59,17 +59,17 @@ async def _earnings(visit: Visit) -> Response:
             raise
         return visit.render("region/earnings.html", problem=exc, settlement=[], months=[])
     # Amounts become floats only for the chart.
-    heights = {(row["month"], row["currency"]): float(row["earnings"]) for row in months}
-    names = sorted({name for name, _ in heights})
+    earnings = {(row["month"], row["currency"]): float(row["earnings"]) for row in months}
+    month_names = sorted({name for name, _ in earnings})
     return visit.render(
         "region/earnings.html",
         problem=None,
         settlement=settlement,
         months=months,
-        names=names,
+        month_names=month_names,
         bars={
-            currency: [heights.get((name, currency)) for name in names]
-            for currency in sorted({currency for _, currency in heights})
+            currency: [earnings.get((name, currency)) for name in month_names]
+            for currency in sorted({currency for _, currency in earnings})
         },
     )
 

@@ -2,19 +2,16 @@
 
 from starlette.responses import Response
 
+from federation.console.pages.project_choice import choose_project
 from intertie.console.rendering import translatable
 from intertie.console.visit import Section, Visit
 from intertie.pki.spiffe import Role
 from intertie.sdk.client import Client
-from intertie.sdk.projects import ProjectClient
 
 
 async def list_services(visit: Visit) -> Response:
     """Show the services of a project. An administrator can choose the project."""
-    projects = []
-    if visit.identity.project is None:
-        projects = [project.id async for project in ProjectClient(visit.connection).list()]
-    project = visit.query("project", visit.identity.project or next(iter(projects), ""))
+    project, projects = await choose_project(visit)
     services = await Client(visit.connection, project=project).list_services() if project else []
     return visit.render("services/list.html", project=project, projects=projects, services=services)
 

@@ -1,4 +1,4 @@
-"""The list of tasks: filtered, grouped and paged by the API, with all of it in the URL."""
+"""The list of tasks. The API filters, groups and pages it, as the URL asks."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -6,6 +6,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
+from federation.console.pages.project_choice import choose_project
 from intertie.console.visit import Visit
 from intertie.errors import IntertieError, invalid
 from intertie.model.states import TaskState
@@ -13,7 +14,6 @@ from intertie.model.task import Task
 from intertie.sdk.calls.names import quoted
 from intertie.sdk.calls.pipelines import PIPELINE_LABEL
 from intertie.sdk.client import Client
-from intertie.sdk.projects import ProjectClient
 
 MAX_GROUPS = 100
 _FIELDS = {"state": "state", "name": "display_name", "region": "region", "array": "group"}
@@ -40,10 +40,7 @@ class Pipeline:
 
 async def list_tasks(visit: Visit) -> Response:
     """Show a page of tasks, or of their counts. An administrator can choose the project."""
-    projects = []
-    if visit.identity.project is None:
-        projects = [project.id async for project in ProjectClient(visit.connection).list()]
-    project = visit.query("project", visit.identity.project or next(iter(projects), ""))
+    project, projects = await choose_project(visit)
     client, by = Client(visit.connection, project=project), visit.query("group_by")
     rows: Sequence[Task | Pipeline] = ()
     counts: dict[str, int] = {}
@@ -94,7 +91,9 @@ async def _read_rows(client: Client, filter_: str, page: str) -> tuple[list[Task
     for task in tasks:
         steps.setdefault(_pipeline_of(task), []).append(task)
     # A pipeline at either end of the page may have more steps on the neighboring page.
-    ends = tasks[:1] * bool(page) + tasks[-1:] * bool(next_page)
+    ends = [tasks[0]] if page else []
+    if next_page:
+        ends.append(tasks[-1])
     for id_ in set(map(_pipeline_of, ends)) - {""}:
         found, _ = await client.list_task_page(f"labels.{PIPELINE_LABEL} = {quoted(id_)}")
         steps[id_] = found or steps[id_]

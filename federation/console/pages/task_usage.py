@@ -1,19 +1,23 @@
 """What a task uses and costs."""
 
 import json
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import lru_cache
 from statistics import fmean
+from typing import Any
 
 from starlette.responses import Response
 
 from federation.console.pages.task_files import client_and_name
+from intertie.billing.charges import Kind
 from intertie.console.visit import Visit
 from intertie.errors import IntertieError
 from intertie.model.debug import RankStats
+from intertie.model.meters import DEVICE_METER
 from intertie.model.states import RunState
+from intertie.model.task import Task
 from intertie.sdk.projects import ProjectClient
 
 MAX_SAMPLES = 360
@@ -31,12 +35,21 @@ def _history(task: str, run: int) -> deque[tuple[int, _Sample]]:  # noqa: ARG001
 
 
 async def show_usage(visit: Visit) -> Response:
-    """Take a sample as `intertie task top` does, and plot the samples of the current run."""
+    """Plot the samples of the current run. Once the task has stopped, also show its totals.
+
+    While the task runs, each request takes a sample as `intertie task top` does.
+    """
     client, name = client_and_name(visit)
     task, now_ms = await client.get_task(name), visit.connection.clock.now().utc_ms
     history, problems = _history(name, task.run.n if task.run else 0), set[str]()
     age_ms = now_ms - history[-1][0] if history else MIN_INTERVAL_MS
-    if task.run and task.run.state is RunState.RUNNING and age_ms >= MIN_INTERVAL_MS:
+    is_running, totals = task.run is not None and task.run.state is RunState.RUNNING, None
+    if not is_running:
+        try:
+            totals = _totals_of(await _read_statement(visit, task))
+        except IntertieError as exc:
+            problems.add(exc.message)
+    elif age_ms >= MIN_INTERVAL_MS:
         try:
             ranks = await client.task_stats(name)
         except IntertieError as exc:
@@ -50,7 +63,32 @@ async def show_usage(visit: Visit) -> Response:
                 history.append((now_ms, sample_of(ranks)))
     names = {key for _, sample in history for key, value in sample.items() if value is not None}
     points = {key: [(at_ms, sample.get(key)) for at_ms, sample in history] for key in names}
-    return visit.render("tasks/usage.html", points=points, problems=sorted(problems))
+    return visit.render(
+        "tasks/usage.html",
+        is_running=is_running,
+        totals=totals,
+        points=points,
+        problems=sorted(problems),
+    )
+
+
+def _totals_of(statement: dict[str, Any]) -> dict[str, float] | None:
+    """Return the metered usage of all runs and ranks, or None if none has been reported.
+
+    `cpu` and `memory` are the fractions of the request that were used, on average.
+    """
+    used, held = Counter(statement["used"]), Counter[str]()
+    for line in statement["lines"]:
+        if line["kind"] != Kind.CREDIT:
+            held[line["meter"]] += line["quantity"]
+    if held["cpu.held_core_ms"] <= 0:
+        return None
+    return {
+        "cpu": used["cpu.used_core_ms"] / held["cpu.held_core_ms"],
+        "memory": used["mem.used_mib_ms"] / max(1, held["mem.held_mib_ms"]),
+        "cpu_ms": used["cpu.used_core_ms"],
+        "device_ms": held[DEVICE_METER],
+    }
 
 
 def sample_of(ranks: Sequence[RankStats]) -> _Sample:
@@ -78,11 +116,9 @@ def sample_of(ranks: Sequence[RankStats]) -> _Sample:
 async def show_cost(visit: Visit) -> Response:
     """Show the charges of a task or an array so far, by region."""
     client, name = client_and_name(visit)
-    task, payer = await client.get_task(name), ""
+    task = await client.get_task(name)
     try:
-        if visit.identity.project is None:
-            payer = (await ProjectClient(visit.connection).get(task.project)).payer or task.project
-        statement = json.loads((await client.metering.statement(payer, groups=[task.id])).statement)
+        statement = await _read_statement(visit, task)
     except IntertieError as exc:
         return visit.render("tasks/cost.html", problem=exc)
     regions: dict[tuple[str, str], Decimal] = {}
@@ -91,3 +127,14 @@ async def show_cost(visit: Visit) -> Response:
         regions[key] = regions.get(key, 0) + Decimal(line["cost"])
     totals = {each["amount"]["currency"]: Decimal(each["exact"]) for each in statement["totals"]}
     return visit.render("tasks/cost.html", problem=None, task=task, totals=totals, regions=regions)
+
+
+async def _read_statement(visit: Visit, task: Task) -> dict[str, Any]:
+    """Return the statement of one task or array. An administrator must name the payer."""
+    client, _ = client_and_name(visit)
+    payer = ""
+    if visit.identity.project is None:
+        payer = (await ProjectClient(visit.connection).get(task.project)).payer or task.project
+    signed = await client.metering.statement(payer, groups=[task.id])
+    statement: dict[str, Any] = json.loads(signed.statement)
+    return statement

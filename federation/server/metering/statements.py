@@ -13,6 +13,7 @@ from intertie.billing.prices import SignedPrices
 from intertie.charges.store import ChargeStore
 from intertie.charges.usage import RUN_TIMES
 from intertie.model.arrays import MEMBER_DIGITS, array_id_of
+from intertie.model.meters import USED_METERS
 from intertie.model.money import Money
 from intertie.store.codec import encode
 
@@ -68,20 +69,22 @@ async def _select(store: ChargeStore, of: Selection) -> AsyncIterator[Charge]:
 
 
 def _not_billed(charges: list[Charge]) -> dict[str, Any]:
-    """Return the run times by project, the refused records by reason, and the excess by meter."""
+    """Return the run times by project, refused records by reason, and quantities by meter."""
     times: dict[str, Counter[str]] = defaultdict(lambda: Counter(dict.fromkeys(RUN_TIMES, 0)))
     found: dict[str, Counter[str]] = {k: Counter() for k in ("over_grant", "below_zero")}
-    refused = Counter[str]()
+    refused, used = Counter[str](), Counter[str]()
     for charge in charges:
         if charge.kind is Kind.INFO and charge.sku in RUN_TIMES:
             times[charge.project][charge.sku] += charge.quantity
             times[charge.project]["ranks"] += charge.records * (charge.sku == "useful_ms")
+        elif charge.kind is Kind.INFO and charge.sku in USED_METERS:
+            used[charge.sku] += charge.quantity
         elif charge.kind is Kind.REFUSED and charge.sku in found:
             found[charge.sku][charge.meter] += charge.quantity
         elif charge.kind is Kind.REFUSED:
             refused[charge.sku] += charge.records
     rows = [{"project": project, **spent} for project, spent in times.items()]
-    return {"times": rows, "refused_records": dict(refused)} | {
+    return {"times": rows, "used": dict(used), "refused_records": dict(refused)} | {
         k: dict(v) for k, v in found.items()
     }
 

@@ -53,10 +53,9 @@ function lines({ series, band, unit: unitName }, theme) {
   const named = band ? [...series, band] : series;
   const unit = unitOf(unitName, named.flatMap((each) => each.points.map((point) => point.at(-1))));
   const { axis, valueAxis, options } = cartesian(named.map((each) => each.name), unit, theme);
-  const drawn = series.map(({ name, points, dashed, step }) => ({
+  const drawn = series.map(({ name, points, dashed }) => ({
     name,
     type: "line",
-    step: step && "end",
     showSymbol: points.length < 3,
     lineStyle: { width: 2, type: dashed ? "dashed" : "solid" },
     areaStyle: { opacity: named.length === 1 ? 0.1 : 0 },

@@ -30,7 +30,7 @@ async def _lending(visit: Visit) -> Response:
 
 
 async def _lend(visit: Visit, form: Form) -> None:
-    """Change the fields that the form has. The revision ensures that the others are unchanged."""
+    """Apply the form. The API refuses it if the policy has changed since the form's revision."""
     client = PoolClient(visit.connection)
     share, rest = divmod(parse_milli(form.get("share", ""), "share"), 100)
     if rest or share > FULL_SHARE:

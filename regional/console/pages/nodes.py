@@ -1,5 +1,6 @@
 """The heat map of the pool, and a node's page with quarantine and release."""
 
+import math
 from collections import Counter
 from dataclasses import dataclass
 
@@ -52,7 +53,7 @@ class Tile:
 
     @property
     def needs_attention(self) -> bool:
-        """Whether the node or one of its devices is out of normal service."""
+        """Whether the node or one of its devices is out of service, suspect or on probation."""
         node = self.node
         return (
             node.reachability is not Reachability.REACHABLE
@@ -96,7 +97,7 @@ async def _heat_map(visit: Visit) -> Response:
         "nodes.html",
         tiles=matching[page * PAGE_SIZE :][:PAGE_SIZE],
         page=page,
-        pages=-(-len(matching) // PAGE_SIZE),
+        pages=math.ceil(len(matching) / PAGE_SIZE),
         nodes=len(tiles),
         needing_attention=sum(tile.needs_attention for tile in tiles),
         devices=Counter(cell.row.state for tile in tiles for cell in tile.cells),
@@ -112,13 +113,11 @@ async def _node(visit: Visit) -> Response:
     client = PoolClient(visit.connection)
     node = await client.get_node(visit.request.path_params["node"])
     runs = [run async for run in client.list_runs(live_only=True)]
-    conditions = (await client.status()).conditions
     return visit.render(
         "node.html",
         node=node,
         cells=_tile(node).cells,
         runs=[run for run in runs if run.node == node.id],
-        conditions=[each for each in conditions if each.subject == node.name],
         refresh_s=refresh_interval_s(len(runs)),
     )
 

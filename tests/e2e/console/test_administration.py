@@ -114,7 +114,7 @@ async def test_an_administrator_sets_quotas_and_reads_reports(
     await browser.check("project")
     await page.get_by_label("Monthly budget").fill("500 EUR")
     await page.get_by_role("button", name="Save").click()
-    await expect(page.get_by_role("row", name="/ 1.0KiB")).to_contain_text("500.00")
+    await expect(page.get_by_role("row", name="of 1.0KiB")).to_contain_text("500.00")
     await browser.check("projects")
 
     await page.get_by_role("link", name="Rehearsals").click()

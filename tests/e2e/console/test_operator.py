@@ -115,7 +115,7 @@ async def test_an_operator_runs_a_region(
         )
     await expect(page.locator(".heat-map .held")).to_have_count(12)
     await follow(page, "Queue")
-    await expect(page.get_by_role("group", name="Queued runs")).to_contain_text("Devices 6")
+    await expect(page.get_by_role("group", name="Queued runs")).to_contain_text("6 devices")
     await browser.check("operator-queue")
     await follow(page, "Nodes")
     await repair_a_device(cluster, browser)

@@ -144,6 +144,8 @@ async def test_a_user_submits_a_pipeline(
     await expect(page.get_by_text(re.compile(r"^In \S+$"))).to_be_visible()
     await browser.check("usage")
     await page.get_by_role("button", name="Cancel task").click()
+    await expect(page.get_by_text("Mean memory usage")).to_be_visible(timeout=60_000)
+    await browser.check("usage-totals")
     await page.get_by_role("link", name="Submit again").click()
     await expect(text).to_have_value(re.compile("duration: 10m"))
 

@@ -229,7 +229,7 @@ async def test_plain_http_is_refused_beyond_loopback(harness: FederationHarness)
 @pytest.mark.parametrize("language", sorted(LANGUAGES.keys() - {"en"}))
 def test_every_message_is_translated(language: str) -> None:
     methods = [("**.py", "python"), ("**.html", "jinja2.ext:babel_extract")]
-    options = {"**.html": {"silent": "false"}}
+    options = {"**.html": {"silent": "false", "extensions": "jinja2.ext.do"}}
     found = [
         message
         for directory in DIRECTORY.parent.parent.glob("*/console")

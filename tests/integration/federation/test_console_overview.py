@@ -146,6 +146,10 @@ async def test_bills_are_limited_to_their_payer_and_escaped(
         rows = csv.DictReader((await web.get(f"/billing/{file}.csv?{by_team}")).text.splitlines())
         assert sum(Decimal(row[column]) for row in rows) == Decimal(invoice[field])
 
+    page = (await web.get(own)).text
+    assert "core hours" in page
+    assert "<td>0.0053 EUR<" in page
+
     other_key = StatementSigner.from_seed(bytes(32)).key
     with patch("federation.console.pages.billing.parse_keys", return_value=[other_key]):
         assert "Signature not valid" in (await web.get(own)).text

@@ -16,6 +16,7 @@ from federation.console.pages.submit import MAX_UPLOAD_BYTES
 from federation.console.pages.task_files import LOG_WINDOW_BYTES
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.model.debug import DeviceStats, RankStats
 from intertie.model.federation_session import ReadBytes
 from intertie.model.gateway import Gateway
@@ -24,6 +25,7 @@ from intertie.sdk.client import Client
 from intertie.values import changed
 from intertie.wire.tasks import task_from_pb
 from tests.integration.federation.test_console import HTML, new_link
+from tests.integration.federation.test_metering import Granted, Log, cosign, push
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import (
     PARENT,
@@ -195,6 +197,31 @@ async def test_usage_combines_the_ranks_of_a_run(
     for text in (">2.5 <", ">50%<", ">2.0GiB<", "&lt;script"):
         assert text in page
     assert "usage-memory" not in page, "one rank did not report it"
+
+
+async def test_a_finished_task_shows_its_metered_usage(
+    harness: FederationHarness, replica: Application, tasks: TaskServiceStub, web: httpx.AsyncClient
+) -> None:
+    log = Log()
+    eu = harness.region(replica.address, log_vkey=log.signer.key.vkey)
+    await eu.attach()
+    name = (await tasks.CreateTask(make_create())).name
+    await wait_for_state(tasks, name, "RUNNING")
+    await eu.end(name)
+    await wait_for_state(tasks, name, "SUCCEEDED")
+    assert "not reported the totals" in (await web.get(f"/{name}/usage")).text
+
+    task = await tasks.GetTask(pb.GetTaskRequest(name=name))
+    granted = Granted(name.rpartition("/")[2], task.runs[0].grant_sha256)
+    quantities = {"cpu.held_core_ms": 100, "cpu.used_core_ms": 40}
+    quantities |= {"mem.held_mib_ms": 1_000, "mem.used_mib_ms": 250}
+    log.add(*(granted.usage(1, meter=meter, quantity=n) for meter, n in quantities.items()))
+    scheduler = MeteringServiceStub(harness.channel(replica.address, "eu:scheduler"))
+    await push(scheduler, log)
+    await cosign(scheduler, log.request(0))
+    page = (await web.get(f"/{name}/usage")).text
+    for text in (">40% of the request<", ">25% of the request<", ">40ms<"):
+        assert text in page
 
 
 async def test_only_the_end_of_a_huge_log_is_read(

@@ -439,13 +439,16 @@ async def test_statement_bills_granted_usage_and_counts_the_rest(
     log: Log,
     granted: Granted,
 ) -> None:
-    log.add(granted.usage(1), usage("demo", 2))
+    used = granted.usage(1, meter="cpu.used_core_ms", quantity=400)
+    foreign = granted.usage(2, meter="cpu.used_core_ms", project="other")
+    log.add(granted.usage(1), usage("demo", 2), used, foreign)
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
     statement = await get_statement(harness, replica)
     assert statement["refused_records"] == {"no_grant": 1}
     assert [line["quantity"] for line in statement["lines"]] == [1_000]
-    assert statement["logs"] == {"eu": 2}
+    assert statement["used"] == {"cpu.used_core_ms": 400}
+    assert statement["logs"] == {"eu": 4}
 
 
 async def test_each_record_is_checked_against_its_own_grant(
