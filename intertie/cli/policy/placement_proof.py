@@ -121,6 +121,10 @@ def residency(
         )
     if not all_valid or unproved or not placed:
         raise typer.Exit(Exit.ERROR)
+    _print_verdict(placed)
+
+
+def _print_verdict(placed: list[ProvenPlacement]) -> None:
     places = sorted({str(placement.record["jurisdiction"]) for placement in placed})
     summary = f"{len(placed)} placements, all in {', '.join(places)}"
     relays = sorted(

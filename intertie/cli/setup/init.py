@@ -16,6 +16,20 @@ Systemd = Annotated[
     bool,
     typer.Option("--systemd", help="Install and start a systemd unit; a user unit unless root."),
 ]
+_ConsoleUrl = Annotated[
+    str,
+    typer.Option(
+        "--console",
+        metavar="URL",
+        help="Serve the web console at https://HOST:PORT, or at http://localhost:PORT.",
+    ),
+]
+_ConsoleCert = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="PEM certificate chain of an https console.")
+]
+_ConsoleKey = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="PEM private key of that certificate.")
+]
 
 
 def init(
@@ -33,8 +47,7 @@ def init(
         str, typer.Option("--currency", help="The currency of all prices, such as EUR.")
     ],
     trust_domain: Annotated[
-        str,
-        typer.Option("--trust-domain", help="The domain in all identities. It needs no DNS entry."),
+        str, typer.Option(help="The domain in all identities. It needs no DNS entry.")
     ] = DEFAULT_TRUST_DOMAIN,
     listen: Annotated[
         str, typer.Option("--listen", metavar="HOST:PORT", help="Listen address for members.")
@@ -42,24 +55,10 @@ def init(
     join_listen: Annotated[
         str, typer.Option("--join-listen", metavar="HOST:PORT", help="Listen address for joining.")
     ] = "0.0.0.0:7444",
-    console: Annotated[
-        str,
-        typer.Option(
-            "--console",
-            metavar="URL",
-            help="Serve the web console at https://HOST:PORT, or at http://localhost:PORT.",
-        ),
-    ] = "",
-    console_cert: Annotated[
-        Path | None,
-        typer.Option(metavar="FILE", help="PEM certificate chain of an https console."),
-    ] = None,
-    console_key: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="PEM private key of that certificate.")
-    ] = None,
-    context: Annotated[
-        str, typer.Option("--context", help="Name of the administrator's context.")
-    ] = "root",
+    console: _ConsoleUrl = "",
+    console_cert: _ConsoleCert = None,
+    console_key: _ConsoleKey = None,
+    context: Annotated[str, typer.Option(help="Name of the administrator's context.")] = "root",
     systemd: Systemd = False,
     output: Output = Format.TABLE,
 ) -> None:

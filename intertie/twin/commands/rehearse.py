@@ -4,6 +4,7 @@
 import os
 import shlex
 import sys
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -19,11 +20,13 @@ from intertie.cli.printing import print_notice, should_show_progress
 from intertie.cli.rehearsal import format_amount, print_report
 from intertie.cli.setup.extras import require_twin_extra
 from intertie.clock import SystemClock
-from intertie.scheduling.rehearsal import Report
+from intertie.scheduling.rehearsal import Change, Report
+from intertie.scheduling.snapshot import Snapshot
 from intertie.sdk.snapshot_file import load_snapshot, staleness_warning, write_file
 from intertie.values import changed
 
 _Many = list[str] | None
+_AddGuests = Callable[[Snapshot, Random], Snapshot]
 _ESTIMATE_MS = 30 * 86_400_000
 _SECONDS_PER_TASK, _LONG_SECONDS = 0.002, 120
 
@@ -49,9 +52,7 @@ def rehearse(
     add_nodes: Annotated[
         _Many, Option(metavar="[REGION=]N", help="More of its most common node.")
     ] = None,
-    surge: Annotated[
-        float, Option(metavar="FACTOR", help="Multiply the arrivals of guests.")
-    ] = 1.0,
+    surge: Annotated[float, Option(metavar="FACTOR", help="Multiply the guests' arrivals.")] = 1.0,
     learned: Annotated[Path | None, Option(help="A policy file from twin train.")] = None,
     join: Annotated[bool, Option("--join", help="Add guests and estimate the earnings.")] = False,
     demand: Annotated[
@@ -70,15 +71,12 @@ def rehearse(
 
     Example: intertie twin rehearse pool.json --join --price 1.50EUR --share 0.5
     """
-    require_twin_extra("numpy", "pydantic_settings")
-    if html:
-        require_twin_extra("matplotlib")
+    require_twin_extra("numpy", "pydantic_settings", *(["matplotlib"] if html else []))
     from intertie.twin.commands.change import parse_change
-    from intertie.twin.rehearsal import compare, sampling
+    from intertie.twin.rehearsal import sampling
 
     snapshot = load_snapshot(file)
-    notes = [staleness_warning(snapshot, SystemClock().now().utc_ms, allow_stale=stale)]
-    notes.append(f"Command: intertie {shlex.join(sys.argv[1:])}")
+    notes = _notes(snapshot, allow_stale=stale)
     change = parse_change(snapshot, ctx.params)
     if change.learned and change.learned.was_trained_on(snapshot):
         notes.append("WARNING: the policy was trained on this period, so a gain proves nothing.")
@@ -96,20 +94,38 @@ def rehearse(
         )
     else:
         ctx.fail("--join needs --price or --tariff.")
+    snapshot = changed(snapshot, notes=(*notes, *snapshot.notes))
+    report = _simulate(snapshot, change, seeds, jobs, add_guests)
+    report = _as_estimate(report) if join else report
+    print_report(report, output)
+    if html:
+        _write_html(report, html)
+    raise Exit(errors.Exit.REFUSED if report.harms else 0)
+
+
+def _notes(snapshot: Snapshot, *, allow_stale: bool) -> list[str]:
+    warning = staleness_warning(snapshot, SystemClock().now().utc_ms, allow_stale=allow_stale)
+    return [*filter(None, [warning]), f"Command: intertie {shlex.join(sys.argv[1:])}"]
+
+
+def _simulate(
+    snapshot: Snapshot, change: Change, seeds: int, jobs: int, add_guests: _AddGuests | None
+) -> Report:
+    """Run the pairs of simulations in `jobs` processes, and show their progress."""
+    from intertie.twin.rehearsal import compare
+
     jobs = min(seeds, jobs or os.cpu_count() or 1)
-    snapshot = changed(snapshot, notes=(*filter(None, notes), *snapshot.notes))
     workload = add_guests(snapshot, Random(0)) if add_guests else snapshot
     _warn_if_long(len(workload.arrivals), rounds=-(-seeds // jobs))
     with Progress(console=Console(stderr=True), disable=not should_show_progress()) as progress:
         advance = partial(progress.advance, progress.add_task("Simulating", total=seeds))
-        report = compare.rehearse(snapshot, change, seeds, jobs, add_guests, advance)
-    report = _as_estimate(report) if join else report
-    print_report(report, output)
-    if html:
-        from intertie.twin.rehearsal.html import render_html
+        return compare.rehearse(snapshot, change, seeds, jobs, add_guests, advance)
 
-        write_file(html, render_html(report).encode())
-    raise Exit(errors.Exit.REFUSED if report.harms else 0)
+
+def _write_html(report: Report, path: Path) -> None:
+    from intertie.twin.rehearsal.html import render_html
+
+    write_file(path, render_html(report).encode())
 
 
 def _warn_if_long(tasks: int, rounds: int) -> None:
