@@ -303,5 +303,7 @@ def progress(message: str) -> None:
 if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1] if len(sys.argv) > 1 else "test"))
+    except subprocess.CalledProcessError as exc:
+        sys.exit(f"set-up failed in: {' '.join(exc.cmd)}\nrun make again to continue")
     except KeyboardInterrupt:
         sys.exit("interrupted; run make again to continue")

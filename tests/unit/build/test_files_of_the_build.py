@@ -1,9 +1,11 @@
 """Code generators and environment set-up."""
 
+from importlib import metadata
 from pathlib import Path
 
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
+from packaging.specifiers import SpecifierSet
 
 from tools.coverage_floor import tally
 from tools.environment import STAMPED_FILES, environment_digest, missing_packages
@@ -45,6 +47,18 @@ def test_coverage_counts_lines_and_branches_of_each_package() -> None:
 def test_nothing_is_installed_where_every_program_is_present() -> None:
     assert missing_packages("test") == []
     assert missing_packages("demo") == []
+
+
+def test_pinned_packages_accept_the_python_of_debian_12() -> None:
+    """`make pins` chooses versions for the developer's Python, which is usually newer."""
+    pins = (ROOT / "tools" / "constraints.txt").read_text(encoding="utf-8").splitlines()
+    refusing = [
+        package.name
+        for package in metadata.distributions()
+        if f"{package.name}=={package.version}" in pins
+        and "3.11.2" not in SpecifierSet(package.metadata.get("Requires-Python", ""))
+    ]
+    assert not refusing
 
 
 def test_the_stamp_depends_on_the_dependency_files() -> None:
