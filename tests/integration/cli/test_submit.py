@@ -233,7 +233,7 @@ def test_ctrl_c_during_wait_leaves_task_running(harness: CliHarness) -> None:
     harness.wait_for_run(name)
     output = process.stderr
     assert output is not None
-    eventually_sync(lambda: "RUNNING" in output.readline())
+    eventually_sync(lambda: "running in" in output.readline())
     process.send_signal(signal.SIGINT)
     out, err = process.communicate(timeout=WAIT_TIMEOUT_S)
     assert process.returncode == 130

@@ -21,7 +21,9 @@ from intertie.devcluster.layout import Layout, describe, describe_plan, with_fre
 from intertie.devcluster.plan import read_plan
 from intertie.errors import IntertieError, Reason
 from intertie.model.money import Money
+from intertie.model.units import parse_bytes
 from intertie.sdk.contexts import load_contexts
+from intertie.sdk.specfile import load_spec
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "regions.toml"
 
@@ -281,3 +283,12 @@ def test_invalid_plan_is_rejected_with_field_name(
         read_plan(plan_of(tmp_path, TWO.replace(old, new)))
     assert caught.value.reason is Reason.CONFIG_INVALID
     assert reason in str(caught.value)
+
+
+def test_the_examples_fit_a_development_node() -> None:
+    paths = sorted(EXAMPLE.parent.glob("*/task.yaml"))
+    assert paths
+    for path in paths:
+        resources = load_spec(path).resources
+        assert resources.memory <= parse_bytes(configs.AGENT_MEMORY), path
+        assert resources.disk <= parse_bytes(configs.AGENT_DISK), path
