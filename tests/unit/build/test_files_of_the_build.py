@@ -56,7 +56,7 @@ def test_pinned_packages_accept_the_python_of_debian_12() -> None:
         package.name
         for package in metadata.distributions()
         if f"{package.name}=={package.version}" in pins
-        and "3.11.2" not in SpecifierSet(package.metadata.get("Requires-Python", ""))
+        and "3.11.2" not in SpecifierSet(",".join(package.metadata.get_all("Requires-Python", [])))
     ]
     assert not refusing
 
