@@ -43,7 +43,8 @@ async def follow(page: Page, link: str) -> None:
 async def submit(page: Page, button: str) -> None:
     """Enter a reason in the form that has the button, and submit it."""
     control = page.get_by_role("button", name=button, exact=True)
-    await page.locator("form", has=control).get_by_label("Reason").fill("<b>fan</b> replacement")
+    reason = page.locator("form", has=control).get_by_label("Reason", exact=True)
+    await reason.fill("<b>fan</b> replacement")
     async with page.expect_navigation():
         await control.click()
 

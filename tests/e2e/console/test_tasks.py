@@ -27,7 +27,7 @@ resources: {cpu: 0.1, memory: 64MiB}
 name: fit
 labels: {team: speech}
 depends_on: [prepare]
-run: {command: [sleep, "600"]}
+run: {command: [python3, -c, "import time; time.sleep(600)"]}  # sleep may use less than 1 MiB
 resources: {cpu: 0.2, memory: 128MiB}
 estimate: {duration: 10m}
 budget: {total: 5 EUR}
