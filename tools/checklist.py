@@ -61,7 +61,8 @@ def _chaos(seconds: int) -> Check:
 
 def _with_coverage(check: Check) -> Check:
     command = _module("coverage", "run", *check.command[1:])
-    return replace(check, command=command, environment={**check.environment, **_MEASURED})
+    environment = {**check.environment, **_MEASURED}
+    return replace(check, command=command, environment=environment, limit_s=2 * check.limit_s)
 
 
 _PARALLEL = ("-n", "3", "--dist", "loadscope", "--no-loadscope-reorder")
