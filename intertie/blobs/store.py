@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
-from intertie.blobs.root import BlobRoot, DirectoryRoot, is_digest
+from intertie.blobs.root import BlobFile, BlobRoot, DirectoryRoot, is_digest
 from intertie.blobs.uploads import UploadDirectory, offset_mismatch
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.ports import StoreUnavailableError
@@ -146,7 +146,7 @@ class BlobStore:
         check_digests([sha256])
         if offset < 0 or limit < 0:
             raise invalid("offset" if offset < 0 else "limit", "is negative")
-        file = await _in_thread(self._root.open, sha256)
+        file = await _open_in_thread(self._root, sha256)
         try:
             size = await _in_thread(file.seek, 0, os.SEEK_END)
             if offset > size:
@@ -160,7 +160,8 @@ class BlobStore:
                 rest -= len(chunk)
                 yield chunk
         finally:
-            await _in_thread(file.close)
+            # A cancellation must not remove the call from the executor's queue.
+            await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, file.close))
 
     async def put(self, data: bytes) -> str:
         """Store a small blob and return its digest."""
@@ -361,6 +362,22 @@ def _is_older_than(root: BlobRoot, sha256: str, before_utc_ms: int) -> bool:
 async def _in_thread(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     with _translate_os_errors():
         return await asyncio.to_thread(call, *args, **kwargs)
+
+
+async def _open_in_thread(root: BlobRoot, sha256: str) -> BlobFile:
+    """Open a blob. If the caller is cancelled meanwhile, close the file once it is open."""
+
+    def close(opened: asyncio.Future[BlobFile]) -> None:
+        if opened.exception() is None:
+            opened.result().close()
+
+    opening = asyncio.get_running_loop().run_in_executor(None, root.open, sha256)
+    try:
+        with _translate_os_errors():
+            return await asyncio.shield(opening)
+    except asyncio.CancelledError:
+        opening.add_done_callback(close)
+        raise
 
 
 @contextmanager

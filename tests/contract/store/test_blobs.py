@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import os
 import random
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from unittest.mock import Mock, patch
@@ -12,13 +13,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from intertie.blobs.root import DirectoryRoot
 from intertie.blobs.service import SETTLE_MS, SharedBlobs
 from intertie.blobs.store import BlobLimits, BlobStat, BlobStore
 from intertie.errors import IntertieError, Reason
 from intertie.ports import StoreUnavailableError
 from tests.support.clock import FakeClock
 from tests.support.s3_server import S3Server
-from tests.support.waiting import WAIT_TIMEOUT_S
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 _DATA = random.Random(300_000).randbytes(300_000)
 _SHA = hashlib.sha256(_DATA).hexdigest()
@@ -69,6 +71,23 @@ async def test_a_blob_is_read_back_in_chunks(blobs: BlobStore) -> None:
     chunks = [chunk async for chunk in blobs.read(_SHA)]
     assert b"".join(chunks) == _DATA
     assert max(map(len, chunks)) <= _LIMITS.read_chunk_bytes
+
+
+async def test_a_read_that_is_cancelled_while_it_opens_closes_the_file(tmp_path: Path) -> None:
+    file, is_opening, may_open = Mock(), threading.Event(), threading.Event()
+
+    def open_slowly(*_: object) -> Mock:
+        is_opening.set()
+        may_open.wait(WAIT_TIMEOUT_S)
+        return file
+
+    with patch.object(DirectoryRoot, "open", open_slowly):
+        reading = asyncio.create_task(_read(BlobStore(str(tmp_path)), 0, 0))
+        await eventually(is_opening.is_set)
+        reading.cancel()
+        await asyncio.wait([reading])
+    may_open.set()
+    await eventually(lambda: file.close.called)
 
 
 @pytest.mark.parametrize(
