@@ -17,6 +17,7 @@ from tests.integration.federation.test_console import new_link
 from tests.integration.federation.test_console_tasks import send
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import FederationHarness, make_create, wait_for_state
+from tests.support.waiting import let_pass
 
 DIGEST = "0" * 64
 
@@ -86,7 +87,7 @@ async def test_a_project_has_one_form_in_memory_at_a_time(
     async def link_pipeline(*_: object) -> list[object]:
         running.append(None)
         counts.append(len(running))
-        await asyncio.sleep(0.05)
+        await let_pass(0.05, "a slow form, which others could overlap")
         running.pop()
         return []
 

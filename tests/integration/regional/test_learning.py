@@ -79,7 +79,7 @@ async def test_shadow_changes_nothing_and_a_new_region_cannot_promote(
     ):
         assert problem in (await refusal_of(update(request))).message
     await update(mode(2, "shadow", POLICY))
-    refusal = await refusal_of(update(mode(3, "active")))
+    refusal = await refusal_of(update(mode(3, "active"), timeout=100))  # a real rehearsal
     assert refusal.reason is Reason.REHEARSAL_REFUSED
     assert "needs 100 tasks" in refusal.message
     shown = await step(region, harness)
