@@ -6,6 +6,8 @@ older run. The node also checks the task's residency constraints itself, althoug
 and the region have already done so.
 """
 
+from collections import deque
+
 from edge_agent.domain.events import (
     DeviceMemoryExceeded,
     ImageResolved,
@@ -27,6 +29,8 @@ from intertie.residency.paths import check_path_bounds
 from intertie.values import changed
 
 _SUPERSEDED = Stop(outcome=Outcome.SUPERSEDED, reason="a newer run replaced it", notice_ms=0)
+_NO_SUCH_RUN = {"lost": "the node has no such run"}
+_MAX_REPORTED_UNKNOWN = 256
 
 
 class CommandHandler:
@@ -52,6 +56,8 @@ class CommandHandler:
         self._orphans = orphans
         self._processes = processes
         self._site = site
+        self._reported_unknown = deque[RunKey](maxlen=_MAX_REPORTED_UNKNOWN)
+        """Runs that were reported as ended before their start command, which may still arrive."""
         self.region_jurisdiction = ""
         """Used for the residency check if the node has no site of its own."""
 
@@ -61,6 +67,9 @@ class CommandHandler:
         existing = self._store.runs.get(key)
         if existing is not None:
             self._outbox.flush(existing, resend=True)
+            return
+        if key in self._reported_unknown:  # The region has given its resources to other runs.
+            self._outbox.send_rejection(key, _NO_SUCH_RUN)
             return
         others = [run for run in self._store.runs.values() if run.key.task == command.task]
         if any(run.key.token > command.token for run in others):
@@ -130,7 +139,8 @@ class CommandHandler:
         run = self._store.runs.get(key)
         if run is None:
             if not self._orphans.stop(key, command.reason):
-                self._outbox.send_rejection(key, {"lost": "the node has no such run"})
+                self._reported_unknown.append(key)
+                self._outbox.send_rejection(key, _NO_SUCH_RUN)
         elif run.is_live:
             self._stop(run, stop)
         elif run.phase is Phase.ENDED:

@@ -238,6 +238,15 @@ def test_stop_of_unknown_run_reports_it_lost(
     assert agent.rows == {}
 
 
+def test_start_that_arrives_after_its_stop_is_rejected(agent: CoreHarness) -> None:
+    """Seed 2352: the run started on resources that the region had given to another run."""
+    command = agent.command()
+    agent.stop(command)
+    agent.receive(command)
+    assert "lost" in agent.end(command).evidence
+    assert agent.rows == {}
+
+
 def test_early_ack_does_not_purge_run(agent: CoreHarness) -> None:
     command = agent.start()
     agent.report_running(command)
