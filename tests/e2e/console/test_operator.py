@@ -1,6 +1,7 @@
 """An operator's main path through the region's console and the federation's, in Chromium."""
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -43,7 +44,7 @@ async def follow(page: Page, link: str) -> None:
 async def submit(page: Page, button: str) -> None:
     """Enter a reason in the form that has the button, and submit it."""
     control = page.get_by_role("button", name=button, exact=True)
-    reason = page.locator("form", has=control).get_by_label("Reason", exact=True)
+    reason = page.locator("form", has=control).get_by_label(re.compile(r"^\s*Reason(?! to)"))
     await reason.fill("<b>fan</b> replacement")
     async with page.expect_navigation():
         await control.click()
