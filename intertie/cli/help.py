@@ -64,7 +64,7 @@ def write_parameters(command: Any, ctx: Any, formatter: Any) -> None:  # noqa: A
 
 
 class Command(TyperCommand):
-    """A command whose help follows the rules of this module."""
+    """A command whose help uses the shared placeholders, such as FILE, and hides old flags."""
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:  # noqa: ANN401, ARG002 - as in typer
         """Return the words of the usage line."""

@@ -39,7 +39,7 @@ _LOCAL_PATH = re.compile(r"/(?![/\\])[!-~]{0,1000}")
 
 
 def make_application(site: Site, sessions: ConsoleSessions, api: Server, clock: Clock) -> Starlette:
-    """Return the application, whose pages call the methods of `api`."""
+    """Return the console's ASGI application. Pages call the gRPC server `api` as their user."""
     pacer = Pacer(clock)
 
     async def serve(section: Section | None, page: Page, request: Request) -> Response:

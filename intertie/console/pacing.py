@@ -1,4 +1,4 @@
-"""Limit the cost of live pages by telling each one how long to wait before its next update.
+"""Rate-limit live pages: each response says how long to wait before the next update.
 
 Every update reserves the next free time slot. Few open pages never wait. Many pages take turns, so
 their total cost does not grow with their number. No request is refused.

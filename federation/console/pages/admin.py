@@ -164,7 +164,7 @@ def _changes_in(form: Mapping[str, str]) -> ProjectSettings:
 
 
 def _refuse(visit: Visit, template: str, exc: IntertieError, **values: object) -> Response:
-    """Show a form again with the user's input, or raise an error that the user cannot correct."""
+    """Show the form again with `exc` if the user can correct the input. Otherwise raise `exc`."""
     if exc.entry.code not in _FORM_ERRORS:
         raise exc
     return render(visit.request, template, 400, problem=exc, **values)

@@ -1,4 +1,4 @@
-"""Step: pull and verify the metering logs, detect a flipped bit, and check the bill.
+"""Pull and verify the metering logs, detect a flipped bit, and check the bill.
 
 This step runs the CLI as subprocesses, as a billing engineer would.
 Verification needs only the pulled directory and the trust file, not the network.

@@ -1,4 +1,4 @@
-"""Step: a campus-only task prefers the edge region and spills to the core when the edge is full.
+"""A campus-only task prefers the edge region and spills to the core when the edge is full.
 
 The edge is filled with native tasks, which have priority over guests.
 """

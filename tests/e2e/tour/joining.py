@@ -1,4 +1,4 @@
-"""Step: a new region joins the running federation after an administrator approves it."""
+"""A new region joins the running federation after an administrator approves it."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Step: an owner reclaims its machines, and the guest task checkpoints and moves."""
+"""An owner reclaims its machines, and the guest task checkpoints and moves."""
 
 from intertie.model.lending import Quantity, Reclaim, ReclaimState
 from intertie.model.states import Outcome
