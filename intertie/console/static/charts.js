@@ -70,7 +70,9 @@ function lines({ series, band, unit: unitName }, theme) {
     drawn.push({ ...edge, data: lows, tooltip: { show: false } });
     drawn.push({ ...edge, data: heights, name: band.name, areaStyle: {}, tooltip: { valueFormatter: range } });
   }
-  return { ...options, xAxis: { ...axis, type: "time" }, yAxis: valueAxis, series: drawn };
+  // ECharts would show two days around a single sample.
+  const min = (extent) => Math.min(extent.min, extent.max - 60_000);
+  return { ...options, xAxis: { ...axis, type: "time", min, max: "dataMax" }, yAxis: valueAxis, series: drawn };
 }
 
 function bars({ categories, series, horizontal, unit: unitName }, theme) {

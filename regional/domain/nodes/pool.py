@@ -367,9 +367,14 @@ class NodePool:
         if removed is None:
             return
         self._count(removed, -1)
-        if removed.billing.metered_until_ms > allocation.metered_until_ms:
-            allocation.metered_until_ms = removed.billing.metered_until_ms
-            self._save_record(run.node, allocation)
+        self.mark_metered(run.node, removed.billing.metered_until_ms)
+
+    def mark_metered(self, node_id: str, until_ms: int) -> None:
+        """Record when the last usage interval of a run that has left a node ended, in UTC."""
+        allocation = self.allocation(node_id)
+        if until_ms > allocation.metered_until_ms:
+            allocation.metered_until_ms = until_ms
+            self._save_record(node_id, allocation)
 
     def _count(self, run: RegionRun, sign: int) -> None:
         self.placed_runs += sign

@@ -14,7 +14,7 @@ from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.first_cause import FirstCause
 from regional.domain.runs.lifecycle import placement_age_ms, transition
-from regional.domain.runs.run import RegionRun, StopRequest
+from regional.domain.runs.run import RegionRun, StopRequest, placement_id
 from regional.domain.runs.store import RunStore
 
 MAX_PROGRESS_CHARS = 200
@@ -49,8 +49,12 @@ class RunReconciler:
                 self._handle_missing(run, node.hello)
         node.has_unknown_runs = self.restore.in_progress and bool(reported)
         self.pool.mark_changed(node.id)
+        unfenced = self.pool.allocation(node.id).unfenced
         for orphan in reported.values():
-            self.stop_orphan(node.id, orphan.task, orphan.token, orphan.state)
+            # Only the update that follows the hello says whether all of its processes are dead.
+            is_unfenced = placement_id(orphan.task, orphan.token) in unfenced
+            if not (is_unfenced and orphan.state is RunState.ENDED):
+                self.stop_orphan(node.id, orphan.task, orphan.token, orphan.state)
         for run in self.pool.runs_on(node.id):
             if run.wait is not None:
                 self.controller.update(run, transition(run, run.state, wait=None))

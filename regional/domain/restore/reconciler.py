@@ -55,6 +55,9 @@ class RestoreReconciler:
         """Update the runs from the log, except those that have advanced beyond it."""
         marker = self.status.marker
         assert marker is not None, "the log is replayed only after a restore"
+        for logged in event.unknown_runs.values():
+            if logged.node and logged.outcome is not None:
+                self.pool.mark_metered(logged.node, logged.metered_until_ms)
         for key, logged in event.known_runs.items():
             run = self.runs.get(key)
             if run is None or not run.is_live or run.token > logged.token:
@@ -144,6 +147,10 @@ class RestoreReconciler:
         if after.node:
             self.on_node_in_use(after.node)
             self.pool.register(after.node)
+            if not after.placement.intervals:  # Its usage follows that of the node's earlier runs.
+                until_ms = self.pool.allocation(after.node).metered_until_ms
+                until_ms = max(until_ms, after.billing.metered_until_ms)
+                after = after.with_billing(metered_until_ms=until_ms)
         self.runs.save(before, after)
 
     def _save_marker(self, marker: RestoreMarker) -> None:

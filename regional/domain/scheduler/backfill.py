@@ -30,6 +30,7 @@ from regional.domain.scheduler.pilots import has_time_for
 from regional.domain.scheduler.preemption import Candidate, Preemption
 from regional.domain.scheduler.queue import QueueCursor, SchedulingClass
 from regional.domain.scheduler.reservations import Reservations
+from regional.domain.scheduler.running import RunningJobs
 from regional.domain.scheduler.search import Found, Search
 
 MAX_BLOCKED_CLASSES = 1_000
@@ -55,6 +56,14 @@ class BackfillScheduler:
             return _Pass(state, self.policy).run()
 
 
+def _without_restarted(reservation: Reservation, running: RunningJobs) -> Reservation:
+    """Remove the victims that have stopped and run again. They have kept their keys."""
+    if not reservation.is_preempting:
+        return reservation
+    runs = (running.by_key[key] for key in reservation.blockers if key in running.by_key)
+    return changed(reservation, blockers=tuple(run.job.key for run in runs if run.stop_by_ms))
+
+
 class _Pass:
     def __init__(self, state: ClusterState, policy: QueuePolicy) -> None:
         self._state, self._policy, self._now_ms = state, policy, state.now_ms
@@ -62,7 +71,8 @@ class _Pass:
         self._reservations = Reservations(state, policy)
         self._preemption = Preemption(policy, state.running, state.now_ms)
         jobs = state.queue.jobs
-        self._previous = {r.job.key: r for r in state.previous.reservations if r.job.key in jobs}
+        reservations = (r for r in state.previous.reservations if r.job.key in jobs)
+        self._previous = {r.job.key: _without_restarted(r, state.running) for r in reservations}
         self._backoffs = {k: at for k, at in state.previous.backoffs.items() if at > state.now_ms}
         self._bypassed = {key: at for key, at in state.previous.bypassed.items() if key in jobs}
         self._first_blocked: dict[tuple[int, str], str] = {}

@@ -172,6 +172,16 @@ def test_node_that_has_purged_an_unkillable_run_does_not_release_it(connected: R
     assert len(_unfenced(connected)) == 1
 
 
+def test_end_in_a_hello_is_acknowledged_only_with_its_evidence(
+    unreachable: tuple[Region, StartRun],
+) -> None:
+    """Seed 6806: the node purged the run before the region knew that it was unkillable."""
+    region, start = unreachable
+    assert not sent(region.attach("n1", runs=[start], state=RunState.ENDED), AckRun)
+    assert sent(region.report_ended("n1", start, exit_code=None, evidence=KILL_FAILED), AckRun)
+    assert len(_unfenced(region)) == 1
+
+
 def test_late_end_report_releases_the_placement(connected: Region) -> None:
     (start,) = sent(connected.assign(move_spec())[1], StartRun)
     connected.report_running("n1", start)

@@ -12,7 +12,7 @@ from intertie.model.states import Outcome, RunState
 from intertie.values import changed
 from regional.domain.effects import ReconnectNodes, RejectNode
 from regional.domain.events import CreateNative, LogReplayed, NoFederation, RestoreDetected
-from regional.domain.restore.replay import LogReplay
+from regional.domain.restore.replay import LoggedRun, LogReplay
 from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import RESTORED, SINGLETON_KEY
 from tests.support.regional import (
@@ -120,6 +120,22 @@ def test_live_run_continues_with_billing_from_the_log(waiting: tuple[Region, str
     region.report_ended("n2", start, boot_ms=3_000)
     assert region.run(task).result.outcome is Outcome.SUCCEEDED
     assert [r["boot_ms"] for r in region.records("run_end")] == [3_000]
+
+
+def test_recovered_run_is_metered_after_the_runs_that_left_its_node(connected: Region) -> None:
+    """Seeds 1813 and 3922: with a wrong node clock, its usage was dated before theirs."""
+    first, second = (sent(connected.assign(move_spec())[1], StartRun)[0] for _ in range(2))
+    backup = Backup(connected)
+    connected.report_running("n1", first)
+    connected.sample("n1", first, 1, final=True)
+    connected.report_ended("n1", first)
+    records = backup.restore()
+    (until_ms,) = {record["end_ms"] for record in records if record["kind"] == "usage"}
+    ended = LoggedRun(first.token, 1, "n1", metered_until_ms=until_ms, outcome=Outcome.SUCCEEDED)
+    moved = LoggedRun(changed(second.token, sub=second.token.sub + 1), 0, "n1")
+    known = {connected.run(second.task).key: moved}
+    connected.handle(LogReplayed(correlation_id=1, known_runs=known, unknown_runs={"a": ended}))
+    assert connected.run(second.task).billing.metered_until_ms == until_ms
 
 
 def test_superseded_run_never_starts(waiting: tuple[Region, str, Backup]) -> None:

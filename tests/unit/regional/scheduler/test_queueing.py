@@ -2,6 +2,7 @@
 
 from collections import Counter, deque
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -206,6 +207,19 @@ def test_preemption_also_frees_lending_quota(pool: Region, policy: Lending) -> N
     pool.assign(small)
     ends = [tasks(stopped(pool, victims[task]), StartRun) for task in tasks(out, StopRun)]
     assert ends == [[], [large]]
+
+
+def test_blocker_that_has_restarted_is_no_longer_awaited(pool: Region) -> None:
+    """Seed 5983: a run was stopped for a retry and ran again, but still counted as leaving."""
+    restarted = pool.run(start(pool, job(4, priority=GUARANTEED)).task).key
+    victim = pool.run(start(pool, job(4, priority=OPPORTUNISTIC)).task).key
+    pool.assign(job(4))
+    state = pool.core._scheduling.cluster_state()
+    (reservation,) = state.previous.reservations
+    stale = changed(reservation, blockers=(restarted, victim))
+    state = replace(state, previous=changed(state.previous, reservations=(stale,)))
+    plan = BackfillScheduler(QueuePolicy()).schedule(state)
+    assert [each.blockers for each in plan.reservations] == [(victim,)]
 
 
 def test_a_reservation_keeps_its_quota_although_a_later_one_leaves_some(pool: Region) -> None:
