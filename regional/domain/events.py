@@ -94,12 +94,14 @@ class RestoreDetected(Value, frozen=True, kw_only=True):
 class LogReplayed(Value, frozen=True, kw_only=True):
     """The metering log was fetched and replayed after a restore.
 
-    Both mappings are keyed by run key. `known_runs` are in the backup; `unknown_runs` are not.
+    `known_runs` are in the backup and `unknown_runs` are not. Both are keyed by run key.
+    `metered_until_ms` is the end of the last usage interval on each node, in UTC.
     """
 
     correlation_id: int
     known_runs: Mapping[str, LoggedRun]
     unknown_runs: Mapping[str, LoggedRun] = field(default_factory=dict)
+    metered_until_ms: Mapping[str, int] = field(default_factory=dict)
 
 
 class NoFederation(Value, frozen=True, kw_only=True):

@@ -72,7 +72,10 @@ class LogReplayer:
             since, others = replay.known_runs(), replay.unknown_runs()
             await self._commit_loop.call(
                 lambda correlation_id: LogReplayed(
-                    correlation_id=correlation_id, known_runs=since, unknown_runs=others
+                    correlation_id=correlation_id,
+                    known_runs=since,
+                    unknown_runs=others,
+                    metered_until_ms=replay.metered_until_ms,
                 )
             )
         self._finish()

@@ -42,6 +42,7 @@ def _reconnect(world: SingleRegion, since: list[bytes]) -> None:
             correlation_id=correlation_id,
             known_runs=replay.known_runs(),
             unknown_runs=replay.unknown_runs(),
+            metered_until_ms=replay.metered_until_ms,
         )
     )
     world.connect()

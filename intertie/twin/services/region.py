@@ -343,7 +343,10 @@ class RegionService:
             replay.add(json.loads(body))
         self.host.push(
             LogReplayed(
-                correlation_id=0, known_runs=replay.known_runs(), unknown_runs=replay.unknown_runs()
+                correlation_id=0,
+                known_runs=replay.known_runs(),
+                unknown_runs=replay.unknown_runs(),
+                metered_until_ms=replay.metered_until_ms,
             )
         )
 

@@ -55,9 +55,8 @@ class RestoreReconciler:
         """Update the runs from the log, except those that have advanced beyond it."""
         marker = self.status.marker
         assert marker is not None, "the log is replayed only after a restore"
-        for logged in event.unknown_runs.values():
-            if logged.node and logged.outcome is not None:
-                self.pool.mark_metered(logged.node, logged.metered_until_ms)
+        for node_id, until_ms in event.metered_until_ms.items():
+            self.pool.mark_metered(node_id, until_ms)
         for key, logged in event.known_runs.items():
             run = self.runs.get(key)
             if run is None or not run.is_live or run.token > logged.token:

@@ -55,6 +55,8 @@ class LogReplay:
         self._logged = {key: LoggedRun(*known) for key, known in self._backup.items()}
         self._counted: dict[str, set[tuple[Token, int]]] = {}
         self._ended: deque[str] = deque()
+        self.metered_until_ms: dict[str, int] = {}
+        """The end of the last usage interval on each node, in UTC."""
 
     def add(self, record: Mapping[str, Any]) -> None:
         """Apply one record. Records that are not about a run are ignored."""
@@ -107,6 +109,8 @@ class LogReplay:
             meter = record["meter"]
             logged.billed[meter] = logged.billed.get(meter, 0) + record["quantity"]
         logged.metered_until_ms = max(logged.metered_until_ms, record["end_ms"])
+        until_ms = self.metered_until_ms.get(record["node"], 0)
+        self.metered_until_ms[record["node"]] = max(until_ms, record["end_ms"])
         counted = self._counted.setdefault(key, set())
         if (token, interval) in counted:
             return  # An interval has one record per meter.

@@ -12,7 +12,7 @@ from intertie.model.states import Outcome, RunState
 from intertie.values import changed
 from regional.domain.effects import ReconnectNodes, RejectNode
 from regional.domain.events import CreateNative, LogReplayed, NoFederation, RestoreDetected
-from regional.domain.restore.replay import LoggedRun, LogReplay
+from regional.domain.restore.replay import LogReplay
 from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import RESTORED, SINGLETON_KEY
 from tests.support.regional import (
@@ -49,7 +49,11 @@ class Backup:
         for record in records:
             replay.add(record)
         out: list[object] = self.region.handle(
-            LogReplayed(correlation_id=1, known_runs=replay.known_runs())
+            LogReplayed(
+                correlation_id=1,
+                known_runs=replay.known_runs(),
+                metered_until_ms=replay.metered_until_ms,
+            )
         )
         return out
 
@@ -122,20 +126,21 @@ def test_live_run_continues_with_billing_from_the_log(waiting: tuple[Region, str
     assert [r["boot_ms"] for r in region.records("run_end")] == [3_000]
 
 
-def test_recovered_run_is_metered_after_the_runs_that_left_its_node(connected: Region) -> None:
-    """Seeds 1813 and 3922: with a wrong node clock, its usage was dated before theirs."""
-    first, second = (sent(connected.assign(move_spec())[1], StartRun)[0] for _ in range(2))
-    backup = Backup(connected)
-    connected.report_running("n1", first)
-    connected.sample("n1", first, 1, final=True)
-    connected.report_ended("n1", first)
+def test_recovered_run_is_metered_after_the_runs_that_left_its_node(
+    waiting: tuple[Region, str, Backup],
+) -> None:
+    """Seeds 1336, 1813 and 3922: with a wrong node clock, its usage was dated before theirs."""
+    region, task, backup = waiting
+    other, _ = region.assign(move_spec())
+    starts = {start.task: start for start in sent(region.attach("n2"), StartRun)}
+    for start in starts.values():
+        region.report_running("n2", start)
+    region.sample("n2", starts[other], 1, final=True)
+    region.report_ended("n2", starts[other])
     records = backup.restore()
+    backup.replay(records)
     (until_ms,) = {record["end_ms"] for record in records if record["kind"] == "usage"}
-    ended = LoggedRun(first.token, 1, "n1", metered_until_ms=until_ms, outcome=Outcome.SUCCEEDED)
-    moved = LoggedRun(changed(second.token, sub=second.token.sub + 1), 0, "n1")
-    known = {connected.run(second.task).key: moved}
-    connected.handle(LogReplayed(correlation_id=1, known_runs=known, unknown_runs={"a": ended}))
-    assert connected.run(second.task).billing.metered_until_ms == until_ms
+    assert region.run(task).billing.metered_until_ms == until_ms
 
 
 def test_superseded_run_never_starts(waiting: tuple[Region, str, Backup]) -> None:
@@ -193,7 +198,13 @@ def test_samples_during_the_replay_are_kept(connected: Region, spec: TaskSpec) -
     connected.attach("n1", runs=[start])
     connected.sample("n1", start, 1)
     connected.sample("n1", start, 2)
-    connected.handle(LogReplayed(correlation_id=1, known_runs=replay.known_runs()))
+    connected.handle(
+        LogReplayed(
+            correlation_id=1,
+            known_runs=replay.known_runs(),
+            metered_until_ms=replay.metered_until_ms,
+        )
+    )
     assert connected.run(task).placement.intervals == 2
 
 
