@@ -44,7 +44,9 @@ class ShardOwnershipChecker(Checker):
                 if newest is not None and entry.epoch <= newest.epoch:
                     self.fail("I5", entry.at_ms, _describe_conflict(newest, entry))
                 since_ms = entry.at_ms - self._fenced_ms.get(entry.process, -MIN_BACKOFF_MS)
-                if since_ms < MIN_BACKOFF_MS - DRIFT_MS:
+                # A reload acquires all shards at once, and the successor may not have them all.
+                is_own = newest is not None and newest.process == entry.process
+                if since_ms < MIN_BACKOFF_MS - DRIFT_MS and not is_own:
                     text = f"{_describe_conflict(newest, entry)}, fenced {since_ms} ms earlier"
                     self.fail("I5", entry.at_ms, text)
                 self._newest[entry.shard] = entry

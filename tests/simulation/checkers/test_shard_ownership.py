@@ -33,3 +33,11 @@ def test_replica_fenced_by_its_own_reload_needs_no_backoff() -> None:
     )
     fenced = ShardAccessed(501, "fenced", 0, 1, "fed-1/1")
     assert _violations(first, again, fenced, ShardAccessed(510, "acquired", 1, 2, "fed-1/1")) == []
+
+
+def test_reload_may_acquire_a_shard_that_the_successor_has_missed() -> None:
+    """Seed 6830: one acquisition of a reload was fenced while another was in progress."""
+    owned = [ShardAccessed(0, "acquired", shard, 1, "fed-1/1") for shard in (0, 1)]
+    taken = ShardAccessed(500, "acquired", 0, 2, "fed-2/1")
+    fenced = ShardAccessed(600, "fenced", 0, 1, "fed-1/1")
+    assert _violations(*owned, taken, fenced, ShardAccessed(603, "acquired", 1, 2, "fed-1/1")) == []
