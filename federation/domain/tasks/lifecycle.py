@@ -372,7 +372,9 @@ def _after_end(
         return _continue_with_other_run(task, now_ms, changes)
     changes["region"] = ""
     changes |= _recovery_changes(changed(task, **changes), failure, recovery)
-    if outcome not in UNCOUNTED_OUTCOMES and not is_own_failure:
+    # A duplicate run and a retry inside the region can both have used the last attempt.
+    is_used_up = attempts >= spec_of(task).tolerance.max_attempts
+    if (outcome not in UNCOUNTED_OUTCOMES or is_used_up) and not is_own_failure:
         held = holds.evaluate_hold(changed(task, **changes), failure, now_ms)
         if held is not None:
             changes |= {"held": held, "message": holds.format_hold(held), "backoff": 0}

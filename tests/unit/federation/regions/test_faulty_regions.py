@@ -199,10 +199,8 @@ def test_malformed_checkpoint_is_rejected(changes: dict[str, Any]) -> None:
 
 def test_region_cannot_overflow_task_counters(harness: CoreHarness) -> None:
     task = harness.run_task()
-    for _ in range(2):
-        checkpoint = changed(CHECKPOINT, step=2**53 - 1)
-        harness.end(task, Outcome.EVICTED, placements=2**31 - 1, checkpoint=checkpoint)
-        harness.place_after_backoff()
+    checkpoint = changed(CHECKPOINT, step=2**53 - 1)
+    harness.end(task, Outcome.EVICTED, placements=2**31 - 1, checkpoint=checkpoint)
     assert task_to_pb(harness.task(task)).attempts < 1_000
     assert harness.task(task).checkpoint is None
 

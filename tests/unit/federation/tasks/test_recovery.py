@@ -242,6 +242,13 @@ def test_retries_of_the_region_are_explained_once_and_counted(harness: CoreHarne
     assert (harness.task(task).attempts, harness.task(task).free_attempts) == (2, 1)
 
 
+def test_preempted_task_is_held_if_its_attempts_are_used_up(harness: CoreHarness) -> None:
+    """Seed 7126: a duplicate run and a retry inside the region both used the last attempt."""
+    task = _start(harness, make_spec(max_attempts=2))
+    harness.end(task, Outcome.PREEMPTED, placements=3)
+    assert harness.task(task).state is TaskState.HELD
+
+
 def test_equal_failures_with_progress_between_them_do_not_hold(harness: CoreHarness) -> None:
     task = _start(harness, make_spec(max_attempts=9))
     for node, step in (("n1", 1), ("n2", 2)):
