@@ -129,8 +129,11 @@ def train(training: Snapshot, minutes: float) -> tuple[list[LearnedPolicy], int]
 
     trainer, started_s = Trainer(training, PERIOD_MS, seed=0), time.process_time()
     ends_s = (started_s + 60 * minutes * (n + 1) / FINALISTS for n in range(FINALISTS))
-    checkpoints = [trainer.train(lambda s=end_s: time.process_time() < s) for end_s in ends_s]
-    return checkpoints, trainer.env.steps
+
+    def train_until(end_s: float) -> LearnedPolicy:
+        return trainer.train(lambda: time.process_time() < end_s)
+
+    return [train_until(end_s) for end_s in ends_s], trainer.env.steps
 
 
 def random_search(training: Snapshot, like: LearnedPolicy, steps: int) -> list[LearnedPolicy]:
@@ -209,9 +212,9 @@ def main() -> int:
     for name, policy in (("tuned", tuned), ("learned", learned)) if options.save else ():
         (options.save / f"{name}.json").write_bytes(msgspec.json.encode(policy))
     results = {}
-    for name, policy in (("default", None), ("learned", learned), ("tuned", tuned)):
+    for name, chosen in (("default", None), ("learned", learned), ("tuned", tuned)):
         with get_context("spawn").Pool(options.processes) as pool:
-            rows = pool.starmap(evaluate, product(weeks, [policy], range(SEEDS)))
+            rows = pool.starmap(evaluate, product(weeks, [chosen], range(SEEDS)))
         runs = np.array(rows).reshape(len(weeks), SEEDS, len(UNITS)).swapaxes(0, 1)
         results[name] = runs.mean(axis=1).tolist()
         for number, wait in zip(TEST_WEEKS, runs.mean(axis=0)[:, 0], strict=True):

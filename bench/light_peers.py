@@ -8,7 +8,6 @@ until it is stopped, and any other task ends after a second.
 import asyncio
 import math
 import random
-from collections import Counter
 from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from typing import Any
@@ -83,8 +82,8 @@ class Observed:
     """The peers that got a lease in their current session."""
     dropped: int = 0
     """The number of sessions that have ended."""
-    errors: Counter[str] = field(default_factory=Counter)
-    """Why the sessions and connection attempts of agents have failed."""
+    sessions: list[RegionSession] = field(default_factory=list)
+    """The sessions of all agents. Each knows why it last failed to connect."""
     lease_left_s: float = math.inf
     """The least time for which an agent could have kept its `move` runs when it got a renewal."""
     long_runs: set[object] = field(default_factory=set)
@@ -119,7 +118,7 @@ class LightAgent(FakeAgent):
             rng=_rng,
             backoff=Backoff(),
         )
-        self._session.on_error = lambda exc: seen.errors.update([exc.message[:100]])
+        seen.sessions.append(self._session)
         self._session.telemetry = lambda: _rng.choice(_LOADS)
 
     async def open(self) -> None:

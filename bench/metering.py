@@ -145,7 +145,7 @@ async def append(out: Report) -> None:
             on_append=states.append,
             alarm=alarms.append,
         )
-        signing = DurableSigner(log, signer)
+        signing = DurableSigner(log, lambda: signer)
         started, used = time.perf_counter(), time.process_time()
         signed: asyncio.Task[bytes] | None = None
         while await sequencer.step():  # Sequence the next group while this one is signed.

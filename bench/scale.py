@@ -19,6 +19,7 @@ import os
 import resource
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -107,7 +108,8 @@ class Trial:
             async with Client.from_context("dev", config=self.cluster.layout.context_file) as user:
                 return await self._work(user, len(peers))
         finally:
-            for message, count in self.seen.errors.most_common(5):
+            errors = (each.last_error for each in self.seen.sessions)
+            for message, count in Counter(exc.message for exc in errors if exc).most_common(5):
                 print(f"{count} times: {message}", file=sys.stderr)
             await cancel(*self.seen.background)
             await asyncio.gather(*(peer.close() for peer in peers))

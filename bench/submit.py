@@ -8,7 +8,7 @@ machine's cores with the replica.
 import asyncio
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from hashlib import sha256
 from typing import Any
 
@@ -109,8 +109,8 @@ def _singles(first: int, count: int) -> list[pb.CreateTaskRequest]:
 
 async def measure(out: Report) -> None:
     """Report all figures."""
-    with postgres() if out.store == "postgres" else nullcontext([]) as settings:
-        await _measure(out, settings)
+    with ExitStack() as stack:
+        await _measure(out, stack.enter_context(postgres()) if out.store == "postgres" else [])
 
 
 @contextmanager
