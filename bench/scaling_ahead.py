@@ -61,8 +61,8 @@ def simulate(
     requests: Sequence[Request], spec: ServiceSpec, headroom: float = 1.0
 ) -> tuple[float, float]:
     """Return the replica-hours and the percentage of late requests."""
-    scaler = RegionScaler(  # The headroom makes the demand fractional.
-        lambda d, s: by_concurrency([(t, n * headroom) for t, n in d], s),  # type: ignore[misc]
+    scaler = RegionScaler(
+        lambda d, s: by_concurrency([(t, n * headroom) for t, n in d], s),  # type: ignore[misc]  # a fractional demand
         STEP_MS,
     )
     future, queue, ready, replica_s, late = deque(requests), deque[Request](), 1, 0, 0
