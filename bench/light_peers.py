@@ -83,7 +83,7 @@ class Observed:
     dropped: int = 0
     """The number of sessions that have ended."""
     sessions: list[RegionSession] = field(default_factory=list)
-    """The sessions of all agents. Each knows why it last failed to connect."""
+    """The sessions of all agents, kept to report their last connection errors."""
     lease_left_s: float = math.inf
     """The least time for which an agent could have kept its `move` runs when it got a renewal."""
     long_runs: set[object] = field(default_factory=set)

@@ -370,7 +370,7 @@ class NodePool:
         self.mark_metered(run.node, removed.billing.metered_until_ms)
 
     def mark_metered(self, node_id: str, until_ms: int) -> None:
-        """Record a UTC time before which no new placement on a node may be metered."""
+        """Record the end of a node's last usage interval (UTC). New runs are metered after it."""
         allocation = self.allocation(node_id)
         if until_ms > allocation.metered_until_ms:
             allocation.metered_until_ms = until_ms

@@ -57,7 +57,10 @@ class BackfillScheduler:
 
 
 def _without_restarted(reservation: Reservation, running: RunningJobs) -> Reservation:
-    """Remove the victims that have stopped and run again. They have kept their keys."""
+    """Return the reservation without the runs that are no longer stopping.
+
+    A run keeps its key when it restarts, so the reservation would otherwise still wait for it.
+    """
     if not reservation.is_preempting:
         return reservation
     runs = (running.by_key[key] for key in reservation.blockers if key in running.by_key)

@@ -175,7 +175,7 @@ def test_node_that_has_purged_an_unkillable_run_does_not_release_it(connected: R
 def test_end_in_a_hello_is_acknowledged_only_with_its_evidence(
     unreachable: tuple[Region, StartRun],
 ) -> None:
-    """Seed 6806: the node purged the run before the region knew that it was unkillable."""
+    """An early acknowledgement lets the node delete its record of a live process (seed 6806)."""
     region, start = unreachable
     assert not sent(region.attach("n1", runs=[start], state=RunState.ENDED), AckRun)
     assert sent(region.report_ended("n1", start, exit_code=None, evidence=KILL_FAILED), AckRun)

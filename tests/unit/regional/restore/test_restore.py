@@ -129,7 +129,7 @@ def test_live_run_continues_with_billing_from_the_log(waiting: tuple[Region, str
 def test_recovered_run_is_metered_after_the_runs_that_left_its_node(
     waiting: tuple[Region, str, Backup],
 ) -> None:
-    """Seeds 1336, 1813 and 3922: with a wrong node clock, its usage was dated before theirs."""
+    """Usage records stay in order after a restore, even with a wrong node clock (seed 1336)."""
     region, task, backup = waiting
     other, _ = region.assign(move_spec())
     starts = {start.task: start for start in sent(region.attach("n2"), StartRun)}
