@@ -30,9 +30,15 @@ def complete_round(ranks: Sequence[RegionRun], *, final: bool) -> list[Checkpoin
 def next_checkpoint(
     run: RegionRun, offers: Sequence[CheckpointOffer], now_ms: int
 ) -> CheckpointRef | None:
-    """Return the checkpoint of a complete round; None if a gang has saved nothing new."""
+    """Return the checkpoint of a complete round, or None to keep the current one.
+
+    The current one stays if a gang has saved nothing new, or if a later run wrote it. An assignment
+    that is resent after a restore can carry such a checkpoint (docs/safety.md, I4).
+    """
     manifests = tuple(offer.manifest for offer in offers)
     step, old, previous = max(offer.step for offer in offers), run.checkpoint, None
+    if old is not None and old.token > run.token:
+        return None
     if old is not None:
         previous = old.snapshots[0]
         if old.token == run.token:

@@ -19,6 +19,7 @@ from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
 from intertie.runtime.effects import Fail, Reply
 from intertie.values import changed
@@ -209,6 +210,18 @@ def test_checkpoints_are_committed_by_compare_and_swap(
     (late,) = sent(region.checkpoint("n1", start, step=9), CheckpointVerdict)
     assert late.reason == "STALE_TOKEN"
     assert present(region.run(task).checkpoint).step == 5
+
+
+def test_checkpoint_of_a_later_run_is_kept(connected: Region) -> None:
+    """Seed 9554: a resent assignment carried the checkpoint of a run with a later epoch."""
+    later = CheckpointRef(
+        step=13, manifest="cd" * 32, size=1, token=Token(Epoch(1, 2), 1), committed_ms=1
+    )
+    task, out = connected.assign(move_spec(), checkpoint=later)
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    assert sent(connected.checkpoint("n1", start, step=11), CheckpointVerdict)
+    assert connected.run(task).checkpoint == later
 
 
 KILL_FAILED = {"unkillable": "1", "lost": "1"}
