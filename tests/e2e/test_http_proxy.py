@@ -10,6 +10,7 @@ import pytest
 from intertie.devcluster.readiness import wait_connected
 from intertie.errors import IntertieError
 from tests.support.cluster import RealCluster, make_cluster
+from tests.support.tcp import tcp_server
 from tests.support.waiting import eventually_sync
 
 
@@ -62,8 +63,8 @@ async def test_joining_works_through_a_proxy(
     token = json.loads(cluster.cli("--context", "dev-admin", *create).stdout)
     endpoint = "federation.invalid:" + token["endpoints"][0].rpartition(":")[2]
     join = ("join", token["token"], "--endpoint", endpoint, "--check")
-    async with await asyncio.start_server(_tunnel, "127.0.0.1", 0) as proxy:
-        address = f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+    async with tcp_server(_tunnel) as port:
+        address = f"127.0.0.1:{port}"
         monkeypatch.setenv("grpc_proxy", f"http://me:p%40ss@{address}")
         accepted = await asyncio.to_thread(cluster.cli, *join)
         monkeypatch.setenv("grpc_proxy", f"http://{address}")

@@ -23,6 +23,7 @@ from intertie.pki.authority import region_trust_pem
 from intertie.values import changed
 from regional.adapters.serving.files import Settings, gateway_files, replica_options
 from tests.support.pki import TRUST_DOMAIN, FederationPki, federation_pki
+from tests.support.tcp import tcp_server
 from tests.support.waiting import eventually
 
 KEY = "itk_key-of-the-service"
@@ -133,10 +134,7 @@ class Site:
         """Start a replica with room for one request, or use the server on `port`."""
         replica, name = Replica(), f"{REPLICA_PREFIX}{len(self._bridges)}"
         if not port:
-            server = await asyncio.start_server(replica.handle, "127.0.0.1")
-            self._stack.callback(server.close)
-            self._stack.callback(replica.release.set)
-            port = server.sockets[0].getsockname()[1]
+            port = await self._stack.enter_async_context(tcp_server(replica.handle))
         is_grpc = self.route.protocol is ServiceProtocol.GRPC
         bridge = self._proxy(f"node/{name}")
         text = config.render(

@@ -45,6 +45,7 @@ from tests.support.registry import (
     running_registry,
     write_wheel,
 )
+from tests.support.tcp import tcp_server
 
 MIB = 1 << 20
 HELPER_UID = 190_000
@@ -245,8 +246,8 @@ async def test_a_broken_download_resumes_with_its_complete_layers(
     small, large = (layer(entry(f"{n}", random.Random(n).randbytes(n * MIB))) for n in (1, 4))
     registry.push("broken", small, large, marker("whole"))
     proxy = CuttingProxy(registry, 3 * MIB)
-    async with await asyncio.start_server(proxy.serve, "127.0.0.1", 0) as server:
-        image = f"127.0.0.1:{server.sockets[0].getsockname()[1]}/broken"
+    async with tcp_server(proxy.serve) as port:
+        image = f"127.0.0.1:{port}/broken"
         with pytest.raises(IntertieError) as failure:
             await node.stage(image=image)
         assert failure.value.reason is Reason.UNREACHABLE

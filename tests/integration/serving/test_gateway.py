@@ -119,7 +119,7 @@ async def test_a_client_that_has_the_choice_gets_http_1(campus: Campus) -> None:
     name = f"scheduler.edge.{TRUST_DOMAIN}"
     _, writer = await asyncio.open_connection(host, int(port), ssl=tls, server_hostname=name)
     assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "http/1.1"
-    writer.close()
+    writer.transport.abort()
 
 
 async def test_requests_spill_nearest_first_then_queue(campus: Campus) -> None:

@@ -13,6 +13,7 @@ import pytest
 from intertie.devcluster.delay.control import serve_control
 from intertie.devcluster.delay.paths import Path, Route, Table
 from intertie.devcluster.delay.proxy import DelayProxy
+from tests.support.tcp import tcp_server
 from tests.support.waiting import WAIT_TIMEOUT_S
 
 
@@ -46,13 +47,11 @@ async def proxy() -> AsyncIterator[DelayProxy]:
 
 @pytest.fixture
 async def line(proxy: DelayProxy) -> AsyncIterator[TcpClient]:
-    server = await asyncio.start_server(echo, "127.0.0.1", 0)
-    target = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-    (port,) = await proxy.open([Route(0, target, "a", "b")])
-    line = TcpClient(*await asyncio.open_connection("127.0.0.1", port))
-    yield line
-    line.writer.close()
-    server.close()
+    async with tcp_server(echo) as target:
+        (port,) = await proxy.open([Route(0, f"127.0.0.1:{target}", "a", "b")])
+        line = TcpClient(*await asyncio.open_connection("127.0.0.1", port))
+        yield line
+        line.writer.close()
 
 
 async def test_round_trip_includes_both_delays_and_changes_apply_immediately(
