@@ -142,6 +142,8 @@ async def test_a_user_submits_a_pipeline(
     await expect(page.get_by_role("img", name="Memory")).to_be_visible()
     await expect(page.get_by_role("img", name="CPU cores")).to_be_visible()
     await expect(page.get_by_text(re.compile(r"^In \S+$"))).to_be_visible()
+    progress = page.get_by_text(re.compile(r"^started .* ago"))
+    await expect(progress).not_to_have_text(await progress.inner_text(), timeout=60_000)
     await browser.check("usage")
     await page.get_by_role("button", name="Cancel task").click()
     await expect(page.get_by_text("Mean memory usage")).to_be_visible(timeout=60_000)
