@@ -370,7 +370,10 @@ class NodePool:
         self.mark_metered(run.node, removed.billing.metered_until_ms)
 
     def mark_metered(self, node_id: str, until_ms: int) -> None:
-        """Record the end of a node's last usage interval (UTC). New runs are metered after it."""
+        """Record that a node's usage is metered up to `until_ms` (Unix time).
+
+        The usage records of new runs on this node never start before that time.
+        """
         allocation = self.allocation(node_id)
         if until_ms > allocation.metered_until_ms:
             allocation.metered_until_ms = until_ms

@@ -30,10 +30,10 @@ def complete_round(ranks: Sequence[RegionRun], *, final: bool) -> list[Checkpoin
 def next_checkpoint(
     run: RegionRun, offers: Sequence[CheckpointOffer], now_ms: int
 ) -> CheckpointRef | None:
-    """Return the checkpoint of a complete round, or None to keep the current one.
+    """Combine one snapshot from each rank into the run's next checkpoint.
 
-    The current one stays if a gang has saved nothing new, or if a later run wrote it. An assignment
-    that is resent after a restore can carry such a checkpoint (docs/safety.md, I4).
+    Return None to keep the current checkpoint: if a gang has saved nothing new, or if a later run
+    of the task wrote it. That can happen after the region is restored from a backup.
     """
     manifests = tuple(offer.manifest for offer in offers)
     step, old, previous = max(offer.step for offer in offers), run.checkpoint, None

@@ -57,7 +57,7 @@ class BackfillScheduler:
 
 
 def _without_restarted(reservation: Reservation, running: RunningJobs) -> Reservation:
-    """Return the reservation without the runs that are no longer stopping.
+    """Return a reservation that waits only for the preempted runs that are still stopping.
 
     A run keeps its key when it restarts, so the reservation would otherwise still wait for it.
     """

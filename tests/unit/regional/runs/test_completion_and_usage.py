@@ -213,7 +213,7 @@ def test_checkpoints_are_committed_by_compare_and_swap(
 
 
 def test_checkpoint_of_a_later_run_is_kept(connected: Region) -> None:
-    """Seed 9554: a resent assignment carried the checkpoint of a run with a later epoch."""
+    """An old run must not replace the checkpoint of a newer one (simulator seed 9554)."""
     later = CheckpointRef(
         step=13, manifest="cd" * 32, size=1, token=Token(Epoch(1, 2), 1), committed_ms=1
     )
