@@ -137,6 +137,7 @@ nav:
           - Archives and retention: billing/retention.md
   - Reference:
       - Task file: reference/task-file.md
+      - reference/differences.md
       - Command line:
           - Overview: reference/cli/README.md
           - submit: reference/cli/submit.md
