@@ -14,7 +14,7 @@ import typer
 
 from intertie.base.clock import SystemClock
 from intertie.cli.options import Format, Output, Systemd
-from intertie.cli.printing import Column, View, print_notice, print_result
+from intertie.cli.printing import Column, View, print_notice, print_result, should_show_progress
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.text import format_size, format_time
 from serverlib.cli.server_files import ConfigFile, explain_failures, load_server
@@ -72,8 +72,9 @@ def save(
     options = source.options.model_copy(
         update={"recipients": chosen, "allow_unencrypted": is_allowed}
     )
+    now_ms = SystemClock().now().utc_ms
     with explain_failures():
-        saved = save_backup(replace(source, options=options), target, SystemClock().now().utc_ms)
+        saved = save_backup(replace(source, options=options), target, now_ms, _print_step)
     _print_backup(saved, output)
     if not chosen:
         print_notice("The backup contains private keys and is not encrypted. Keep it private.")
@@ -120,7 +121,7 @@ def restore(
     with explain_failures():
         _refuse_other_server(backup, key, directory / CONFIG)
         restored = restore_backup(
-            backup, directory, key_file=key, store=store, keep_store=keep_store
+            backup, directory, key_file=key, store=store, keep_store=keep_store, on_step=_print_step
         )
     _print_backup(restored, output)
     manifest, config = restored[1], directory / CONFIG
@@ -157,10 +158,15 @@ def keygen(
     print_result({"recipient": recipient, "key_file": str(file)}, output, lines)
 
 
+def _print_step(step: str) -> None:
+    if should_show_progress():
+        print_notice(step)
+
+
 def _read(backup: str, key: Path | None) -> tuple[str, BackupManifest]:
     from serverlib.store.backup.restore import open_backup
 
-    with open_backup(backup, key, Path(tempfile.gettempdir())) as (location, tar):
+    with open_backup(backup, key, Path(tempfile.gettempdir()), _print_step) as (location, tar):
         return location, read_backup(tar, location)
 
 

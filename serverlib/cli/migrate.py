@@ -62,8 +62,8 @@ def migrate(
 
 def _set_store(config: Path, url: str) -> None:
     """Replace the file with one that only its owner can read: the URL may have a password."""
+    from intertie.formats.toml_edit import edit_toml
     from intertie.identity.files import write_private
-    from serverlib.store.backup.toml import edit_toml
     from serverlib.store.durable import sync_directory
 
     owner = config.stat()

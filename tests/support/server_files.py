@@ -12,8 +12,8 @@ from typer.testing import CliRunner
 from federation.config import Config
 from intertie.base.interfaces import Put, ShardCommit
 from intertie.cli.app import app
+from intertie.formats.toml_edit import edit_toml
 from serverlib.config import load
-from serverlib.store.backup.toml import edit_toml
 from serverlib.store.charges import open_charge_store
 from serverlib.store.open import open_store
 

@@ -6,9 +6,9 @@ import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 from intertie.errors import Reason, error, invalid
+from intertie.formats.toml_edit import edit_toml, nest_settings
 from intertie.identity.files import PRIVATE, make_private_directory, write_private
 from serverlib.store.backup.archive import (
     CONFIG,
@@ -21,7 +21,7 @@ from serverlib.store.backup.archive import (
 )
 from serverlib.store.backup.encryption import decrypt, is_encrypted
 from serverlib.store.backup.locations import split_location
-from serverlib.store.backup.toml import edit_toml
+from serverlib.store.backup.progress import OnStep, ignore_step, size_of
 from serverlib.store.backup.workspace import PREFIX, workspace
 from serverlib.store.durable import sync_directory
 from serverlib.store.open import import_postgres, is_postgres
@@ -31,7 +31,9 @@ SQLITE = "sqlite"
 
 
 @contextmanager
-def open_backup(location: str, key_file: Path | None, scratch: Path) -> Iterator[tuple[str, Path]]:
+def open_backup(
+    location: str, key_file: Path | None, scratch: Path, on_step: OnStep = ignore_step
+) -> Iterator[tuple[str, Path]]:
     """Download and decrypt a backup below `scratch`. Yield its location and the tar file.
 
     If `location` is a directory, its newest backup is used.
@@ -40,11 +42,15 @@ def open_backup(location: str, key_file: Path | None, scratch: Path) -> Iterator
     name = name or directory.newest()
     location = f"{directory.url}/{name}"
     with workspace(scratch) as work:
+        if not directory.is_local:
+            on_step(f"downloading {location}")
         file = directory.fetch(name, work / "download")
         if is_encrypted(file):
+            on_step(f"decrypting {size_of(file)}")
             decrypt(file, work / "plain", key_file, location)
             (work / "download").unlink(missing_ok=True)
             file = work / "plain"
+        on_step(f"verifying {size_of(file)}")
         yield location, file
 
 
@@ -62,6 +68,7 @@ def restore(
     key_file: Path | None = None,
     store: str = "",
     keep_store: bool = False,
+    on_step: OnStep = ignore_step,
 ) -> tuple[str, BackupManifest]:
     """Verify and extract a backup. Return its location and its manifest. Blocks.
 
@@ -71,6 +78,7 @@ def restore(
         key_file: The private key for an encrypted backup.
         store: `SQLITE`, or the URL of an empty PostgreSQL database. Default: as it was.
         keep_store: Use the PostgreSQL database as it is, because it has survived.
+        on_step: Receives the progress.
 
     Raises:
         IntertieError: NOT_FOUND or DIGEST_MISMATCH for the backup; ALREADY_EXISTS for the directory
@@ -91,11 +99,13 @@ def restore(
     try:
         with workspace(directory) as work:
             root = work / "files"
-            with open_backup(backup, key_file, work) as (location, tar):
+            with open_backup(backup, key_file, work, on_step) as (location, tar):
                 manifest = read_backup(tar, location, lambda *each: _write(root, *each))
             url = _configure(root, directory, manifest, store) if manifest.settings else ""
             if keep_store and not url:
                 raise invalid("--keep-store", "needs a store in PostgreSQL")
+            if url and not keep_store:
+                on_step("loading the store into PostgreSQL")
             _install(root, directory, manifest, url, keep_store=keep_store)
     except BaseException:
         if not existed:
@@ -110,13 +120,8 @@ def _configure(root: Path, directory: Path, manifest: BackupManifest, store: str
     text = (root / CONFIG).read_text(encoding="utf-8")
     saved = tomllib.loads(text)
     url: str = store or saved.get("store", "")
-    changes: dict[str, Any] = {"store": url if is_postgres(url) else None}
-    for setting, path in manifest.settings.items():
-        *tables, key = setting.split(".")
-        table = changes
-        for name in tables:
-            table = table.setdefault(name, {})
-        table[key] = str(directory / path)
+    paths = {setting: str(directory / path) for setting, path in manifest.settings.items()}
+    changes = nest_settings({"store": url if is_postgres(url) else None, **paths})
     if not is_postgres(url) and "replicas" in saved:
         changes["replicas"] = {"address": None}
     write_private(root / CONFIG, edit_toml(text, changes).encode())

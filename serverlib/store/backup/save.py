@@ -22,6 +22,7 @@ from serverlib.store.backup.archive import (
 )
 from serverlib.store.backup.encryption import encrypt
 from serverlib.store.backup.locations import backup_name, split_location
+from serverlib.store.backup.progress import OnStep, ignore_step, size_of
 from serverlib.store.backup.record import LAST_BACKUP, BackupRecord, write_record
 from serverlib.store.backup.snapshot import snapshot_store
 from serverlib.store.backup.source import BackupSource
@@ -33,13 +34,16 @@ from serverlib.store.open import sqlite_path
 _NOT_SAVED = frozenset({LOCK_NAME, LAST_BACKUP, RESTORED, "incarnations.json", "log.jsonl"})
 
 
-def save(source: BackupSource, target: str, now_ms: int) -> tuple[str, BackupManifest]:
+def save(
+    source: BackupSource, target: str, now_ms: int, on_step: OnStep = ignore_step
+) -> tuple[str, BackupManifest]:
     """Write a backup atomically, and return its location and its manifest. Blocks.
 
     Args:
         source: The server.
         target: A new file, or a directory in which a name is chosen. Both may be in S3.
         now_ms: The UTC time to record.
+        on_step: Receives the progress.
 
     Raises:
         IntertieError: ALREADY_EXISTS for the target; NOT_FOUND for the store; INVALID_FIELD for S3
@@ -60,13 +64,17 @@ def save(source: BackupSource, target: str, now_ms: int) -> tuple[str, BackupMan
     scratch = Path(directory.url) if directory.is_local and not recipients else state
     make_private_directory(scratch)
     with workspace(scratch) as work:
+        on_step("copying the store and the keys")
         manifest = _collect(source, work / "files", now_ms)
         file = work / "backup.tar"
+        on_step(f"archiving {len(manifest.files)} files")
         _write_tar(file, manifest, work / "files")
         shutil.rmtree(work / "files")
         if recipients:
+            on_step(f"encrypting {size_of(file)}")
             encrypt(file, work / "backup.age", recipients)
             file = work / "backup.age"
+        on_step(f"writing {size_of(file)} to {directory.url}")
         directory.put(file, name)
     if manifest.store is not None:
         write_record(state, BackupRecord(now_ms, location))

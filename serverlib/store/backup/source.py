@@ -8,10 +8,10 @@ from typing import Any
 from pydantic import BaseModel
 
 from intertie.billing.metering.dsse import StatementSigner
+from intertie.formats.toml_edit import edit_toml
 from intertie.identity.files import file_error, read_private
 from serverlib.config import BackupSection, EtcdSection, ServiceSettings
 from serverlib.store.backup.archive import CONFIG, STATE, BackupOwner
-from serverlib.store.backup.toml import edit_toml
 
 USER_IDENTITIES = {"federation": "admin", "regional": "operator"}
 """The directory next to the configuration in which `init` and `join` put the first identity."""

@@ -9,6 +9,7 @@ from typing import Any
 import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
+from intertie.formats.toml_edit import edit_toml, nest_settings
 from intertie.identity.files import file_error, read_public, write_private
 
 CONFIG_FILE = "config.toml"
@@ -41,15 +42,7 @@ def edit_config(path: Path, settings: Mapping[str, object]) -> dict[str, object]
     changes = {name: value for name, value in settings.items() if before.get(name) != value}
     if not changes:
         return changes
-    for name, value in changes.items():
-        *sections, key = name.split(".")
-        table: Any = document
-        for section in sections:
-            if section not in table:
-                table[section] = tomlkit.table()
-            table = table[section]
-        table[key] = value
-    rewrite_file(path, tomlkit.dumps(document))
+    rewrite_file(path, edit_toml(document.as_string(), nest_settings(changes)))
     return changes
 
 

@@ -1,4 +1,4 @@
-"""Change settings in the text of a configuration file, keeping its comments."""
+"""Change settings in the text of a TOML file, keeping its comments."""
 
 from collections.abc import Mapping, MutableMapping
 from typing import Any
@@ -11,6 +11,18 @@ def edit_toml(text: str, changes: Mapping[str, Any]) -> str:
     document = tomlkit.parse(text)
     _merge(document, changes)
     return tomlkit.dumps(document)
+
+
+def nest_settings(settings: Mapping[str, object]) -> dict[str, Any]:
+    """Turn dotted names into nested tables: `{"a.b": 1}` becomes `{"a": {"b": 1}}`."""
+    nested: dict[str, Any] = {}
+    for name, value in settings.items():
+        *sections, key = name.split(".")
+        table = nested
+        for section in sections:
+            table = table.setdefault(section, {})
+        table[key] = value
+    return nested
 
 
 def _merge(table: MutableMapping[str, Any], changes: Mapping[str, Any]) -> None:
