@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.sites.deployment import HELLO, deploy, wait_for_nodes
 from tests.support.sites.network import Bed
-from tests.support.sites.sections import LONG, follow_section, mount_shared_disk, wait_until_prints
+from tests.support.sites.runbook import LONG, follow_section, mount_shared_disk, wait_until_prints
 
 pytestmark = pytest.mark.heavy
 

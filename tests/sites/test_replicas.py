@@ -6,7 +6,7 @@ from devcluster.postgres import postgres_programs
 from tests.support.sites.deployment import HELLO, deploy, join_user
 from tests.support.sites.host import COMMAND_TIMEOUT_S, Host
 from tests.support.sites.network import Bed
-from tests.support.sites.sections import LONG, follow_section, mount_shared_disk, wait_until_prints
+from tests.support.sites.runbook import LONG, follow_section, mount_shared_disk, wait_until_prints
 from tests.support.waiting import eventually_sync
 
 pytestmark = pytest.mark.heavy

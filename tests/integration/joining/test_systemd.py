@@ -101,6 +101,13 @@ def test_three_commands_install_units_that_recover_and_keep_tasks_running(host: 
     host.run("systemctl", "restart", units[2])
     eventually_sync(lambda: not {host.main_pid(u) for u in units} & {"0", *before}, every_s=0.5)
     assert host.run("pgrep", "-x", "sleep") == sleeper
+
+    host.cli("server backup save eu.tar --config eu/config.toml")
+    host.run("systemctl", "disable", "--now", units[1])
+    host.run("rm", "-r", "eu", f"/etc/systemd/system/{units[1]}.service")
+    host.cli("server backup restore eu.tar --dir eu-restored --systemd")
+    assert host.run("systemctl", "is-enabled", units[1]) == "enabled"
+    host.cli("auth context use ann")
     host.cli(f"task cancel {task}")
 
     def is_cancelled() -> bool:

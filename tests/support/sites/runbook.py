@@ -1,29 +1,44 @@
-"""Run the commands of a section of the documentation on the hosts of a deployment.
-
-In an `sh` block, a comment `# on HOST` selects the host. A line `NAME=$(COMMAND)` sets a variable
-for all hosts, as if the reader had copied the value. The hosts have no systemd, so `systemctl
-restart` restarts the host's service.
-"""
+"""Run the commands of a section of the documentation on hosts of the test bed."""
 
 import re
 import shlex
 import textwrap
+import tomllib
 
 from tests.support.sites.deployment import Deployment
+from tests.support.sites.host import Host
 from tests.support.tutorial import ROOT
+from tests.support.waiting import eventually_sync
+
+LONG = """\
+name: long
+run: {command: ["sleep", "3600"]}
+resources: {cpu: 0.1, memory: 64MiB, disk: 64MiB}
+"""
+_COMMAND = re.compile(r"^\S.*(?:\n +.*)*", re.MULTILINE)
+_SERVER_PORTS = {
+    "federation serve": (7443,),
+    "region serve": (7171, 7172),
+    "etcd --": (2379,),
+    "haproxy -f": (7443, 7444),
+}
 
 
 def code_blocks(page: str, heading: str) -> list[str]:
     """Return the `sh` blocks between a heading of a page in docs/ and the next heading."""
-    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
-    section = re.split(r"\n##+ ", text.partition(f"# {heading}\n")[2])[0]
+    section = _section(page, heading)
     blocks = re.findall(r"```sh\n(.*?) *```", section, re.DOTALL)
     assert blocks, f"{page} has no commands under {heading}"
     return [textwrap.dedent(block) for block in blocks]
 
 
 def follow(deployment: Deployment, block: str) -> str:
-    """Run the commands of a block, and return their output."""
+    """Run the commands of a block, and return their output.
+
+    A comment `# on HOST` selects the host. A line `NAME=$(COMMAND)` sets a variable for all hosts,
+    as if the reader had copied the value. The hosts have no systemd, so `systemctl restart`
+    restarts the host's service.
+    """
     hosts = {
         host.dns_name: host for host in (deployment.federation, deployment.region, deployment.node)
     }
@@ -40,3 +55,60 @@ def follow(deployment: Deployment, block: str) -> str:
         elif not line.startswith("#"):
             output += host.run(variables + line)
     return output
+
+
+def follow_section(host: Host, page: str, heading: str, **placeholders: str) -> str:
+    """Apply the code blocks between a heading of a page in docs/ and the next heading.
+
+    Commands run in the host's home, and one that starts a server becomes `host.service`. A `toml`
+    block is added to `fed/config.toml`. A `text` block that starts with `# NAME` is that file.
+
+    Returns:
+        The standard output of the commands.
+    """
+    section = _section(page, heading)
+    for placeholder, value in placeholders.items():
+        section = section.replace(placeholder, value)
+    blocks = re.findall(r"^```(\w+)\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
+    assert blocks, f"{page} has no code under {heading}"
+    output = ""
+    for language, body in blocks:
+        if language == "toml":
+            host.configure("fed/config.toml", tomllib.loads(body))
+        elif language == "text":
+            host.write(body.partition("\n")[0].removeprefix("# "), body)
+        else:
+            output += "".join(_run(host, command) for command in _COMMAND.findall(body))
+    return output
+
+
+def _section(page: str, heading: str) -> str:
+    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
+    return re.split(r"\n##+ ", text.partition(f"# {heading}\n")[2])[0]
+
+
+def _run(host: Host, command: str) -> str:
+    for words, ports in _SERVER_PORTS.items():
+        if words in command:
+            host.service = host.start(command)
+            host.service.wait_for_ports(*ports)
+            return ""
+    return host.run(command)
+
+
+def mount_shared_disk(*hosts: Host) -> None:
+    """Give hosts the same /mnt, as a file server would."""
+    for host in hosts:
+        disk = host.site.bed.directory / "shared-disk"
+        host.run(f"mkdir -p {disk} && mount --bind {disk} /mnt")
+
+
+def wait_until_prints(host: Host, command: str, text: str) -> None:
+    """Repeat a command until it succeeds and prints a text."""
+
+    def check() -> bool:
+        output = host.run(command)
+        assert text in output, output
+        return True
+
+    eventually_sync(check, 120, 1, what=command)
