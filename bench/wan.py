@@ -29,7 +29,7 @@ RTT_MS = 150
 ROUNDS = 7
 OUTAGE_S = 10
 CONTROL_OUTAGE_S = 75
-"""Longer than a node's lease of 30 s, the time to kill its tasks, and their `move_after`."""
+"""Longer than a node's lease of 45 s, the time to kill its tasks, and their `move_after`."""
 MIB = 1 << 20
 TRANSFER_TIMEOUT_S = 3_600
 
