@@ -19,6 +19,7 @@ from edge_agent.domain.events import (
     checkpoint_offer,
 )
 from edge_agent.domain.outbox import AgentOutbox
+from edge_agent.domain.region_clock import RegionClock
 from edge_agent.domain.run import NodeRun, Phase, reportable
 from edge_agent.domain.state import NodeRunStore, Step
 from edge_agent.domain.timers import TimerKind, TimerQueue
@@ -43,6 +44,7 @@ class CheckpointScheduler:
         self._store = store
         self._outbox = outbox
         self._timers = timers
+        self._region_clock = RegionClock()
         self._in_progress: set[RunKey] = set()
         self._refilled_ns: dict[RunKey, int] = {}
         """When the token bucket of each run is full again (boot_ns)."""
@@ -93,7 +95,7 @@ class CheckpointScheduler:
             return
         if event.is_final:
             if event.saved is not None and event.saved.step > run.saved_step:
-                self._store.put(updated := with_offer(run, event.saved))
+                self._store.put(updated := self.with_offer(run, event.saved))
                 self._outbox.flush(updated)
             return
         if event.saved is None or event.saved.step <= run.saved_step:
@@ -103,7 +105,7 @@ class CheckpointScheduler:
         if run.phase is Phase.RUNNING and (disk := self._store.commands[run.key].disk):
             start_ns = max(self._refilled_ns.get(run.key, 0), self._step.now.boot_ns)
             self._refilled_ns[run.key] = start_ns + REFILL_NS * min(event.saved.size, disk) // disk
-        updated = with_offer(run, event.saved)
+        updated = self.with_offer(run, event.saved)
         if run.key in self._out_of_step and updated.offer is not None:
             # The region has not committed the changes before this snapshot.
             updated = changed(updated, offer=changed(updated.offer, logs_only=False))
@@ -126,15 +128,22 @@ class CheckpointScheduler:
         else:
             self._schedule_next(run)
 
+    def on_region_time(self, sent_ns: int, region_ms: int) -> None:
+        """Record the region's time from its answer to a heartbeat that was sent at `sent_ns`."""
+        self._region_clock.on_round_trip(sent_ns, region_ms, self._step.now.boot_ns)
+
+    def with_offer(self, run: NodeRun, saved: SavedCheckpoint) -> NodeRun:
+        """Return the run with an offer for a newer checkpoint."""
+        assert saved.step > run.saved_step, f"{run.key}: step {saved.step} is not new"
+        written_ms = run.ran_ms(saved.written_ns)
+        offer = checkpoint_offer(run.key, saved, written_ms, final=not run.is_live)
+        from_ns = 0 if saved.logs_only else saved.valid_from_ns
+        until_ns = saved.valid_until_ns if run.is_live else 0
+        from_ms, until_ms = self._region_clock.period(from_ns, until_ns, self._step.now)
+        return changed(run, offer=changed(offer, valid_from_ms=from_ms, valid_until_ms=until_ms))
+
     def _schedule_next(self, run: NodeRun) -> None:
         assert run.checkpoint_interval_ms > 0, f"{run.key} has no checkpoint interval"
         due_ns = self._step.now.boot_ns + run.checkpoint_interval_ms * NS_PER_MS
         due_ns = max(due_ns, self._refilled_ns.get(run.key, 0) - BURST_NS)
         self._timers.add(due_ns, TimerKind.CHECKPOINT, run.key)
-
-
-def with_offer(run: NodeRun, saved: SavedCheckpoint) -> NodeRun:
-    """Return the run with an offer for a newer checkpoint."""
-    assert saved.step > run.saved_step, f"{run.key}: step {saved.step} is not new"
-    offer = checkpoint_offer(run.key, saved, run.ran_ms(saved.written_ns), final=not run.is_live)
-    return changed(run, offer=offer)

@@ -221,8 +221,9 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     size: int
     written_ns: int
     logs_only: bool = False
-    valid_from_ms: int = 0
-    valid_until_ms: int = 0
+    valid_from_ns: int = 0
+    valid_until_ns: int = 0
+    """When the directory had this content (boot_ns). 0 leaves that end open."""
 
 
 class SnapshotBlocked(Value, frozen=True, kw_only=True):
@@ -424,6 +425,4 @@ def checkpoint_offer(
         written_boot_ms=written_boot_ms,
         final=final,
         logs_only=saved.logs_only,
-        valid_from_ms=0 if saved.logs_only else saved.valid_from_ms,
-        valid_until_ms=0 if final else saved.valid_until_ms,
     )

@@ -6,7 +6,7 @@
 from collections.abc import Mapping
 
 from edge_agent.domain import usage
-from edge_agent.domain.checkpointing import CheckpointScheduler, with_offer
+from edge_agent.domain.checkpointing import CheckpointScheduler
 from edge_agent.domain.events import (
     CancelStaging,
     Collect,
@@ -208,7 +208,7 @@ class RunLifecycle:
         end = run.end
         assert end is not None, f"{run.key} has not ended"
         if event.saved is not None and event.saved.step > run.saved_step:
-            run = with_offer(run, event.saved)
+            run = self._checkpoints.with_offer(run, event.saved)
         evidence = dict(end.evidence)
         if event.output_error and end.succeeded:
             evidence["output"] = event.output_error

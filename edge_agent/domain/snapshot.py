@@ -11,6 +11,7 @@ from collections.abc import Container, Sequence
 from functools import reduce
 from operator import and_
 
+from edge_agent.domain.frameworks import unfinished_saves
 from intertie.base.values import Value
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated, with_parents
@@ -81,11 +82,13 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
         has_good: Whether a snapshot exists that is not provisional.
         in_gang: Whether the run has other ranks. An unfinished step then cannot be omitted,
             because the other ranks would keep their part of it.
+        rank: The rank of this node. Only rank 0 writes the file that ends a save.
     """
 
     settle_ms: int
     has_good: bool
     in_gang: bool = False
+    rank: int = 0
 
     def while_running(
         self, files: Sequence[ObservedFile], now_ms: float, removed_ms: float
@@ -119,6 +122,8 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
             for file in written
             if file.intact is False or (file.closed_ms >= at_ms and not (killed and file.intact))
         }
+        unfinished, lacks = self._unfinished(state, torn)
+        torn |= unfinished
         recent = {file for file in written if max(file.changed_ms, file.closed_ms) > since_ms}
         is_deleting = removed_ms > since_ms and not recent
         steps = _steps(state)
@@ -133,16 +138,17 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
             # Earlier steps show what a complete one looks like, so none has to settle.
             recent = recent.difference(*steps)
         if self.in_gang and (omitted or torn):
-            return FileSelection(files=None, warning=f"{_paths(omitted | torn)} was incomplete")
+            warning = f"{_paths(omitted | torn)} was incomplete{lacks}"
+            return FileSelection(files=None, warning=warning)
         if torn := torn - omitted:
             temporary = {file for file in torn if file.entry.path.endswith(_TEMPORARY)}
             if torn != temporary and (self.has_good or not killed):
-                return FileSelection(files=None, warning=f"{_paths(torn)} was incomplete")
+                return FileSelection(files=None, warning=f"{_paths(torn)} was incomplete{lacks}")
             omitted, recent = omitted | torn, (recent | torn) - temporary
             warning = f"left out the incomplete {_paths(omitted)}"
         selected = tuple(file for file in files if file not in omitted)
         # Lightning keeps the whole state in each .ckpt file. It writes `last.ckpt` second, though,
-        # and a program that resumes from that name starts from the beginning without it.
+        # and a restore has to add that file if the snapshot lacks it.
         is_first_save = len(steps) == 1 and not removed_ms and not killed
         if not is_first_save or any(_LAST_CKPT.search(f.entry.path) for f in selected):
             recent = {f for f in recent if not (f.intact and f.entry.path.endswith(".ckpt"))}
@@ -155,11 +161,26 @@ class SnapshotPolicy(Value, frozen=True, kw_only=True):
         is_single_file = recent == others and len(recent) == 1 and all(f.intact for f in recent)
         if not is_deleting and (not recent or is_single_file):
             return FileSelection(files=selected, warning=warning)
+        if not killed:
+            return FileSelection(files=None, warning="files keep changing within checkpoint.settle")
         unsettled = "the task was killed less than checkpoint.settle after the last change"
-        if killed and not self.has_good:
+        if not self.has_good:
             warning = "; ".join(filter(None, (warning, f"it may be incomplete: {unsettled}")))
             return FileSelection(files=selected, warning=warning, provisional=True)
         return FileSelection(files=None, warning=unsettled)
+
+    def _unfinished(
+        self, state: Sequence[ObservedFile], torn: Container[ObservedFile]
+    ) -> tuple[set[ObservedFile], str]:
+        """Return the files of saves that have not ended, and a remark on what they lack."""
+        if self.rank:
+            return set(), ""
+        saves = unfinished_saves({f.entry: f.changed_ms for f in state if f not in torn})
+        if not saves:
+            return set(), ""
+        prefixes = tuple(posixpath.join(directory, "") for directory in saves)
+        files = {file for file in state if f"{file.entry.path}/".startswith(prefixes)}
+        return files, f" (no new {' or '.join(saves.values())})"
 
 
 def _links_into(entry: FileRef, paths: Container[str]) -> bool:

@@ -157,7 +157,7 @@ class StartSpecBuilder:
 
     def _limits(self, command: StartRun, directories: RunDirectories) -> Limits:
         disk = command.disk
-        if disk and command.checkpoint is not None and command.nodes > 1:
+        if disk and command.checkpoint is not None:
             disk += Restored.read(directories).borrowed_bytes
         return Limits(
             memory_bytes=command.memory or None,

@@ -57,6 +57,8 @@ _REST_FACTOR = 10
 _MIN_CORES = 0.1
 _REPORT_AFTER = 3
 """A single attempt also fails if the task just deletes an old file."""
+_REPORT_WAIT_NS = 600_000 * NS_PER_MS
+"""The user is told when the directory has been incomplete for this long."""
 _ERRORS = (RefusedError, IntertieError, OSError)
 
 _log = logger(__name__)
@@ -66,7 +68,8 @@ class Restored(Value, frozen=True, kw_only=True):
     """What staging put into the directory; kept on disk to survive a restart of the agent.
 
     `borrowed` are files of other ranks. They stay out of this rank's snapshots unless it changes
-    them, or its stale copies would hide the owner's newer versions.
+    them, or its stale copies would hide the owner's newer versions. An added `last.ckpt` is
+    borrowed for the same reason.
     """
 
     step: int = 0
@@ -177,6 +180,7 @@ class Snapshotter:
         self._polling = self._polling or asyncio.create_task(self._watch(request.key))
         policy, failures = self._policy(request), 0
         self._hashing_s, cores = 0.0, max(request.command.cpu / 1000, _MIN_CORES)
+        usable_ns = self._clock.now().boot_ns
         while True:
             # A task can make every attempt useless, so they get a fraction of the run's own CPU.
             await asyncio.sleep(self._hashing_s * _REST_FACTOR / cores)
@@ -191,9 +195,13 @@ class Snapshotter:
                     observation.at_ms,
                     observation.removed_ms,
                 )
-                if saved := await self._upload(request, selection):
-                    from_ms = max(saved.valid_from_ms, observation.removed_ms)
-                    return changed(saved, valid_from_ms=from_ms, valid_until_ms=observation.at_ms)
+                if saved := await self._upload(request, selection, observation):
+                    return saved
+                if selection.files is not None:
+                    usable_ns = observation.at_ns
+                elif observation.at_ns - usable_ns > _REPORT_WAIT_NS:
+                    usable_ns = observation.at_ns
+                    report_blocked(selection.warning)
             except _ERRORS as exc:
                 _log.warning("snapshot failed", run=str(request.key), why=str(exc))
                 failures += 1
@@ -215,7 +223,7 @@ class Snapshotter:
             )
             if selection.files is None:
                 raise RefusedError(selection.warning)
-            saved = await self._upload(request, selection)
+            saved = await self._upload(request, selection, observation)
             warnings += filter(None, [selection.warning])
             if observation.skipped:
                 warnings.append(f"not saved: {abbreviated(observation.skipped)}")
@@ -251,6 +259,7 @@ class Snapshotter:
             settle_ms=request.command.checkpoint_settle_ms,
             has_good=restored_good or request.offered not in ("", EMPTY_MANIFEST),
             in_gang=request.command.nodes > 1,
+            rank=request.command.rank,
         )
 
     def _own(self, observation: DirectoryScan) -> list[ObservedFile]:
@@ -271,7 +280,7 @@ class Snapshotter:
         return end
 
     async def _upload(
-        self, request: TakeSnapshot, selection: FileSelection
+        self, request: TakeSnapshot, selection: FileSelection, scan: DirectoryScan
     ) -> SavedCheckpoint | None:
         """Upload a selection if it has changed. A rank always uploads, because its gang waits."""
         in_gang = request.command.nodes > 1
@@ -317,7 +326,8 @@ class Snapshotter:
             size=tree_size(files),
             written_ns=now.boot_ns - age_ms * NS_PER_MS,
             logs_only=logs_only,
-            valid_from_ms=newest_ms,
+            valid_from_ns=scan.boot_ns(max(newest_ms, scan.removed_ms)),
+            valid_until_ns=scan.at_ns,
         )
 
     def _only_logs_changed(self, files: Sequence[FileRef]) -> bool:

@@ -21,6 +21,7 @@ from edge_agent.domain.events import (
     StagingFailed,
     StagingProgress,
 )
+from edge_agent.domain.frameworks import missing_last_ckpt
 from edge_agent.staging.checkpoints import Restored
 from edge_agent.staging.time_limit import with_time_limit
 from edge_agent.supervisor.masking import mask_text
@@ -38,13 +39,18 @@ from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest, merge_trees, tree_size
+from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
+from intertie.tree.reader import TreeReader
 
 _DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
 _BAD_FILES = frozenset({Reason.INVALID_FIELD, Reason.TOO_LARGE})
 _BAD_PATHS = frozenset({errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.EMLINK})
 """The content of a task's bundles can cause these errors, so they never count against the node."""
+_LIGHTNING_KEY = b"pytorch-lightning_version"
+_LIGHTNING_HEAD_BYTES = 4096
+"""The key is the third of the pickled dictionary, with which the uncompressed archive begins."""
 
 _log = logger(__name__)
 
@@ -132,9 +138,15 @@ class Stager:
             return Staged(key=request.key, resumed_step=0)
         try:
             restored = await self._restore(context, start.checkpoint)
+        except OSError as exc:
+            if exc.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            return _out_of_space(request, "checkpoint: the node's disk filled up.")
         except IntertieError as exc:
             if exc.reason is Reason.TOO_LARGE:
                 raise
+            if exc.reason is Reason.CACHE_FULL:
+                return _out_of_space(request, exc.message)
             # The federation decides whether the task waits for it or starts without it.
             why = mask_text(exc.message, secrets.values())
             message = f"the checkpoint could not be restored; {why}"
@@ -154,7 +166,7 @@ class Stager:
                 _log.warning("snapshot not restored", task=run.command.task, why=exc.message)
                 warnings.append(f"snapshot {snapshot.step} could not be restored: {exc.message}")
             else:
-                return changed(restored, warnings=tuple(warnings))
+                return changed(restored, warnings=(*warnings, *restored.warnings))
         raise error(Reason.NOT_FOUND, " ".join(warnings))
 
     async def _restore_snapshot(self, run: StagingContext, snapshot: Snapshot) -> Restored:
@@ -195,7 +207,34 @@ class Stager:
             )
             max_bytes = await asyncio.to_thread(_space_for, run, restored, len(trees))
             await stager.write(Path(run.directories.checkpoint), files, run.uid, max_bytes)
+            return await _add_last_ckpt(run, restored, stager, max_bytes)
+
+
+def _out_of_space(request: Stage, why: str) -> StagingFailed:
+    """The snapshot is intact, so the task must neither give it up nor use an older one."""
+    message = f"{why} The snapshot was not restored, and is kept"
+    return StagingFailed(key=request.key, message=message, evidence="staging_space")
+
+
+async def _add_last_ckpt(
+    run: StagingContext, restored: Restored, stager: FileStager, max_bytes: int
+) -> Restored:
+    """Without `last.ckpt`, Lightning's `ckpt_path="last"` starts from the beginning."""
+    root = Path(run.directories.checkpoint)
+
+    def is_from_lightning(entry: FileRef) -> bool:
+        return _LIGHTNING_KEY in TreeReader(root).read(entry, 0, _LIGHTNING_HEAD_BYTES)
+
+    files = (*restored.own, *restored.borrowed)
+    source, copies = await asyncio.to_thread(missing_last_ckpt, files, is_from_lightning)
+    if not copies:
         return restored
+    await stager.write(root, copies, run.uid, max_bytes)
+    return changed(
+        restored,
+        borrowed=(*restored.borrowed, *copies),
+        warnings=(f"the snapshot had no last.ckpt, so {source!r} was copied to that name",),
+    )
 
 
 def _own_manifests(snapshot: Snapshot, start: StartRun) -> Sequence[str]:
@@ -214,16 +253,17 @@ def _space_for(run: StagingContext, restored: Restored, ranks: int) -> int:
     """Return the most bytes that a restore may write. Blocks.
 
     Raises:
-        IntertieError: TOO_LARGE if the node cannot hold the files of the other ranks, for which
-            the scheduler has reserved no space.
+        IntertieError: CACHE_FULL if the node cannot hold the files. Filling its disk would also
+            harm its other runs.
     """
     borrowed = min(restored.borrowed_bytes, run.command.disk * ranks)
-    needed = borrowed + tree_size(restored.own)
-    if borrowed and (free := shutil.disk_usage(run.directories.root).free) < needed:
-        raise error(
-            Reason.TOO_LARGE,
-            f"checkpoint: the files of {ranks} ranks need {format_size(needed)}, and this node "
-            f"has {format_size(free)} free.",
-            remedy="Resume in a new task with `checkpoint.restore: own`, or on larger disks.",
+    needed = borrowed + min(tree_size(restored.own), run.command.disk)
+    if (free := shutil.disk_usage(run.directories.root).free) < needed:
+        message = (
+            f"checkpoint: the node's disk has {format_size(free)} free, and the files need "
+            f"{format_size(needed)}."
         )
+        if borrowed and not run.command.restores_own:
+            message += f" They are those of {ranks} ranks; `checkpoint.restore: own` needs less."
+        raise error(Reason.CACHE_FULL, message)
     return run.command.disk + borrowed

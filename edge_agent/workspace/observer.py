@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from edge_agent.domain.snapshot import ObservedFile, is_log
 from edge_agent.workspace.cpu_allowance import CpuAllowance
-from intertie.base.interfaces import Clock
+from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed
 from intertie.model.manifest import MAX_FILES
 from intertie.model.spec import FileRef
@@ -37,6 +37,11 @@ class DirectoryScan:
     files: tuple[ObservedFile, ...]
     skipped: tuple[str, ...]
     removed_ms: int
+    at_ns: int
+
+    def boot_ns(self, utc_ms: int) -> int:
+        """Return an instant on the boot clock, which cannot be set during an upload. 0 stays 0."""
+        return self.at_ns + (utc_ms - self.at_ms) * NS_PER_MS if utc_ms else 0
 
 
 class Observer:
@@ -71,13 +76,15 @@ class Observer:
                 self.last_cpu_s = cpu.used_s
 
     def _scan(self, pace: Pace) -> DirectoryScan:
-        at_ms = self._clock.now().utc_ms
+        now = self._clock.now()
         listing = self._tree.scan(max_entries=self._max_entries, pace=pace)
         files = {entry.path: self._observe(entry, pace) for entry in listing.entries}
         if not all(map(is_log, self._files.keys() - files.keys())):
-            self._removed_ms = at_ms
+            self._removed_ms = now.utc_ms
         self._files = files
-        return DirectoryScan(at_ms, tuple(files.values()), listing.skipped, self._removed_ms)
+        return DirectoryScan(
+            now.utc_ms, tuple(files.values()), listing.skipped, self._removed_ms, now.boot_ns
+        )
 
     def _observe(self, entry: FileRef, pace: Pace) -> ObservedFile:
         pace()

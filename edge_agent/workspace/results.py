@@ -8,7 +8,7 @@ import glob
 import os
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,7 +22,7 @@ from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
 from intertie.tree.paths import ParentCache, local_name, open_parent
-from intertie.tree.reader import Select, TreeReader, link_destination
+from intertie.tree.reader import RefusedError, Select, TreeReader, link_destination
 
 MAX_UNDECLARED_BYTES = 5 << 30
 MAX_UNDECLARED_FILES = 10_000
@@ -31,6 +31,8 @@ _WHOLE_DIRECTORY = frozenset({"*", "**", "**/*"})
 _GENERATED = frozenset({"__pycache__", ".git"})
 _SYSTEM = frozenset({"dev", "etc", "home", "proc", "root", "run", "sys", "usr", "var"})
 """Never results, if an image's working directory is `/`."""
+_CACHES = frozenset({".cache", ".git", ".keras", ".local", "site-packages"})
+_MODEL_SUFFIXES = (".ckpt", ".gguf", ".h5", ".keras", ".onnx", ".pt", ".pth", ".safetensors")
 _READ_BYTES = 1 << 20
 _TICK_S, _MAX_TICKS = 0.001, 2_000
 _REMEDY = "declare them in `outputs`, or write them to $INTERTIE_OUTPUT_DIR"
@@ -101,13 +103,11 @@ class WorkDirectory:
             may_keep: False to only name the files.
         """
         groups, too_many = self._new_by_top_level()
+        hidden = _warning(self._hidden_models(), f"they are hidden; {_REMEDY}")
         if not (groups or too_many):
-            return []
+            return hidden
         if not may_keep or secrets is None or not self._replaces_output_directory():
-            out = self.directories.out
-            names = (*groups, *too_many)
-            lost = [name for name in names if not os.path.lexists(f"{out}/{local_name(name)}")]
-            return _warning(lost, _REMEDY)
+            return [*_warning([*self._not_in_outputs(groups), *too_many], _REMEDY), *hidden]
         kept, over_limit = list[FileRef](), list(too_many)
         left_bytes = max_bytes = min(MAX_UNDECLARED_BYTES, disk_bytes)
         for name, entries in sorted(groups.items(), key=lambda group: tree_size(group[1])):
@@ -123,7 +123,30 @@ class WorkDirectory:
         return [
             *_warning(over_limit, f"the limit is {limit}; {_REMEDY}"),
             *_warning(leaking, "they contain the value of a secret"),
+            *hidden,
         ]
+
+    def _not_in_outputs(self, groups: Mapping[str, Sequence[FileRef]]) -> Iterator[str]:
+        """Yield the top-level names that the output directory lacks, or else the single files."""
+        with ParentCache(Path(self.directories.out)) as outputs:
+            for name, entries in groups.items():
+                if _status(outputs, name) is None:
+                    yield name
+                else:
+                    yield from (e.path for e in entries if _status(outputs, e.path) is None)
+
+    def _hidden_models(self) -> list[str]:
+        """Most hidden files of HOME are settings and caches, so only models are worth a warning."""
+
+        def select(path: str, is_directory: bool) -> bool:
+            if not path.startswith(".") or path.rpartition("/")[2] in _CACHES:
+                return False
+            return is_directory or path.endswith(_MODEL_SUFFIXES)
+
+        try:
+            return [entry.path for entry in self._scan(select) if entry.is_file]
+        except (RefusedError, OSError):
+            return []  # A huge cache must not cost the run its visible results.
 
     def _replaces_output_directory(self) -> bool:
         """Whether the run left its output directory empty. The answer survives a crash."""

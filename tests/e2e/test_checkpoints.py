@@ -39,6 +39,16 @@ async def output(user: User, task: Task, rank: int = 0) -> list[str]:
     return (await user.logs(task, rank=rank)).decode().split()
 
 
+async def start_framework(user: User, framework: str, prelude: str = "") -> Task:
+    python = os.environ.get("INTERTIE_TEST_ML_PYTHON")
+    if not python:
+        pytest.skip("INTERTIE_TEST_ML_PYTHON names no interpreter with the ML frameworks")
+    program = (Path(__file__).parents[1] / "data/checkpoints" / f"{framework}_job.py").read_text()
+    env = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1", "USER": "task"}
+    spec = user.spec("", command=(python, "-uc", prelude + program), env=env)
+    return await user.create(changed(spec, resources=LARGE))
+
+
 async def test_ordinary_names_survive_an_eviction_without_a_checkpoint_section(
     each_cluster: RealCluster, each_user: User
 ) -> None:
@@ -192,18 +202,72 @@ async def test_a_task_that_its_budget_stopped_continues_with_a_higher_one(
 
 
 @pytest.mark.heavy
+async def test_hard_links_to_a_path_that_all_ranks_write_are_restored(user: User) -> None:
+    script = """
+    rank=$INTERTIE_NODE_RANK; [ -e a ] && exec cmp b$((1 - rank)) c$((1 - rank))
+    head -c 12M /dev/urandom > a; ln a b$rank; ln a c$rank
+    """
+    spec = user.spec(CD + script, gang=Gang(nodes=2))
+    spec = changed(spec, resources=changed(spec.resources, disk=20 << 20))
+    first = await user.wait(await user.create(spec))
+    second = await user.wait(await user.create(changed(spec, resume_from=first.id)))
+    assert second.state is TaskState.SUCCEEDED, second.message
+
+
+async def test_an_added_last_ckpt_follows_the_newest_save_and_needs_no_disk(user: User) -> None:
+    script = r"""
+    [ -e last.ckpt ] && sed -n 2p last.ckpt && sleep 1.2  # The node measures the directory.
+    rm -f epoch=*; file=epoch=$INTERTIE_RUN.ckpt
+    printf "PK\3\4\n$INTERTIE_RUN pytorch-lightning_version\n" > $file
+    head -c 12M /dev/zero >> $file; printf "PK\5\6" >> $file; exit 1
+    """
+    spec = user.spec(CD + script)
+    task = await user.create(changed(spec, resources=changed(spec.resources, disk=20 << 20)))
+    for previous in ("1", "2"):
+        await user.wait(task)
+        await user.client.retry_task(str(task.name))
+        assert (await output(user, task))[0] == previous
+    assert "'epoch=2.ckpt' was copied" in (await user.wait(task)).message
+
+
+PAUSE_IN_SAVE = """
+import itertools, os, time, torch
+calls, save = itertools.count(1), torch.save
+def slow_save(*args, **kwargs):
+    if next(calls) == 2 and os.environ["INTERTIE_RUN"] == "1":
+        time.sleep(4)  # longer than checkpoint.settle
+        print("within a save")
+        time.sleep(600)
+    save(*args, **kwargs)
+torch.save = slow_save
+"""
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    ("framework", "step", "message"),
+    [("lightning", 10, "had no last.ckpt"), ("trainer", 0, "incomplete 'checkpoint-10/")],
+)
+async def test_a_framework_is_evicted_between_the_files_of_its_first_save(
+    cluster: RealCluster, user: User, framework: str, step: int, message: str
+) -> None:
+    task = await start_framework(user, framework, PAUSE_IN_SAVE)
+    await user.wait_for_log(task, b"within a save", 400)
+    await evict(cluster, task)
+    ended = await user.wait(task, 400)
+    assert ended.state is TaskState.SUCCEEDED, await user.logs(task, "stderr")
+    assert next(w for w in await output(user, task) if w.startswith("step=")) == f"step={step}"
+    assert message in " ".join(run.message for run in ended.runs)
+
+
+@pytest.mark.heavy
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("framework", ["torch", "trainer", "lightning"])
 async def test_a_framework_resumes_with_its_own_option(
     each_cluster: RealCluster, each_user: User, framework: str
 ) -> None:
-    python = os.environ.get("INTERTIE_TEST_ML_PYTHON")
-    if not python:
-        pytest.skip("INTERTIE_TEST_ML_PYTHON names no interpreter with the ML frameworks")
-    program = (Path(__file__).parents[1] / "data/checkpoints" / f"{framework}_job.py").read_text()
-    env = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1", "USER": "task"}
-    spec = each_user.spec("", command=(python, "-uc", program), env=env)
-    task = await each_user.create(changed(spec, resources=LARGE))
+    task = await start_framework(each_user, framework)
     await each_user.wait_for_log(task, b"step=35 ", 400)
     await evict(each_cluster, task)
     ended = await each_user.wait(task, 400)

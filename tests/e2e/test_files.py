@@ -9,6 +9,8 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from intertie.base.values import changed
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import DataItem, Gang, Resources
@@ -206,3 +208,10 @@ async def test_large_files_travel_in_chunks_on_every_hop(user: User, tmp_path: P
     data = (DataItem(name="in", uri=f"task:{second.id}/model", path="in"),)
     third = await user.wait(await user.submit("sha256sum < in", data=data))
     assert hashlib.sha256(content + b"x").hexdigest().encode() in await user.logs(third)
+
+
+@pytest.mark.parametrize("path", ["out/model.pt", ".runs/model.pt"])
+async def test_a_model_that_is_not_kept_is_named(user: User, path: str) -> None:
+    script = f'mkdir out .runs .cache "$INTERTIE_OUTPUT_DIR/out"; touch {path} .cache/other.pt'
+    task = await user.wait(await user.submit(script))
+    assert f"were not kept: '{path}' (" in task.message

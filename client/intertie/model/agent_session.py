@@ -146,7 +146,7 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     """Whether only log files changed since the previous snapshot. The fallback is then kept."""
     valid_from_ms: int = 0
     valid_until_ms: int = 0
-    """The UTC period in which the directory had this content. 0 leaves that end open."""
+    """When the directory had this content, on the region's clock. 0 leaves that end open."""
 
 
 class AgentByteChunk(Value, frozen=True, kw_only=True):
@@ -196,6 +196,8 @@ class AgentLease(Value, frozen=True, kw_only=True):
     seq: int
     lease_ms: int
     pilot_lease_ms: int = 0
+    region_time_ms: int = 0
+    """The region's UTC time when it handled the heartbeat."""
 
 
 class StartRun(Value, frozen=True, kw_only=True):

@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 
-from intertie.base.values import Value
+from intertie.base.values import Value, changed
 from intertie.errors import invalid
 from intertie.model.chunks import CHUNK_BYTES, ChunkLists, chunk_ranges
 from intertie.model.spec import FileRef
@@ -192,4 +192,15 @@ def merge_trees(trees: Iterable[Sequence[FileRef]]) -> list[FileRef]:
         if entry.path not in merged and entry.path not in directories and not below_a_file:
             merged[entry.path] = entry
             directories |= parents
-    return [merged[path] for path in sorted(merged.keys() - directories)]
+    return _relinked([merged[path] for path in sorted(merged.keys() - directories)])
+
+
+def _relinked(entries: Sequence[FileRef]) -> list[FileRef]:
+    """Where the original of hard links has lost a conflict, make the first link the original."""
+    originals = {(entry.path, entry.sha256): entry.path for entry in entries if not entry.hardlink}
+
+    def relink(entry: FileRef) -> FileRef:
+        original = originals.setdefault((entry.hardlink, entry.sha256), entry.path)
+        return changed(entry, hardlink="" if original == entry.path else original)
+
+    return [relink(entry) if entry.hardlink else entry for entry in entries]

@@ -120,5 +120,10 @@ class NodeController:
             node.lease_granted_ns = self.effects.now.boot_ns
             lease_ms = self.run_controller.node_lease_ms()
             pilot_ms = self.timing.agent_lease_ms if node.hello.pilot else 0
-            lease = AgentLease(seq=heartbeat.seq, lease_ms=lease_ms, pilot_lease_ms=pilot_ms)
+            lease = AgentLease(
+                seq=heartbeat.seq,
+                lease_ms=lease_ms,
+                pilot_lease_ms=pilot_ms,
+                region_time_ms=self.effects.now.utc_ms,
+            )
             self.pool.send(node.id, lease)

@@ -31,7 +31,7 @@ def are_in_step(offers: Sequence[CheckpointOffer]) -> bool:
     """Return whether all ranks had the offered files at one instant.
 
     Otherwise a save fell between two snapshots, and one rank's index may name shards that the
-    snapshot of another rank lacks.
+    snapshot of another rank lacks. The nodes give their periods on the region's clock.
     """
     from_ms = max(offer.valid_from_ms for offer in offers)
     ends_ms = [offer.valid_until_ms for offer in offers if offer.valid_until_ms]

@@ -96,6 +96,7 @@ _TRANSFER_FAILURES: Mapping[str, tuple[FailureClass, str]] = {
     # A tenant may be able to provoke a bug, so the run earns no credit.
     "internal": (FailureClass.INTERNAL, "task"),
     "staging": (FailureClass.ENVIRONMENT, "region"),
+    "staging_space": (FailureClass.ENVIRONMENT, "region"),
     "staging_user": (FailureClass.USER, "task"),
     "staging_transient": (FailureClass.ENVIRONMENT, "task"),
     "checkpoint": (FailureClass.CHECKPOINT, "region"),

@@ -92,8 +92,8 @@ class RunCompletion:
         failure = None
         if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
             failure = _failure(run, cause, update)
-            # The task chooses its sources, so it must not be able to get a node quarantined.
-            if "staging_transient" in update.evidence:
+            # The task chooses its sources and their size, so they must not get a node quarantined.
+            if update.evidence.keys() & {"staging_transient", "staging_space"}:
                 self.pool.locality.avoid(run)
             else:
                 self.on_placement_end(observed, cause.outcome, failure)
@@ -263,7 +263,9 @@ def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Fai
     if cause.outcome not in (Outcome.FAILED, Outcome.LOST):
         return None
     digest = ""
-    if update is not None and cause.outcome is Outcome.FAILED:
+    # A signature that repeats on other nodes blames the task, but several disks can be full.
+    is_disk_full = update is not None and "staging_space" in update.evidence
+    if update is not None and cause.outcome is Outcome.FAILED and not is_disk_full:
         tail = update.evidence.get("tail", "")
         digest = signature(
             cause.failure_class, update.exit_code, update.signal, cause.message, tail

@@ -27,14 +27,14 @@ class SmallDisk:
             return None
         return cls(path)
 
-    def fill(self) -> None:
-        """Use up all free space."""
+    def fill(self, leave_bytes: int = 0) -> None:
+        """Use up all free space, except for `leave_bytes`."""
         with (self.path / "filler").open("ab", buffering=0) as filler:
             try:
                 while True:
                     filler.write(BLOCK)
             except OSError:
-                pass
+                filler.truncate(filler.tell() - leave_bytes)
 
     def free(self) -> None:
         """Release the space used by `fill`."""

@@ -4,6 +4,7 @@ import math
 
 import pytest
 
+from edge_agent.domain.frameworks import missing_last_ckpt
 from edge_agent.domain.snapshot import FileSelection, ObservedFile, RunEnding, SnapshotPolicy
 from intertie.base.values import changed
 from intertie.model.spec import FileRef
@@ -91,3 +92,58 @@ def test_first_snapshot_is_provisional_if_unsettled() -> None:
 def test_gang_rank_does_not_omit_partial_step() -> None:
     files = [*STEP, file("step2/a", RECENT)]
     assert changed(POLICY, in_gang=True).after_exit(files, TERMINATED, 0).files is None
+
+
+SAVES = {
+    "trainer": (
+        *("config.json", "model-00001-of-00002.safetensors", "training_args.bin", "optimizer.pt"),
+        *("scheduler.pt", "rng_state.pth", "trainer_state.json"),
+    ),
+    "dcp": ("__0_0.distcp", "__1_0.distcp", ".metadata"),
+}
+
+
+@pytest.mark.parametrize("in_gang", [False, True])
+@pytest.mark.parametrize("framework", SAVES)
+def test_no_pause_within_a_first_save_makes_it_complete(framework: str, in_gang: bool) -> None:
+    policy = changed(POLICY, has_good=False, in_gang=in_gang)
+    files = [file(f"checkpoint-5/{name}", OLD + n) for n, name in enumerate(SAVES[framework])]
+    for count in range(1, len(files)):
+        assert SAVES[framework][-1] in policy.while_running(files[:count], NOW, 0).warning
+        for end in (TERMINATED, RunEnding(at_ms=NOW, code=1)):
+            assert not policy.after_exit(files[:count], end, 0).files
+    assert policy.while_running(files, NOW, 0).files == tuple(files)
+
+
+@pytest.mark.parametrize(
+    ("files", "is_saved"),
+    [
+        ([file(".metadata", 0), file("__0_0.distcp", OLD)], False),
+        ([file("node/__1_0.distcp", OLD)], True),
+        ([file("a/__0_0.distcp", 1), file("b/__0_0.distcp", 2), file("b/.metadata", 3)], True),
+        ([file("checkpoint-1/config.json", 1), file("checkpoint-1/model.safetensors", 2)], True),
+        ([file("checkpoint-1/config.json", 1), file("checkpoint-1/state/weights", 2)], True),
+        ([file(f"checkpoint-{n}/training_args.bin", n) for n in (1, 2)], True),
+    ],
+)
+def test_only_a_save_in_progress_is_waited_for(files: list[ObservedFile], is_saved: bool) -> None:
+    assert POLICY.while_running(files, NOW, 0).files == (tuple(files) if is_saved else None)
+
+
+@pytest.mark.parametrize(
+    ("tree", "source", "added"),
+    [
+        ("d/b.ckpt d/a.ckpt", "d/a.ckpt", "d/last.ckpt"),
+        ("last-v1.ckpt best.ckpt", "last-v1.ckpt", "last.ckpt"),
+        ("a.ckpt last.ckpt>deleted.ckpt", "a.ckpt", "last.ckpt"),
+        ("a.ckpt/meta.pt a.ckpt/shard", "a.ckpt", "last.ckpt/meta.pt last.ckpt/shard"),
+        ("a.ckpt last.ckpt>a.ckpt", "", ""),
+        ("last.ckpt a.ckpt", "", ""),
+        ("other.ckpt", "", ""),
+    ],
+)
+def test_a_missing_last_ckpt_is_the_newest_checkpoint(tree: str, source: str, added: str) -> None:
+    words = enumerate(word.partition(">") for word in tree.split())
+    files = [FileRef(path=path, symlink=target, mtime_ns=n) for n, (path, _, target) in words]
+    found, copies = missing_last_ckpt(files, lambda entry: entry.path != "other.ckpt")
+    assert (found, [entry.path for entry in copies]) == (source, added.split())

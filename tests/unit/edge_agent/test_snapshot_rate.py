@@ -8,14 +8,20 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from edge_agent.domain.events import RunKey, SavedCheckpoint, SnapshotTaken, TakeSnapshot
+from edge_agent.domain.events import (
+    HeartbeatSent,
+    RunKey,
+    SavedCheckpoint,
+    SnapshotTaken,
+    TakeSnapshot,
+)
 from edge_agent.staging import checkpoints
 from edge_agent.staging.checkpoints import Snapshotter
 from edge_agent.workspace.directories import RunDirectories
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
-from intertie.model.agent_session import OUT_OF_STEP, CheckpointOffer, CheckpointVerdict
+from intertie.model.agent_session import OUT_OF_STEP, AgentLease, CheckpointOffer, CheckpointVerdict
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.tree.reader import TreeReader
 from serverlib.runtime.effects import Tick
@@ -50,7 +56,7 @@ def test_a_snapshot_that_was_out_of_step_is_repeated_at_once(agent: CoreHarness)
     command = agent.start(checkpoint_interval_ms=600_000, nodes=2)
     agent.connect_supervisor(agent.process(command, running=True))
     first = SavedCheckpoint(
-        step=1, manifest="ab" * 32, size=1, written_ns=0, valid_from_ms=5, valid_until_ms=7
+        step=1, manifest="ab" * 32, size=1, written_ns=0, valid_from_ns=5, valid_until_ns=7
     )
     agent.handle(SnapshotTaken(key=key_of(command), saved=first))
     verdict = CheckpointVerdict(task=command.task, token=command.token, step=1, committed=False)
@@ -61,6 +67,26 @@ def test_a_snapshot_that_was_out_of_step_is_repeated_at_once(agent: CoreHarness)
     offer = [each for each in agent.sent if isinstance(each, CheckpointOffer)][-1]
     # Unchanged files are in step whatever the node's clock says, but the region has not seen them.
     assert (offer.step, offer.valid_from_ms, offer.logs_only) == (2, 0, False)
+
+
+@pytest.mark.parametrize("skew_ms", [-3_600_000, 0, 3_600_000])
+def test_an_offer_has_its_period_on_the_clock_of_the_region(
+    agent: CoreHarness, skew_ms: int
+) -> None:
+    command = agent.start(checkpoint_interval_ms=600_000, nodes=2)
+    agent.connect_supervisor(agent.process(command, running=True))
+    sent = agent.clock.now()
+    region_ms = sent.utc_ms + skew_ms
+    agent.handle(HeartbeatSent(seq=9, sent_ns=sent.boot_ns))
+    agent.clock.advance(0.5)
+    agent.receive(AgentLease(seq=9, lease_ms=0, region_time_ms=region_ms))
+    agent.clock.advance(1)
+    saved = SavedCheckpoint(step=1, manifest="ab" * 32, size=1, written_ns=0)
+    saved = changed(saved, valid_from_ns=sent.boot_ns, valid_until_ns=agent.clock.now().boot_ns)
+    agent.handle(SnapshotTaken(key=key_of(command), saved=saved))
+    offer = [each for each in agent.sent if isinstance(each, CheckpointOffer)][-1]
+    # The round trip is uncertain, so it shortens the period.
+    assert (offer.valid_from_ms, offer.valid_until_ms) == (region_ms, region_ms + 1_000)
 
 
 async def test_useless_hashing_is_followed_by_a_rest(

@@ -311,14 +311,16 @@ class AgentWelcome(_message.Message):
     def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., heartbeat_ms: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., kill_ms: _Optional[int] = ..., delta_ms: _Optional[int] = ...) -> None: ...
 
 class AgentLease(_message.Message):
-    __slots__ = ("seq", "lease_ms", "pilot_lease_ms")
+    __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "region_time_ms")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     PILOT_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    REGION_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     seq: int
     lease_ms: int
     pilot_lease_ms: int
-    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ...) -> None: ...
+    region_time_ms: int
+    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., region_time_ms: _Optional[int] = ...) -> None: ...
 
 class StartRun(_message.Message):
     __slots__ = ("task", "run", "token", "index", "rank", "nodes", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "endpoints", "started_ms", "hang_timeout_ms", "may_idle", "restores_own", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service")
