@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from intertie.base.logs import logger
+from serverlib.blobs.upload_urls import required_headers
 
 if TYPE_CHECKING:
     import httpx
@@ -63,8 +64,9 @@ class DirectStore:
 
     def put(self, url: str, content: Iterator[bytes], size: int) -> None:
         """Write an object of `size` bytes. An error of `content` is raised as it is."""
+        headers = {"Content-Length": str(size), **required_headers(url)}
         with _translating_errors():
-            _check(self._client.put(url, content=content, headers={"Content-Length": str(size)}))
+            _check(self._client.put(url, content=content, headers=headers))
 
     def close(self) -> None:
         """Close the idle connections."""

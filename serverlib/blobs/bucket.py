@@ -6,6 +6,7 @@ PREFIX/scratch/NAME         a node's upload that is not yet committed
 """
 
 import os
+import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -18,6 +19,7 @@ from typing_extensions import override
 
 from intertie.tree.s3 import open_bucket
 from serverlib.blobs.root import BlobFile, BlobRoot, blob_not_found, is_digest
+from serverlib.blobs.upload_urls import forbid_copy, only_uploads
 
 if TYPE_CHECKING:
     from obstore import ReadableFile
@@ -34,6 +36,8 @@ class BucketRoot(BlobRoot):
     def __init__(self, url: str) -> None:
         bucket, _, self._prefix = url.removeprefix("s3://").rstrip("/").partition("/")
         self._store = open_bucket(bucket, os.environ)
+        self._name = bucket
+        self._secret_key = os.environ.get("AWS_SECRET_ACCESS_KEY", "")
 
     @override
     def stat(self, sha256: str) -> tuple[int, int] | None:
@@ -67,10 +71,25 @@ class BucketRoot(BlobRoot):
         with _as_os_error():
             return obstore.sign(self._store, "GET", self._key(sha256), lifetime)
 
-    def sign_scratch(self, name: str, lifetime: timedelta) -> str:
-        """Return a presigned URL that writes a scratch object."""
+    def sign_scratch(self, name: str, lifetime: timedelta, *, forbids_copy: bool) -> str:
+        """Return a presigned URL that writes a scratch object; see `upload_urls`."""
         with _as_os_error():
-            return obstore.sign(self._store, "PUT", self._scratch_key(name), lifetime)
+            url = obstore.sign(self._store, "PUT", self._scratch_key(name), lifetime)
+        return forbid_copy(url, self._secret_key) if forbids_copy else url
+
+    def has_safe_urls(self, *, forbids_copy: bool) -> bool:
+        """Try whether the URLs of `sign_scratch` can upload, and cannot copy another object."""
+        if not self._secret_key:
+            return False
+        name = f"probe-{secrets.token_hex(8)}"
+        source = self._scratch_key(f"{name}.source")
+        url = self.sign_scratch(name, timedelta(minutes=5), forbids_copy=forbids_copy)
+        with _as_os_error():
+            self._store.put(source, b"probe")
+            is_safe = only_uploads(url, f"{self._name}/{source}")
+            self._store.delete(source)
+            self._store.delete(self._scratch_key(name))
+        return is_safe
 
     def adopt_scratch(self, name: str, sha256: str, size: int, project: str) -> bool:
         """Move a scratch object into place, unverified. It never replaces a blob.

@@ -9,13 +9,16 @@ write or read it, and only that project's uploads can skip it. For all others it
 upload it through the region, which verifies the content and replaces the marked blob.
 """
 
+import asyncio
 import hashlib
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING
 
 from intertie.base.background import in_order
+from intertie.base.logs import logger
 from intertie.identity.identity import Identity
 from serverlib.blobs.store import MAX_LOOKUPS, BlobStore, in_thread
 from serverlib.blobs.uploads import offset_mismatch
@@ -28,6 +31,10 @@ MIN_BYTES = 64 << 10
 """Smaller blobs go through the region, which takes fewer round trips."""
 MAX_UPLOAD_BYTES = 256 << 20
 """Larger blobs go through the region, because a direct upload cannot resume."""
+PROBE_EVERY_S = 300.0
+"""The store may be repaired or upgraded while the region runs."""
+
+_log = logger(__name__)
 
 
 class DirectTransfers:
@@ -45,6 +52,9 @@ class DirectTransfers:
         self._store = store
         self._bucket = bucket
         self._runs_project = runs_project
+        self._probing = asyncio.Lock()
+        self._next_probe_s = 0.0
+        self._sign: Callable[[str, timedelta], str] | None = None
 
     async def usable(self, caller: Identity, project: str, digests: Sequence[str]) -> set[str]:
         """Return the digests that are not marked, or are marked for the caller's project."""
@@ -71,7 +81,26 @@ class DirectTransfers:
             return ""
         if await in_thread(self._bucket.stat, sha256) is not None:
             return ""
-        return await in_thread(self._bucket.sign_scratch, _scratch(caller, sha256), URL_LIFETIME)
+        async with self._probing:
+            if (now_s := asyncio.get_running_loop().time()) >= self._next_probe_s:
+                self._sign = None
+                self._next_probe_s = now_s + PROBE_EVERY_S
+                await asyncio.to_thread(self._probe)
+        if self._sign is None:
+            return ""
+        return await in_thread(self._sign, _scratch(caller, sha256), URL_LIFETIME)
+
+    def _probe(self) -> None:
+        """Choose a kind of upload URL that cannot read other objects from this store. Blocks."""
+        why = "it has no upload URLs that refuse to copy other objects"
+        try:
+            for forbids_copy in (False, True):
+                if self._bucket.has_safe_urls(forbids_copy=forbids_copy):
+                    self._sign = partial(self._bucket.sign_scratch, forbids_copy=forbids_copy)
+                    return
+        except OSError as exc:
+            why = str(exc)
+        _log.warning("nodes cannot upload to the S3 store; uploads go through the region", why=why)
 
     async def commit(self, caller: Identity, project: str, sha256: str, size: int) -> None:
         """Make a blob of what the caller has written to its `upload_url`. Idempotent.

@@ -12,6 +12,7 @@ import pytest
 from intertie.errors import IntertieError
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.store import BlobStore
+from serverlib.blobs.upload_urls import COPY_SOURCE, required_headers
 from tests.support.s3_server import S3Server
 
 pytestmark = pytest.mark.heavy
@@ -39,7 +40,8 @@ def direct(store: BlobStore) -> DirectTransfers:
 
 
 def put(url: str, content: bytes) -> int:
-    return httpx.put(url, content=content, trust_env=False, timeout=60).status_code
+    headers = required_headers(url)
+    return httpx.put(url, content=content, headers=headers, trust_env=False, timeout=60).status_code
 
 
 async def test_a_blob_of_another_project_can_be_neither_replaced_nor_read(
@@ -83,3 +85,26 @@ async def test_an_upload_of_another_size_is_refused_and_an_abandoned_one_expires
         await direct.commit(HOSTILE, "evil", SHA, SIZE)
     put(url, BAD)
     assert [await store.collect_uploads(at_ms) for at_ms in (0, 1 << 50, 1 << 50)] == [0, 1, 0]
+
+
+async def test_an_upload_url_cannot_copy_another_blob(
+    s3: S3Server, store: BlobStore, direct: DirectTransfers, tmp_path: Path
+) -> None:
+    await store.put(GOOD)
+    source = httpx.URL(await direct.read_url(SHA, SIZE)).path
+    url = await direct.upload_url(HOSTILE, "evil", "0" * 64, SIZE)
+    unsigned = url.replace(f"%3B{COPY_SOURCE}", "")
+    async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
+        for target in (url, unsigned, f"{url}&{COPY_SOURCE}=", f"{url}&{COPY_SOURCE}={source}"):
+            for values in ([source], ["", source], [source, ""]):
+                response = await client.put(target, headers=[(COPY_SOURCE, v) for v in values])
+                assert response.is_client_error
+    assert not s3.keys(f"{tmp_path.name}/scratch")
+    assert put(url, BAD) == 200
+
+
+async def test_a_store_that_copies_with_any_url_gets_no_direct_uploads(
+    direct: DirectTransfers,
+) -> None:
+    with patch("serverlib.blobs.bucket.forbid_copy", lambda url, _: url):
+        assert not await direct.upload_url(HONEST, "lab", SHA, SIZE)

@@ -127,7 +127,7 @@ async def test_bytes_bypass_the_region_even_if_urls_expire(
     sign, signed = obstore.sign, set[tuple[str, str]]()
 
     def expire_first(store: object, method: str, key: str, lifetime: timedelta) -> str:
-        is_first = (method, key) not in signed
+        is_first = (method, key) not in signed and "probe" not in key
         signed.add((method, key))
         url: str = sign(store, method, key, timedelta(0) if is_first else lifetime)  # type: ignore[call-overload]  # passes its arguments on
         return url
