@@ -6,6 +6,9 @@ import json
 import random
 import re
 import subprocess
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +19,7 @@ from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import DataItem, Gang, Resources
 from intertie.model.states import TaskState
 from intertie.model.task import Task
+from intertie.sdk.calls.upload import Progress
 from tests.support.cluster import RealCluster, User
 from tests.support.trees import describe, make_tree
 
@@ -215,3 +219,31 @@ async def test_a_model_that_is_not_kept_is_named(user: User, path: str) -> None:
     script = f'mkdir out .runs .cache "$INTERTIE_OUTPUT_DIR/out"; touch {path} .cache/other.pt'
     task = await user.wait(await user.submit(script))
     assert f"were not kept: '{path}' (" in task.message
+
+
+async def test_a_repeated_download_continues_within_a_file(user: User, tmp_path: Path) -> None:
+    script = f'{OUT}head -c 20M /dev/urandom | tee "$INTERTIE_CHECKPOINT_DIR/a" a | sha256sum'
+    spec = changed(user.spec(script), resources=changed(SMALL_DISK, disk=64 << 20))
+    task = await user.wait(await user.create(spec))
+    checkpoint = await user.client.get_checkpoint(str(task.name))
+    downloads: dict[str, Callable[..., Awaitable[object]]] = {
+        "outputs": partial(user.client.download_outputs, str(task.name)),
+        "checkpoint": partial(user.client.download_checkpoint, checkpoint),
+    }
+
+    def interrupt(progress: Progress) -> None:
+        if progress.done > CHUNK_BYTES:
+            raise EOFError
+
+    for (name, download), is_damaged in product(downloads.items(), (False, True)):
+        target, reports = tmp_path / f"{name}-{is_damaged}", list[Progress]()
+        with pytest.raises(EOFError):
+            await download(target, on_progress=interrupt)
+        [beginning] = target.iterdir()
+        if is_damaged:
+            beginning.write_bytes(b"rot")
+        await download(target, on_progress=reports.append)
+        assert (min(report.done for report in reports) > CHUNK_BYTES) != is_damaged
+        assert reports[-1].done == reports[-1].total
+        [file] = target.iterdir()
+        assert hashlib.sha256(file.read_bytes()).hexdigest().encode() in await user.logs(task)

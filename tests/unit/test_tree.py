@@ -2,7 +2,8 @@
 
 import hashlib
 import os
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from intertie.model.spec import FileRef
 from intertie.sdk.metering.directory import LogDirectory
 from intertie.tree.download import download_tree
 from intertie.tree.reader import RefusedError, TreeReader
-from intertie.tree.writer import TreeWriter
+from intertie.tree.writer import PARTIAL_FILES, TreeWriter
 from tests.support.trees import describe, make_tree
 
 
@@ -21,7 +22,7 @@ def file(path: str, hardlink: str = "") -> FileRef:
     return FileRef(path=path, size=4, sha256=hashlib.sha256(b"peer").hexdigest(), hardlink=hardlink)
 
 
-async def peer(_: FileRef) -> AsyncGenerator[bytes, None]:
+async def peer(_: FileRef, _offset: int) -> AsyncGenerator[bytes, None]:
     yield b"peer"
 
 
@@ -41,8 +42,8 @@ async def test_download_preserves_tree_and_is_repeatable(tmp_path: Path) -> None
     tree = TreeReader(make_tree(tmp_path / "from"))
     manifest = encode_manifest(Manifest(files=tree.with_digests(tree.scan().entries)))
 
-    async def read(entry: FileRef) -> AsyncGenerator[bytes, None]:
-        yield tree.read(entry, 0, entry.size)
+    async def read(entry: FileRef, offset: int) -> AsyncGenerator[bytes, None]:
+        yield tree.read(entry, offset, entry.size)
 
     for _ in range(2):
         warnings = await download_tree(tmp_path / "to", decode_manifest(manifest).files, read)
@@ -99,7 +100,7 @@ async def test_hard_link_cannot_target_existing_file(checkout: Path) -> None:
 
 
 async def test_oversized_stream_is_aborted_without_leftovers(tmp_path: Path) -> None:
-    async def endless(_: FileRef) -> AsyncGenerator[bytes, None]:
+    async def endless(_: FileRef, _offset: int) -> AsyncGenerator[bytes, None]:
         while True:
             yield b"peer"
 
@@ -113,3 +114,21 @@ def test_a_metering_log_is_not_stored_among_the_users_files(checkout: Path, orig
     log = LogDirectory(checkout, origin)
     with pytest.raises(IntertieError, match="Cannot store the log"):
         log.begin(log.cursor())
+
+
+@pytest.mark.parametrize("link", [Path.symlink_to, Path.hardlink_to])
+def test_a_download_does_not_resume_into_a_link(
+    checkout: Path, link: Callable[[Path, Path], None]
+) -> None:
+    writer = TreeWriter(checkout, [file("a")])
+    with suppress(EOFError), writer.resume(file("a")) as content:
+        content.write(b"pe")
+        with pytest.raises(IntertieError, match="Another download"), writer.resume(file("a")):
+            pass
+        raise EOFError
+    [beginning] = checkout.glob(PARTIAL_FILES)
+    beginning.unlink()
+    link(beginning, checkout / ".git/config")
+    with writer.resume(file("a")) as content:
+        content.write(b"peer")
+    assert (checkout / ".git/config").read_text() == "mine"

@@ -15,20 +15,20 @@ from typing import BinaryIO
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.chunks import ChunkedHash
+from intertie.model.chunks import CHUNK_BYTES, ChunkedHash
 from intertie.model.manifest import tree_errors
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
 from intertie.tree.paths import local_name
-from intertie.tree.writer import TreeWriter
+from intertie.tree.writer import PARTIAL_FILES, TreeWriter
 
 _SMALL_BYTES = 64 << 10
 """Up to this size, switching to a thread costs more than writing the file."""
 _REPOSITORIES = frozenset({".git", ".hg", ".svn"})
 
-ReadFile = Callable[[FileRef], AsyncGenerator[bytes, None]]
-"""Streams the content of one file."""
+ReadFile = Callable[[FileRef, int], AsyncGenerator[bytes, None]]
+"""Streams the content of one file, from an offset in bytes."""
 
 
 async def download_tree(
@@ -44,7 +44,7 @@ async def download_tree(
     """Download a tree and verify each file against its digest.
 
     All conflicts are checked before anything is written. Files that are already there with the same
-    content are skipped, so an interrupted download can be repeated.
+    content are skipped, and a large file continues where an interrupted download has left it.
 
     Args:
         directory: the target; created if missing.
@@ -77,6 +77,10 @@ async def download_tree(
         root.mkdir(parents=True, exist_ok=True)
         with writer.parents() as parents:
             for entry in writer.files:
+                if entry.size > CHUNK_BYTES:
+                    with writer.resume(entry) as file:
+                        await _complete(entry, read, file, chunked)
+                    continue
                 if entry.size > _SMALL_BYTES:
                     with writer.create(entry) as file:
                         await _receive(entry, read, file, chunked)
@@ -110,9 +114,32 @@ def _new_hash(entry: FileRef, chunked: Container[str]) -> "ChunkedHash | hashlib
     return ChunkedHash() if entry.sha256 in chunked else hashlib.sha256()
 
 
-async def _receive(entry: FileRef, read: ReadFile, file: BinaryIO, chunked: Container[str]) -> None:
+async def _complete(
+    entry: FileRef, read: ReadFile, file: BinaryIO, chunked: Container[str]
+) -> None:
+    """Receive the rest of a file. Start again if its beginning may be what is damaged."""
+    while True:
+        kept = os.fstat(file.fileno()).st_size
+        try:
+            return await _receive(entry, read, file, chunked, kept)
+        except IntertieError as exc:
+            if exc.reason is not Reason.DIGEST_MISMATCH:
+                raise
+            file.seek(0)
+            file.truncate()
+            if not kept:
+                raise
+
+
+async def _receive(
+    entry: FileRef, read: ReadFile, file: BinaryIO, chunked: Container[str], kept: int = 0
+) -> None:
+    """Append to the `kept` bytes that the file has, and verify all of it."""
     digest, size = _new_hash(entry, chunked), 0
-    async with aclosing(read(entry)) as chunks:
+    while size < kept and (data := await asyncio.to_thread(file.read, CHUNK_BYTES)):
+        digest.update(data)
+        size += len(data)
+    async with aclosing(read(entry, min(size, entry.size))) as chunks:
         async for chunk in chunks:
             size += len(chunk)
             if size > entry.size:
@@ -138,7 +165,7 @@ def _plan(
     chunked: Container[str],
 ) -> list[FileRef]:
     """Return the entries that are not there yet, or raise if one must not be written."""
-    in_use = cache(lambda path: path.is_dir() and any(path.iterdir()))
+    in_use = cache(_is_in_use)
     if not in_use(root):
         return list(entries)
     needed: list[FileRef] = []
@@ -167,6 +194,10 @@ def _plan(
             remedy="Download into an empty directory, or pass --force (force=True in the SDK).",
         )
     return needed
+
+
+def _is_in_use(path: Path) -> bool:
+    return path.is_dir() and not all(child.match(PARTIAL_FILES) for child in path.iterdir())
 
 
 def _names_hidden(pattern: str, path: str) -> bool:

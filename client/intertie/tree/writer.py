@@ -1,18 +1,23 @@
 """Recreate a tree from entries that another machine listed. All calls block."""
 
+import fcntl
+import hashlib
 import os
 import secrets
 import shutil
+import stat
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from intertie.errors import invalid
+from intertie.errors import Reason, error, invalid
 from intertie.model.manifest import tree_errors
 from intertie.model.spec import FileRef
 from intertie.tree.paths import ParentCache, local_name, open_parent
 
+PARTIAL_FILES = ".intertie-*.part"
+"""Matches the names of files that are not complete."""
 _CHUNK_BYTES = 1 << 20
 
 
@@ -55,6 +60,28 @@ class TreeWriter:
                 yield file
                 file.flush()
                 self._set_attributes(fd, entry)
+
+    @contextmanager
+    def resume(self, entry: FileRef) -> Iterator[BinaryIO]:
+        """Like `create`, but keep the content for the next call if the block raises.
+
+        The file may already have content, which the caller must verify.
+        """
+        with open_parent(self._root, entry.path, create=True, uid=self._uid) as (parent, name):
+            prefix = f".intertie-{hashlib.sha256(os.fsencode(name)).hexdigest()[:16]}-"
+            partial = f"{prefix}{entry.sha256[:16]}.part"
+            _remove_unusable(parent, prefix, partial)
+            fd = os.open(partial, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600, dir_fd=parent)
+            with os.fdopen(fd, "r+b") as file:
+                _lock(fd, entry)
+                try:
+                    yield file
+                finally:
+                    if file.seek(0, os.SEEK_END) == 0:
+                        os.unlink(partial, dir_fd=parent)
+                file.flush()
+                self._set_attributes(fd, entry)
+                os.replace(partial, name, src_dir_fd=parent, dst_dir_fd=parent)
 
     def put(self, parents: ParentCache, entry: FileRef, data: bytes) -> None:
         """Create a small file. A new one is written under its own name, which saves a rename."""
@@ -140,3 +167,27 @@ class TreeWriter:
             finally:
                 with suppress(FileNotFoundError):
                     os.unlink(temporary, dir_fd=parent)
+
+
+def _remove_unusable(parent: int, prefix: str, partial: str) -> None:
+    """Remove the beginnings of a file's other versions, and whatever only poses as `partial`."""
+    listing = os.open(".", os.O_RDONLY, dir_fd=parent)
+    try:
+        names = [each.name for each in os.scandir(listing) if each.name.startswith(prefix)]
+    finally:
+        os.close(listing)
+    for name in names:
+        status = os.lstat(name, dir_fd=parent)
+        is_private = status.st_nlink == 1 and status.st_uid == os.geteuid()
+        if name != partial or not (is_private and stat.S_ISREG(status.st_mode)):
+            os.unlink(name, dir_fd=parent)
+
+
+def _lock(fd: int, entry: FileRef) -> None:
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        message = f"Another download is writing {entry.path!r}."
+        raise error(Reason.ALREADY_EXISTS, message, remedy="Wait until it ends.") from None
+    except OSError:
+        pass  # Some network file systems have no locks.

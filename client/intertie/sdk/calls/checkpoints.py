@@ -11,7 +11,7 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.values import Value, changed, field
 from intertie.errors import Reason, error, invalid
 from intertie.model.arrays import INDEX_VARIABLE, parameters_of
-from intertie.model.chunks import ChunkLists
+from intertie.model.chunks import CHUNK_BYTES, ChunkLists
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, decode_manifest, merge_trees
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
@@ -121,7 +121,7 @@ async def _manifest(
     if prefix:
         objects[sha256] = index_uri(prefix, sha256)
     data = bytearray()
-    async with aclosing(read_blob(connection, task, sha256, 0, objects)) as chunks:
+    async with aclosing(read_blob(connection, task, sha256, 0, objects, is_brief=True)) as chunks:
         async for chunk in chunks:
             data += chunk
             if len(data) > MAX_BYTES:
@@ -174,25 +174,37 @@ async def _read_object(uri: str, offset: int) -> AsyncGenerator[bytes, None]:
 def read_content(
     connection: Connection, task: Task, checkpoint: Checkpoint, sha256: str, offset: int
 ) -> AsyncGenerator[bytes, None]:
-    """Stream a blob from an offset, or a chunked file from its start. The caller verifies it."""
+    """Stream a blob or a chunked file from an offset. The caller verifies it."""
     objects = checkpoint.objects
     if sha256 not in checkpoint.chunks:
         return read_blob(connection, task, sha256, offset, objects)
-    chunks = checkpoint.chunks[sha256]
-    return join_chunks(read_blob(connection, task, chunk, 0, objects) for chunk in chunks)
+    first, start = divmod(offset, CHUNK_BYTES)
+    return join_chunks(
+        read_blob(connection, task, chunk, 0 if number else start, objects)
+        for number, chunk in enumerate(checkpoint.chunks[sha256][first:])
+    )
 
 
 def read_blob(
-    connection: Connection, task: Task, sha256: str, offset: int, objects: Mapping[str, str]
+    connection: Connection,
+    task: Task,
+    sha256: str,
+    offset: int,
+    objects: Mapping[str, str],
+    *,
+    is_brief: bool = False,
 ) -> AsyncGenerator[bytes, None]:
-    """Stream a checkpoint blob from S3 or from its region. The caller verifies the digest."""
+    """Stream a checkpoint blob from S3 or from its region. The caller verifies the digest.
+
+    With `is_brief`, an unreachable region is reported soon. A download waits for it instead.
+    """
     if sha256 in objects:
         return _read_object(objects[sha256], offset)
-    return _read_from_region(connection, task, sha256, offset)
+    return _read_from_region(connection, task, sha256, offset, is_brief)
 
 
 async def _read_from_region(
-    connection: Connection, task: Task, sha256: str, offset: int
+    connection: Connection, task: Task, sha256: str, offset: int, is_brief: bool
 ) -> AsyncGenerator[bytes, None]:
     origin = task.checkpoint_origin
     if origin is None:
@@ -202,7 +214,7 @@ async def _read_from_region(
     )
     stream = connection.resumable_stream(
         lambda: read_result(connection, task, origin.region, "ReadTaskCheckpoint", request),
-        is_brief=True,
+        is_brief=is_brief,
     )
     async with aclosing(stream) as responses:
         async for response in responses:

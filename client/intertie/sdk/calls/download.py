@@ -58,20 +58,22 @@ async def download_files(
     # The first path of each digest. Duplicates are copied from there, which avoids seeking backward
     # in a bundle.
     written: dict[str, str] = {}
+    done_before: dict[str, int] = {}
 
-    async def read(entry: FileRef) -> Stream:
+    async def read(entry: FileRef, offset: int) -> Stream:
         nonlocal done
-        if copy := written.get(entry.sha256):
-            stream = _read_file(directory / local_name(copy))
+        done = done_before.setdefault(entry.path, done) + offset
+        if (copy := written.setdefault(entry.sha256, entry.path)) != entry.path:
+            stream = _read_file(directory / local_name(copy), offset)
         else:
-            stream = reader.read(*locations[entry.path], entry.size)
+            blob, start = locations[entry.path]
+            stream = reader.read(blob, start + offset, entry.size - offset)
         async with aclosing(stream):
             async for chunk in stream:
                 yield chunk
                 done += len(chunk)
                 if on_progress is not None:
                     on_progress(Progress(done, total))
-        written[entry.sha256] = entry.path
 
     async with aclosing(_BlobReader(open_blob)) as reader:
         return await download_tree(
@@ -116,8 +118,9 @@ async def join_chunks(chunks: Iterable[Stream]) -> Stream:
         await cancel_and_wait(*(task for task, _ in started))
 
 
-async def _read_file(path: Path) -> Stream:
+async def _read_file(path: Path, offset: int) -> Stream:
     with path.open("rb") as file:
+        file.seek(offset)
         while chunk := file.read(1 << 20):
             yield chunk
 
