@@ -19,7 +19,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -35,7 +35,7 @@ from devcluster import configs
 from devcluster.cluster import Cluster
 from edge_agent.workspace.chunks import WINDOW
 from intertie.base.clock import SystemClock
-from intertie.model.chunks import chunk_ranges
+from intertie.model.chunks import CHUNK_BYTES, chunk_ranges
 from intertie.model.spec import CheckpointSpec, Gang, Resources, RestoreScope, RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.units import parse_bytes
@@ -76,12 +76,14 @@ def counters(cluster: Cluster) -> list[float]:
     return [count_metric(port, "in"), count_metric(port, "out"), read, written]
 
 
-async def run_task(cluster: Cluster, script: str, size: int, **fields: Any) -> Step:
+async def run_task(
+    cluster: Cluster, script: str, size: int, shards: tuple[str, ...] = (), **fields: Any
+) -> Step:
     """Run a shell script in the checkpoint directory."""
     spec = TaskSpec(
         run=RunSpec(command=("sh", "-ec", ENTER + script + LEAVE)),
         resources=Resources(disk=size + 64 * MIB),
-        checkpoint=CheckpointSpec(interval=DAY_MS, restore=RestoreScope.OWN),
+        checkpoint=CheckpointSpec(interval=DAY_MS, restore=RestoreScope.OWN, shards=shards),
         **fields,
     )
     clock, before = SystemClock(), counters(cluster)
@@ -203,21 +205,36 @@ def single_node(out: Report, size: int) -> None:
 
 
 def gang(out: Report, size: int) -> None:
-    """Measure how much a gang downloads. A path that only rank 0 has counts as a shared file."""
-    fields = {"gang": Gang(nodes=RANKS)}
+    """Measure how much a gang downloads. Each rank saves one shard, with its rank in the name."""
+    shard, nodes = "shard-$INTERTIE_NODE_RANK", Gang(nodes=RANKS)
     cases = (
-        ("gang_restore_ratio", "shard", "target: at most 1.1"),
-        ("gang_restore_ratio_named", "shard-$INTERTIE_NODE_RANK", "all ranks also get shard-0"),
+        ("gang_restore_ratio", ("shard-*",), "target: at most 1.1"),
+        ("gang_restore_ratio_undeclared", (), "without checkpoint.shards, shard-0 is shared"),
     )
     with federation(agents=RANKS) as cluster:
-        for figure, shard, note in cases:
-            script = f"head -c {size // RANKS} /dev/urandom > {shard}"
-            first = asyncio.run(run_task(cluster, script, size, **fields))
+        script = f"head -c {size // RANKS} /dev/urandom > {shard}"
+        first = asyncio.run(run_task(cluster, script, size, gang=nodes))
+        for figure, shards, note in cases:
             script = f"test $(stat -c %s {shard}) = {size // RANKS}"
             second = asyncio.run(
-                run_task(cluster, script, size, resume_from=first.task_id, **fields)
+                run_task(cluster, script, size, shards, resume_from=first.task_id, gang=nodes)
             )
             out.add(Figure(figure, second.region_out / size, "x", note))
+
+
+def measure_bare_s3(s3: S3Server) -> float:
+    """Return the MiB/s of plain parallel PUTs of 512 MiB."""
+    chunk, count = os.urandom(CHUNK_BYTES), 64
+
+    def put(number: int) -> None:
+        s3.store.put(f"bare/{number}", chunk, use_multipart=False)
+
+    with ThreadPoolExecutor(WINDOW) as pool:
+        # The first large writes to a new SeaweedFS can stall for 15 s, and some of them fail.
+        wait([pool.submit(put, number) for number in range(count, count + 4 * WINDOW)])
+        start = time.perf_counter()
+        list(pool.map(put, range(count)))
+        return count * CHUNK_BYTES / MIB / (time.perf_counter() - start)
 
 
 def with_s3(out: Report, size: int) -> None:
@@ -236,6 +253,7 @@ def with_s3(out: Report, size: int) -> None:
         patch.dict(os.environ, s3.env),
         federation(agents=1, kind=S3Cluster) as cluster,
     ):
+        out.add(Figure("s3_bare_save_rate", measure_bare_s3(s3), "MiB/s"))
         saved, restored = asyncio.run(save_and_restore(cluster, size))
         out.add(Figure("s3_save_rate", size / MIB / saved.end_s, "MiB/s"))
         out.add(Figure("s3_restore_rate", size / MIB / restored.start_s, "MiB/s"))
@@ -257,7 +275,8 @@ def main() -> None:
         if name == "s3" and not WEED.exists():
             print("S3 is not measured, because SeaweedFS is not installed.", file=sys.stderr)
         else:
-            parts[name](out, options.size)
+            with patch.object(configs, "AGENT_DISK", f"{2 * options.size // MIB + 1024}MiB"):
+                parts[name](out, options.size)
 
 
 if __name__ == "__main__":

@@ -39,6 +39,7 @@ from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest, merge_trees, tree_size
+from intertie.model.outputs import OutputPatterns
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
@@ -51,6 +52,7 @@ _BAD_PATHS = frozenset({errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOO
 _LIGHTNING_KEY = b"pytorch-lightning_version"
 _LIGHTNING_HEAD_BYTES = 4096
 """The key is the third of the pickled dictionary, with which the uncompressed archive begins."""
+_MAX_MATCH_STEPS = 20_000_000
 
 _log = logger(__name__)
 
@@ -198,7 +200,8 @@ class Stager:
             own = await asyncio.to_thread(merge_trees, own_trees)
             files = own
             if len(trees) > 1 or not own:
-                files = await asyncio.to_thread(merge_trees, [own, *trees])
+                shared = await asyncio.to_thread(_without_shards, trees, run.command)
+                files = await asyncio.to_thread(merge_trees, [own, *shared])
             restored = Restored(
                 step=snapshot.step,
                 own=tuple(own),
@@ -247,6 +250,21 @@ def _manifests_to_restore(snapshot: Snapshot, start: StartRun) -> list[str]:
     own = _own_manifests(snapshot, start)
     others = snapshot.manifests[:1] if start.restores_own else snapshot.manifests
     return [*own, *(digest for digest in dict.fromkeys(others) if digest not in own)]
+
+
+def _without_shards(trees: list[list[FileRef]], start: StartRun) -> list[list[FileRef]]:
+    """Return the files of each rank that other ranks may need. Blocks.
+
+    Names do not tell: `torch.distributed.checkpoint` puts shared tensors into any rank's file.
+    """
+    if not start.checkpoint_shards:
+        return trees
+    shards = OutputPatterns(start.checkpoint_shards, _MAX_MATCH_STEPS)
+    try:
+        return [[entry for entry in tree if not shards.selects(entry.path)] for tree in trees]
+    except IntertieError:  # Matching takes too long, and restoring more files is always correct.
+        _log.warning("checkpoint.shards has too many globs for this snapshot", task=start.task)
+        return trees
 
 
 def _space_for(run: StagingContext, restored: Restored, ranks: int) -> int:

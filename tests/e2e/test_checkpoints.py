@@ -107,9 +107,16 @@ async def test_every_rank_finds_the_newest_files_of_all_ranks(
     assert (await each_user.client.get_checkpoint(str(task.name))).shadowed == ("same",)
 
 
-@pytest.mark.parametrize("restore", RestoreScope)
+@pytest.mark.parametrize(
+    ("restore", "shards"),
+    [
+        (RestoreScope.ALL, ()),
+        pytest.param(RestoreScope.OWN, (), marks=pytest.mark.heavy),
+        (RestoreScope.OWN, ("**/shard-*",)),
+    ],
+)
 async def test_a_gang_restores_more_than_the_disk_of_one_rank(
-    user: User, restore: RestoreScope
+    user: User, restore: RestoreScope, shards: tuple[str, ...]
 ) -> None:
     script = """
     rank=$INTERTIE_NODE_RANK; ls
@@ -117,14 +124,16 @@ async def test_a_gang_restores_more_than_the_disk_of_one_rank(
     [ -e shard-$rank ] || head -c 12M /dev/urandom > shard-$rank
     [ $rank = 0 ] && echo $INTERTIE_TASK > index; true
     """
-    spec = user.spec(CD + script, gang=Gang(nodes=2), checkpoint=CheckpointSpec(restore=restore))
+    spec = user.spec(
+        CD + script, gang=Gang(nodes=2), checkpoint=CheckpointSpec(restore=restore, shards=shards)
+    )
     spec = changed(spec, resources=changed(spec.resources, disk=20 << 20))
     first = await user.wait(await user.create(spec))
     second = await user.wait(await user.create(changed(spec, resume_from=first.id)))
     assert second.state is TaskState.SUCCEEDED, second.message
     everything = ["index", "shard-0", "shard-1"]
     assert await output(user, second, 0) == everything[: 2 if restore is RestoreScope.OWN else 3]
-    assert await output(user, second, 1) == everything
+    assert await output(user, second, 1) == (["index", "shard-1"] if shards else everything)
     saved = await user.client.get_checkpoint(str(second.name))
     assert ([file.path for file in saved.files], saved.shadowed) == (everything, ())
 

@@ -245,6 +245,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     hang_timeout_ms: int = 0
     may_idle: bool = False
     restores_own: bool = False
+    checkpoint_shards: tuple[str, ...] = ()
 
 
 class StopRun(Value, frozen=True, kw_only=True):

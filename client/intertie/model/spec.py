@@ -259,6 +259,7 @@ class CheckpointSpec(Value, frozen=True, kw_only=True):
     if_unavailable: IfUnavailable = IfUnavailable.WAIT
     copies: int | None = None
     restore: RestoreScope = RestoreScope.ALL
+    shards: tuple[str, ...] = ()
 
 
 class OutputSpec(Value, frozen=True, kw_only=True):

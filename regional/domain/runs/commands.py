@@ -71,6 +71,7 @@ def start_command(
         hang_timeout_ms=spec.tolerance.hang_timeout,
         may_idle=spec.kind is Kind.SERVICE,
         restores_own=checkpoint.restore is RestoreScope.OWN,
+        checkpoint_shards=checkpoint.shards,
     )
 
 

@@ -33,6 +33,7 @@ MAX_VARIANTS = 32
 MAX_VARIANT_CONDITIONS = 1_000
 """Entries of `when.software` and `accelerators.model` in all variants. Routing compares each."""
 
+MAX_SHARD_PATTERNS_LENGTH = 512
 MAX_CHECKPOINT_COPIES = 4
 MAX_ATTEMPTS = 100
 MAX_LABELS = 64

@@ -4,9 +4,9 @@ import re
 from functools import lru_cache
 
 from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT
-from intertie.model.spec import Estimate, RunSpec, TaskSpec, Tolerance
+from intertie.model.spec import CheckpointSpec, Estimate, RestoreScope, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect
-from intertie.model.texts import text_error
+from intertie.model.texts import relative_path_error, text_error
 from intertie.model.units import format_bytes, format_millis
 from intertie.model.validate import limits
 from intertie.model.validate.violations import Violations
@@ -141,10 +141,25 @@ def _check_budget(spec: TaskSpec, violations: Violations) -> None:
         violations.contradiction("budget.per_hour", "must use the same currency as budget.total")
 
 
+def _check_shards(checkpoint: CheckpointSpec, violations: Violations) -> None:
+    if checkpoint.shards and checkpoint.restore is not RestoreScope.OWN:
+        violations.contradiction("checkpoint.shards", "requires checkpoint.restore: own")
+    if len(" ".join(checkpoint.shards)) > limits.MAX_SHARD_PATTERNS_LENGTH:
+        message = f"the paths have over {limits.MAX_SHARD_PATTERNS_LENGTH} characters"
+        violations.too_large("checkpoint.shards", message, remedy="Use globs.")
+        return
+    for i, pattern in enumerate(checkpoint.shards):
+        if problem := relative_path_error(pattern):
+            violations.add(f"checkpoint.shards[{i}]", problem)
+        elif "$" in pattern or "{" in pattern:
+            violations.add(f"checkpoint.shards[{i}]", "cannot expand variables or {a,b}: use *")
+
+
 def _check_checkpoint(spec: TaskSpec, violations: Violations) -> None:
     checkpoint = spec.checkpoint
     if checkpoint is None:
         return
+    _check_shards(checkpoint, violations)
     check_duration("checkpoint.interval", checkpoint.interval, violations)
     check_duration("checkpoint.settle", checkpoint.settle, violations)
     check_duration("checkpoint.write_time", checkpoint.write_time, violations)

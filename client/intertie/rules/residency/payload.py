@@ -85,7 +85,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
     },
     Variant: {"command": None, "image": _any_image},
     DataItem: {"uri": _any_uri, "path": None},
-    CheckpointSpec: {"uri": lambda uri: uri and ANY_BUCKET},
+    CheckpointSpec: {"uri": lambda uri: uri and ANY_BUCKET, "shards": None},
     PayloadRef: {"salt": None},
 }
 """The other fields, each with a function that returns its placeholder, or None for its default.

@@ -364,7 +364,7 @@ class DataItem(_message.Message):
     def __init__(self, name: _Optional[str] = ..., uri: _Optional[str] = ..., size_bytes: _Optional[int] = ..., at: _Optional[_Iterable[str]] = ..., data_class: _Optional[str] = ..., mode: _Optional[str] = ..., path: _Optional[str] = ...) -> None: ...
 
 class CheckpointSpec(_message.Message):
-    __slots__ = ("uri", "interval", "write_time", "size_bytes", "settle", "portable", "if_unavailable", "copies", "restore")
+    __slots__ = ("uri", "interval", "write_time", "size_bytes", "settle", "portable", "if_unavailable", "copies", "restore", "shards")
     URI_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_FIELD_NUMBER: _ClassVar[int]
     WRITE_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -374,6 +374,7 @@ class CheckpointSpec(_message.Message):
     IF_UNAVAILABLE_FIELD_NUMBER: _ClassVar[int]
     COPIES_FIELD_NUMBER: _ClassVar[int]
     RESTORE_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
     uri: str
     interval: _duration_pb2.Duration
     write_time: _duration_pb2.Duration
@@ -383,7 +384,8 @@ class CheckpointSpec(_message.Message):
     if_unavailable: IfUnavailable
     copies: int
     restore: RestoreScope
-    def __init__(self, uri: _Optional[str] = ..., interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., write_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., size_bytes: _Optional[int] = ..., settle: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., portable: bool = ..., if_unavailable: _Optional[_Union[IfUnavailable, str]] = ..., copies: _Optional[int] = ..., restore: _Optional[_Union[RestoreScope, str]] = ...) -> None: ...
+    shards: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, uri: _Optional[str] = ..., interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., write_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., size_bytes: _Optional[int] = ..., settle: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., portable: bool = ..., if_unavailable: _Optional[_Union[IfUnavailable, str]] = ..., copies: _Optional[int] = ..., restore: _Optional[_Union[RestoreScope, str]] = ..., shards: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class OutputSpec(_message.Message):
     __slots__ = ("path", "uri")
