@@ -34,6 +34,7 @@ class CrashRecord:
         self._identity = identity
         self._lock = threading.Lock()
         self._workers = 0
+        self._written: int | None = None
         stored = os.pread(fd, _RECORD_BYTES, offset)
         self._crashes = stored[-1] if stored[:-1] == identity else 0
 
@@ -67,9 +68,10 @@ class CrashRecord:
             self._write(self._crashes + bool(self._workers))
 
     def _write(self, crashes: int) -> None:
-        if self._fd is not None:
+        if self._fd is not None and crashes != self._written:
             with suppress(OSError):  # A full disk is not the run's fault.
                 os.pwrite(self._fd, self._identity + bytes([crashes]), self._offset)
+                self._written = crashes
 
 
 class CrashRecords:

@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 import grpc.aio
 
 from edge_agent.workspace.direct import DirectStore, StoreRequestError
-from edge_agent.workspace.progress import current_watch, report_blocked
+from edge_agent.workspace.progress import report_blocked, report_received
 from edge_agent.workspace.workers import MAX_TRANSFERS, current_workers
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
@@ -25,6 +25,7 @@ from intertie.base.background import in_order
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, IntertieError, Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES
+from intertie.model.units import format_size
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from serverlib.store.durable import write_all
 
@@ -184,7 +185,7 @@ class RegionBlobs:
         request = pb.ReadBlobRequest(
             sha256=sha256, offset=offset, restoring_task=task, verify=verify
         )
-        watch, failures = current_watch.get(), 0
+        failures = 0
         while True:
             request.accepts_url = self._direct.is_usable
             try:
@@ -192,8 +193,7 @@ class RegionBlobs:
                     async for data in stream:
                         request.offset += len(data)
                         failures = 0
-                        if watch is not None:
-                            watch.on_received()
+                        report_received()
                         yield data
             except StoreRequestError as failure:
                 failures += 1
@@ -210,6 +210,9 @@ class RegionBlobs:
                     response = await anext(responses, None)
                 if response is None:
                     return
+                if response.fetched_bytes:
+                    fetched = format_size(response.fetched_bytes)
+                    report_blocked(f"waiting for the region, which has fetched {fetched} of a file")
                 if not response.url:
                     yield response.data
                 for offset in range(request.offset, response.size_bytes, CHUNK_BYTES):

@@ -186,6 +186,7 @@ class FileStager:
                 done += size
 
         describe = TransferText(self._label)
+        reported = -1
         count = min(len(sizes), _CONCURRENT_DOWNLOADS)
         workers = {asyncio.create_task(work()) for _ in range(count)}
         try:
@@ -197,7 +198,9 @@ class FileStager:
                     workers.remove(worker)
                     worker.result()
                 received = done + sum(map(self._cache.partial_size, active))
-                self._progress(describe(received, sum(sizes.values())))
+                if received != reported:  # Otherwise the text may say what the transfer waits for.
+                    reported = received
+                    self._progress(describe(received, sum(sizes.values())))
         finally:
             for worker in workers:
                 worker.cancel()

@@ -68,6 +68,12 @@ current_watch: ContextVar[TransferWatch | None] = ContextVar("intertie_watch", d
 """That of the run which the current task works for."""
 
 
+def report_received() -> None:
+    """Note that data for the current run has arrived, at the node or at its region."""
+    if (watch := current_watch.get()) is not None:
+        watch.on_received()
+
+
 def report_blocked(reason: str) -> None:
     """Show the user of the current run why its transfer cannot go on."""
     if (watch := current_watch.get()) is not None:

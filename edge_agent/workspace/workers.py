@@ -9,7 +9,7 @@ from typing import ParamSpec, TypeVar
 from serverlib.telemetry.cpu import ChargingExecutor
 
 MAX_THREADS = 32
-MAX_TRANSFERS = 4
+MAX_TRANSFERS = 6
 """Concurrent transfers from and to the region."""
 
 P = ParamSpec("P")

@@ -26,6 +26,7 @@ from intertie.transport.gateways import Metadata
 from intertie.transport.rpc_errors import error_from_rpc
 from regional.adapters.peers import Peers
 from regional.domain.runs.run import RegionRun
+from serverlib.blobs.progress import SharedProgress
 from serverlib.blobs.store import BlobStore, Upload
 
 IDLE_TIMEOUT_S = 60.0
@@ -70,9 +71,10 @@ class BlobSource:
         self._needs: dict[str, set[str]] = {}
         """The digests of the uploaded files of each staging run."""
         self._fetching: dict[str, asyncio.Task[None]] = {}
+        self._progress = SharedProgress()
 
-    async def fetch(self, sha256: str) -> None:
-        """Copy a blob into the region's store.
+    async def fetch(self, sha256: str, on_offset: Callable[[int], None]) -> None:
+        """Copy a blob into the region's store, and report each new offset.
 
         Raises:
             IntertieError: NOT_FOUND, UNREACHABLE, or the error that the federation returned.
@@ -83,7 +85,8 @@ class BlobSource:
             self._fetching[sha256] = task
             task.add_done_callback(lambda _: self._fetching.pop(sha256, None))
         # Cancelling one waiter must not cancel the fetch for the others.
-        await asyncio.shield(task)
+        async with self._progress.watching(sha256, on_offset):
+            await asyncio.shield(task)
 
     async def close(self) -> None:
         """Cancel all fetches. They resume when the blobs are requested again."""
@@ -142,14 +145,16 @@ class BlobSource:
         if upload.offset < upload.size:
             start_offset, start_ns = upload.offset, self._clock.now().boot_ns
             request = pb.ReadBlobRequest(sha256=sha256, offset=upload.offset)
-            await _receive(stub.ReadBlob(request, metadata=metadata), upload)
+            await _receive(stub.ReadBlob(request, metadata=metadata), upload, self._progress)
             if on_transfer is not None:
                 on_transfer(upload.offset - start_offset, self._clock.now().boot_ns - start_ns)
         await upload.finish()
 
 
 async def _receive(
-    call: grpc.aio.UnaryStreamCall[pb.ReadBlobRequest, pb.ReadBlobResponse], upload: Upload
+    call: grpc.aio.UnaryStreamCall[pb.ReadBlobRequest, pb.ReadBlobResponse],
+    upload: Upload,
+    progress: SharedProgress,
 ) -> None:
     responses = aiter(call)
     try:
@@ -158,7 +163,7 @@ async def _receive(
                 response = await anext(responses, None)
             if response is None:
                 return
-            await upload.append(response.offset, response.data)
+            progress.report(upload.sha256, await upload.append(response.offset, response.data))
     except TimeoutError:
         message = f"The source of the blob {upload.sha256} has stopped sending."
         raise error(Reason.UNREACHABLE, message) from None

@@ -116,13 +116,19 @@ class Peers:
         target = Target(origin.region, Scope.TASK, origin.task, run.task)
         return (await self.gateways.report(target, origin.run)).outputs
 
-    async def copy_output(self, run: RegionRun, origin: CheckpointOrigin, file: StoredFile) -> None:
+    async def copy_output(
+        self,
+        run: RegionRun,
+        origin: CheckpointOrigin,
+        file: StoredFile,
+        on_offset: Callable[[int], None],
+    ) -> None:
         """Copy one of the files that `outputs` lists, even if this region has that digest."""
         target = Target(origin.region, Scope.TASK, origin.task, run.task)
         request = pb.ReadTaskOutputRequest(
             name=origin.task, run=origin.run, path=file.path, rank=file.rank, consumer=run.task
         )
-        await self._copy(run, target, "ReadTaskOutput", request, file.sha256, file.size)
+        await self._copy(run, target, "ReadTaskOutput", request, file.sha256, file.size, on_offset)
 
     async def _copy(
         self,
@@ -132,7 +138,7 @@ class Peers:
         request: Read,
         sha256: str,
         size: int,
-        on_offset: Callable[[int], None] = lambda _: None,
+        on_offset: Callable[[int], None],
     ) -> None:
         owner = f"region/{target.region}/{run.project}"
         upload = await self._blobs.begin(sha256, size, owner=owner, prove=True)

@@ -6,7 +6,7 @@ more than the digest. These receipts are stored, so a transfer also resumes afte
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
@@ -39,6 +39,14 @@ class TransferProgress:
     skipped_bytes: int = 0
 
 
+@dataclass(slots=True)
+class _Check:
+    """Until `expires_ms` (UTC), the project is known to have a blob."""
+
+    project: str
+    expires_ms: int = 0
+
+
 class SnapshotTransfer:
     """Fetches snapshots into `blobs`, and keeps its receipts in the store of `commit_loop`."""
 
@@ -47,6 +55,10 @@ class SnapshotTransfer:
         self._blobs = blobs
         self._clock = clock
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._checks: dict[str, _Check] = {}
+        """By digest, for unfinished transfers. Looking up every chunk again after an outage could
+        take longer than a flapping link stays up."""
+        blobs.on_deleted.append(lambda sha256: self._checks.pop(sha256, None))
 
     async def list_blobs(
         self, project: str, manifests: Sequence[str], copy: CopyBlob, *, max_bytes: int
@@ -91,7 +103,9 @@ class SnapshotTransfer:
             StoreUnavailableError: The region's store or blob root has failed.
         """
         progress.total_bytes = sum(sizes.values())
-        progress.done_bytes = progress.skipped_bytes = 0
+        pending = await asyncio.to_thread(self._unchecked, project, sizes)
+        progress.skipped_bytes = progress.total_bytes - sum(map(sizes.__getitem__, pending))
+        progress.done_bytes = progress.skipped_bytes
 
         async def work(digests: Iterator[str]) -> None:
             counted = 0
@@ -103,20 +117,35 @@ class SnapshotTransfer:
 
             for sha256 in digests:
                 counted = 0
+                # It is added first, so that a deletion from now on removes it.
+                check = self._checks[sha256] = _Check(project)
                 async with self._lock(project, sha256):
                     if await self._has(project, sha256, is_own=sha256 in own):
                         progress.skipped_bytes += sizes[sha256]
                     else:
                         await copy(sha256, sizes[sha256], count)
                         await self._commit(Put(RECEIVED, f"{project}/{sha256}", b"1"))
+                check.expires_ms = self._clock.now().utc_ms + TOUCH_AFTER_MS
                 count(sizes[sha256])
 
-        shared = iter(sizes)
+        shared = iter(pending)
         workers = [asyncio.create_task(work(shared)) for _ in range(MAX_TRANSFERS)]
         try:
             await asyncio.gather(*workers)
         finally:
             await cancel_and_wait(*workers)
+        for sha256 in sizes:
+            self._checks.pop(sha256, None)
+
+    def _unchecked(self, project: str, digests: Iterable[str]) -> list[str]:
+        """Return the digests that no interrupted transfer has recently checked or fetched."""
+        now_ms = self._clock.now().utc_ms
+        checks = ((sha256, self._checks.get(sha256)) for sha256 in digests)
+        return [
+            sha256
+            for sha256, check in checks
+            if check is None or check.project != project or check.expires_ms <= now_ms
+        ]
 
     async def _blobs_of(self, project: str, manifest: str, copy: CopyBlob) -> dict[str, int]:
         """Fetch a manifest, and return the size of each blob that it lists."""
@@ -141,7 +170,8 @@ class SnapshotTransfer:
 
     async def sweep(self) -> int:
         """Delete the receipts of deleted blobs, and return their number."""
-        count = 0
+        count, now_ms = 0, self._clock.now().utc_ms
+        self._checks = {key: each for key, each in self._checks.items() if each.expires_ms > now_ms}
         async for row in self._commit_loop.store.scan(SHARD, RECEIVED):
             if not (await self._blobs.stat([row.key.rpartition("/")[2]]))[0].exists:
                 await self._commit(Delete(RECEIVED, row.key))

@@ -49,6 +49,9 @@ class PilotBlobs:
         self._shared = shared
         self._commit_loop = commit_loop
         self._granted: dict[str, set[str]] = {}
+        self._expanded: set[tuple[str, str]] = set()
+        """The node and digest of manifests whose blobs are granted. A pilot asks for each new chunk
+        that it saves, and a manifest can have megabytes."""
 
     async def visible(self, identity: Identity, digests: Sequence[str]) -> Container[str]:
         """Return the digests that the caller may access."""
@@ -75,6 +78,7 @@ class PilotBlobs:
         if node not in self._granted:
             live = {n: d for n, d in self._granted.items() if live_pilot(self._commit_loop, n)}
             self._granted = {**live, node: set()}
+            self._expanded = {each for each in self._expanded if each[0] in live}
         self._granted[node].update(digests)
 
     async def _grant_files_of_runs(self, node: str) -> None:
@@ -83,7 +87,10 @@ class PilotBlobs:
             self.grant(node, uploaded_digests(run.spec))
             snapshots = run.checkpoint.snapshots if run.checkpoint else ()
             for digest in {manifest for each in snapshots for manifest in each.manifests}:
+                if (node, digest) in self._expanded:
+                    continue
                 self.grant(node, [digest])
                 with suppress(IntertieError):  # A node fetches the manifest before its files.
                     manifest = decode_manifest(await self.store.get(digest, MAX_BYTES))
                     self.grant(node, manifest.blobs)
+                    self._expanded.add((node, digest))

@@ -3,6 +3,8 @@
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import aclosing
+from functools import partial
 from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
@@ -19,6 +21,7 @@ from intertie.tree.bundle import is_bundle, read_bundle_header
 from intertie.wire.tasks import FILE_REF
 from regional.domain.runs.run import RegionRun
 from regional.server.secrets import Ranks
+from serverlib.blobs.progress import SharedProgress, progress_of
 from serverlib.blobs.store import BlobStore
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.slices import Slices
@@ -44,8 +47,14 @@ class InputPeers(Protocol):
         """List the outputs of one of those runs."""
         ...
 
-    async def copy_output(self, run: RegionRun, origin: CheckpointOrigin, file: StoredFile) -> None:
-        """Copy an output into this region's blob store."""
+    async def copy_output(
+        self,
+        run: RegionRun,
+        origin: CheckpointOrigin,
+        file: StoredFile,
+        on_offset: Callable[[int], None],
+    ) -> None:
+        """Copy an output into this region's blob store, and report each new offset."""
         ...
 
 
@@ -85,6 +94,7 @@ class InputServicer(InputServiceServicer):
         self._peers = peers
         self._blobs = blobs
         self._grant = grant
+        self._progress = SharedProgress()
         self._copying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._received: OrderedDict[tuple[str, str], None] = OrderedDict()
         """The project and digest of outputs whose content another region has sent."""
@@ -108,7 +118,12 @@ class InputServicer(InputServiceServicer):
                 raise error(Reason.TOO_LARGE, message, remedy="Select fewer with task:NAME/PATH.")
             blobs = {e.stored.sha256: e for e in entries if isinstance(e, _Output) and e.is_file}
             for entry in blobs.values():
-                lists = await self._provide(run, name, entry)
+                if not (lists := await self._grant_chunks(run, name, entry)):
+                    copy = partial(self._copy, run, name, entry.origin, entry.stored)
+                    async with aclosing(progress_of(copy)) as offsets:
+                        async for offset in offsets:
+                            yield pb.ListInputFilesResponse(ready_bytes=ready_bytes + offset)
+                    self._grant(node, [entry.stored.sha256])
                 ready_bytes += entry.stored.size
                 yield pb.ListInputFilesResponse(ready_bytes=ready_bytes, chunk_lists=lists)
             bundles = filter(is_bundle, (_file_ref(entry.stored) for entry in blobs.values()))
@@ -117,8 +132,8 @@ class InputServicer(InputServiceServicer):
                 part = map(_file_ref, entries[start : start + FILES_PER_MESSAGE])
                 yield pb.ListInputFilesResponse(files=map(FILE_REF.to_pb, part))
 
-    async def _provide(self, run: RegionRun, name: str, entry: _Output) -> list[str]:
-        """Let the run's node read an output. Return its chunk list, if it has no blob here."""
+    async def _grant_chunks(self, run: RegionRun, name: str, entry: _Output) -> list[str]:
+        """If an output is stored here in chunks, let the node read them, and return their list."""
         file = entry.stored
         # The blob of an output from another region has been verified, but not its chunk list.
         is_chunked = file.chunk_list and entry.origin.region == self._region
@@ -130,8 +145,6 @@ class InputServicer(InputServiceServicer):
             manifest = await asyncio.to_thread(decode_manifest, data)
             self._grant(run.node, [file.chunk_list, *manifest.blobs])
             return [file.chunk_list]
-        await self._copy(run, name, entry.origin, file)
-        self._grant(run.node, [file.sha256])
         return []
 
     async def _producers(
@@ -190,9 +203,15 @@ class InputServicer(InputServiceServicer):
             raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
 
     async def _copy(
-        self, run: RegionRun, name: str, origin: CheckpointOrigin, file: StoredFile
+        self,
+        run: RegionRun,
+        name: str,
+        origin: CheckpointOrigin,
+        file: StoredFile,
+        on_offset: Callable[[int], None] = lambda _: None,
     ) -> None:
-        async with self._copying.setdefault(file.sha256, asyncio.Lock()):
+        lock = self._copying.setdefault(file.sha256, asyncio.Lock())
+        async with self._progress.watching(file.sha256, on_offset), lock:
             # The blob with this digest may belong to another project. So another region must send
             # the content once, which proves that it knows more than the digest.
             key = (run.project, file.sha256)
@@ -201,7 +220,8 @@ class InputServicer(InputServiceServicer):
             if stored.exists and (is_local or key in self._received):
                 return
             if not is_local:
-                await self._peers.copy_output(run, origin, file)
+                report = partial(self._progress.report, file.sha256)
+                await self._peers.copy_output(run, origin, file, report)
                 self._received[key] = None
                 if len(self._received) > MAX_RECEIVED:
                     self._received.popitem(last=False)

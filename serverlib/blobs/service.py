@@ -10,6 +10,7 @@ import hashlib
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import Protocol
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
@@ -20,6 +21,7 @@ from intertie.base.logs import logger
 from intertie.errors import Reason, error, invalid
 from intertie.identity.identity import Identity
 from serverlib.blobs.direct import MAX_UPLOAD_BYTES, DirectTransfers
+from serverlib.blobs.progress import progress_of
 from serverlib.blobs.root import blob_not_found
 from serverlib.blobs.store import MAX_LOOKUPS, BlobStore, Upload, check_digests
 from serverlib.blobs.uploads import offset_mismatch
@@ -35,8 +37,8 @@ MAX_RECENT_USES = 150_000
 TOUCH_AFTER_MS = 3_600_000
 """A request resets a blob's age only if the blob is older than this."""
 
-FetchMissing = Callable[[str], Awaitable[None]]
-"""Fetches a missing blob into the store, or raises an error."""
+FetchMissing = Callable[[str, Callable[[int], None]], Awaitable[None]]
+"""Fetches a missing blob into the store, or raises an error. It calls back with each new offset."""
 
 _log = logger(__name__)
 
@@ -160,9 +162,9 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
                 upload = await self._begin(chunk)
                 if upload.offset == upload.size and chunk.offset < upload.size:
                     break  # all data is already stored
-            if chunk.data:
+            if data := chunk.data:  # Each access copies it.
                 self._check_quota(upload.sha256, upload.size)  # Other uploads grow meanwhile.
-                await upload.append(chunk.offset, chunk.data)
+                await upload.append(chunk.offset, data)
         if upload is None:
             raise invalid("sha256", "the stream is empty; its first chunk must identify the blob")
         sha256, size = upload.sha256, upload.size
@@ -250,7 +252,15 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
             raise blob_not_found(request.sha256)
         if request.restoring_task and self._check_restore is not None:
             await self._check_restore(caller().name, request.restoring_task, request.sha256)
-        size = await self._provide(request.sha256, verify=request.verify)
+        size = await self._checked_size(request.sha256, verify=request.verify)
+        if size is None and self._fetch_missing is not None:
+            fetch = partial(self._fetch_missing, request.sha256)
+            async with aclosing(progress_of(fetch)) as counts:
+                async for count in counts:
+                    yield pb.ReadBlobResponse(offset=request.offset, fetched_bytes=count)
+            size = await self._readable_size(request.sha256)
+        if size is None:
+            raise blob_not_found(request.sha256)
         direct = self._direct if request.accepts_url else None
         if direct is not None and (url := await direct.read_url(request.sha256, size)):
             yield pb.ReadBlobResponse(url=url, size_bytes=size)
@@ -261,18 +271,13 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
             yield pb.ReadBlobResponse(data=data, offset=offset)
             offset += len(data)
 
-    async def _provide(self, sha256: str, *, verify: bool) -> int:
-        """Return the size of a blob that the caller may read, and fetch it if it is missing."""
+    async def _checked_size(self, sha256: str, *, verify: bool) -> int | None:
+        """Return the size of a blob that the caller may read, or None if it is missing."""
         size = await self._readable_size(sha256)
         may_verify = verify and size is not None and size <= MAX_UPLOAD_BYTES
         if may_verify and await self._store.delete_if_damaged(sha256):
             _log.error("deleted a damaged blob", sha256=sha256, reported_by=str(caller()))
             raise error(Reason.DIGEST_MISMATCH, f"The stored copy of blob {sha256} was damaged.")
-        if size is None and self._fetch_missing is not None:
-            await self._fetch_missing(sha256)
-            size = await self._readable_size(sha256)
-        if size is None:
-            raise blob_not_found(sha256)
         return size
 
     async def _readable_size(self, sha256: str) -> int | None:

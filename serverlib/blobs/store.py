@@ -88,6 +88,8 @@ class BlobStore:
         on_bytes: Callable[[str, int], None] = lambda _direction, _size: None,
     ) -> None:
         self.limits = limits or BlobLimits()
+        self.on_deleted: list[Callable[[str], object]] = []
+        """Each is called with the digest of a blob that may have been deleted."""
         self._on_bytes = on_bytes
         with _translate_os_errors():
             self.bucket, directory = _open_bucket(root, staging)
@@ -211,7 +213,8 @@ class BlobStore:
     async def delete_if_damaged(self, sha256: str) -> bool:
         """Hash a blob. If it is damaged, delete it and return True. Raises NOT_FOUND."""
         check_digests([sha256])
-        return await self.while_locked(sha256, lambda: _delete_if_damaged(self._root, sha256))
+        with self._deleting(sha256):
+            return await self.while_locked(sha256, lambda: _delete_if_damaged(self._root, sha256))
 
     async def put(self, data: bytes) -> str:
         """Store a small blob and return its digest."""
@@ -233,7 +236,16 @@ class BlobStore:
     async def delete(self, sha256: str) -> bool:
         """Delete a blob. Return False if it did not exist."""
         check_digests([sha256])
-        return await in_thread(self._root.delete, sha256)
+        with self._deleting(sha256):
+            return await in_thread(self._root.delete, sha256)
+
+    @contextmanager
+    def _deleting(self, sha256: str) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            for notify in self.on_deleted:
+                notify(sha256)
 
     async def collect_uploads(self, before_utc_ms: int) -> int:
         """Delete uploads that received no data since the given time. Return their number."""

@@ -29,6 +29,7 @@ from intertie.model.agent_session import FromAgent
 from intertie.model.pilots import PILOT_ARGUMENTS, TOKEN_VARIABLE, PilotLaunch, PilotStatus
 from intertie.model.spec import DataItem, Gang, PythonSpec
 from intertie.model.states import Outcome, TaskState
+from intertie.model.task import Task
 from intertie.sdk.client import Client
 from intertie.sdk.membership.operator import OperatorClient
 from intertie.sdk.pool import PoolClient
@@ -199,6 +200,34 @@ async def test_preempted_task_resumes_on_another_pilot_without_using_an_attempt(
     assert await site.user.logs(task) == b"saved\n"
     runs = [run async for run in site.user.client.list_runs(str(task.name))]
     assert {run.outcome for run in runs} == {Outcome.PREEMPTED, Outcome.SUCCEEDED}
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("env", [{}, NO_SANDBOX], ids=["sandbox", "no-sandbox"])
+async def test_chunked_checkpoints_and_outputs_reach_the_next_pilot(
+    site: Site, env: dict[str, str]
+) -> None:
+    async def run_on_new_pilot(script: str, **fields: Any) -> Task:
+        pilot = await site.start(env)
+        spec = site.user.spec(script, **fields)
+        spec = changed(spec, resources=changed(spec.resources, disk=128 << 20))
+        task = await site.user.wait(await site.user.create(spec), within_s=90)
+        assert (task.state, task.message) == (TaskState.SUCCEEDED, "")
+        pilot.terminate()
+        await _exit_code(pilot)
+        return task
+
+    enter = 'cd "$INTERTIE_CHECKPOINT_DIR"'
+    grow = "head -c 20M /dev/urandom >> model && sha256sum model > sum"
+    first = await run_on_new_pilot(f"{enter} && {grow}")
+    second = await run_on_new_pilot(
+        f'{enter} && sha256sum -c sum && {grow} && cp model sum "$INTERTIE_OUTPUT_DIR"',
+        resume_from=first.id,
+    )
+    checkpoint = await site.user.client.get_checkpoint(str(second.name))
+    assert [len(chunks) for chunks in checkpoint.chunks.values()] == [5]
+    data = (DataItem(name="weights", uri=f"task:{second.id}", path="weights"),)
+    await run_on_new_pilot("cd weights && sha256sum -c sum", data=data)
 
 
 @pytest.mark.heavy

@@ -5,6 +5,7 @@ import asyncio
 import grpc.aio
 
 from edge_agent.adapters.region.connection import RegionConnection
+from edge_agent.workspace.progress import report_received
 from edge_agent.workspace.steps import StagingContext
 from intertie.api.agent.v1.input_service_pb2 import ListInputFilesRequest
 from intertie.errors import CallerError, error
@@ -14,7 +15,7 @@ from intertie.wire.tasks import FILE_REF
 
 RETRY_S = 2.0
 MAX_RETRIES = 300
-"""The run holds its resources while it waits for an unreachable region, so it gives up in time."""
+"""Attempts without progress. The run holds its resources while it waits, so it gives up in time."""
 
 
 async def list_input_files(
@@ -26,7 +27,7 @@ async def list_input_files(
         IntertieError: The output does not exist, may not come here, or stays unreachable.
     """
     request = ListInputFilesRequest(task=run.command.task, run=run.command.run, uri=uri)
-    retries = 0
+    retries = ready_bytes = 0
     while True:
         files: list[FileRef] = []
         bundles: list[FileRef] = []
@@ -37,7 +38,10 @@ async def list_input_files(
                 files += map(FILE_REF.from_pb, part.files)
                 bundles += map(FILE_REF.from_pb, part.bundles)
                 chunk_lists += part.chunk_lists
-                if part.ready_bytes:
+                if part.ready_bytes > ready_bytes:
+                    ready_bytes = part.ready_bytes
+                    retries = 0
+                    report_received()
                     run.progress(f"{field}: {format_size(part.ready_bytes)} are in the region")
             return files, bundles, chunk_lists
         except grpc.aio.AioRpcError as failure:

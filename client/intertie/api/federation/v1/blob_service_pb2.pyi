@@ -81,13 +81,15 @@ class ReadBlobRequest(_message.Message):
     def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., restoring_task: _Optional[str] = ..., accepts_url: bool = ..., verify: bool = ...) -> None: ...
 
 class ReadBlobResponse(_message.Message):
-    __slots__ = ("data", "offset", "url", "size_bytes")
+    __slots__ = ("data", "offset", "url", "size_bytes", "fetched_bytes")
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    FETCHED_BYTES_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     offset: int
     url: str
     size_bytes: int
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[str] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    fetched_bytes: int
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[str] = ..., size_bytes: _Optional[int] = ..., fetched_bytes: _Optional[int] = ...) -> None: ...
