@@ -32,11 +32,12 @@ def received_share(host: Host) -> float:
 
 
 def wait_for_most(host: Host) -> None:
-    eventually_sync(lambda: received_share(host) > 0.8, COMMAND_TIMEOUT_S, 0.05, what=host.name)
+    eventually_sync(lambda: received_share(host) > 0.6, COMMAND_TIMEOUT_S, 0.05, what=host.name)
 
 
 def interrupt(host: Host) -> None:
     with host.site.link.outage():
+        assert received_share(host) < 1, "the transfer has ended before the outage"
         asyncio.run(let_pass(OUTAGE_S, "an outage"))
 
 
@@ -46,7 +47,7 @@ def test_inputs_outputs_and_downloads_continue_where_they_were_interrupted(bed: 
     head = far.add_host("us")
     join_region(deployment.federation, head, "us")
     join_node(head, far.add_host("n2"))
-    first = TASK.format(name="first", region="eu", uri="./file")
+    first = TASK.format(name="first", region="eu", uri="file:file")
     second = TASK.format(name="second", region="us", uri="task:first/file")
     laptop.write("tasks.yaml", f"{first}---\n{second}")
     laptop.run(f"head -c {SIZE} /dev/urandom > file")
