@@ -62,6 +62,8 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     yield "tolerance.retry_on_exit_codes", spec.tolerance.retry_on_exit_codes, limits.MAX_EXIT_CODE
     if run.python is not None:
         yield "run.python.requirements", run.python.requirements, limits.MAX_REQUIREMENTS
+    if spec.checkpoint is not None:
+        yield "checkpoint.shards", spec.checkpoint.shards, MAX_LIST
     if spec.latency is not None:
         yield "latency.measured", spec.latency.measured, limits.MAX_MEASURED
     if spec.service is not None:
