@@ -470,6 +470,11 @@ class RetentionSection(Section):
         "regions. 0 accepts none. The default is a fifth of the blob root's file system, or "
         "32 TiB in S3.",
     )
+    max_project_copy_bytes: Bytes = Field(
+        default=0,
+        ge=0,
+        description="The part of `max_copy_bytes` that one project may use. 0 means half of it.",
+    )
     records: Millis = Field(
         default=millis("97d"),
         ge=0,
@@ -665,6 +670,11 @@ class Config(ServiceSettings):
         """Return `retention.max_copy_bytes`, or its default for this blob root."""
         limit = self.retention.max_copy_bytes
         return self._share_of_blob_root(5) if limit is None else limit
+
+    def max_project_copy_bytes(self) -> int:
+        """Return `retention.max_project_copy_bytes`, or its default."""
+        total = self.max_copy_bytes()
+        return min(total, self.retention.max_project_copy_bytes or total // 2)
 
     def _share_of_blob_root(self, divisor: int) -> int:
         if self.blobs_url.startswith("s3://"):

@@ -12,6 +12,7 @@ from regional.adapters.assignments import PayloadLoader
 from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.checkpoints import CheckpointIndex
 from regional.adapters.copies.holder import CopyHolder
+from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.copies.reader import CopyReader
 from regional.adapters.copies.space import SWEEP_S, CopySpace
 from regional.adapters.egress import RegionEgress
@@ -57,7 +58,14 @@ class DataPlane:
         self.snapshots = Snapshots(commit_loop, blobs, clock, config.blob.retention)
         self.shared = SharedBlobs(blobs, clock)
         self._references = BlobReferences(commit_loop.store, blobs)
-        space = CopySpace(commit_loop, self.shared, self._unneeded, clock, config.max_copy_bytes())
+        space = CopySpace(
+            commit_loop,
+            self.shared,
+            self._unneeded,
+            clock,
+            config.max_copy_bytes(),
+            config.max_project_copy_bytes(),
+        )
         index = CheckpointIndex(blobs, self.snapshots.keep, self.snapshots.keep_for_copy)
         copies = CopyReader(space, blobs, self._egress)
         store = commit_loop.store
@@ -72,7 +80,10 @@ class DataPlane:
             clock,
             self.reader.checkpoint_blobs,
         )
-        self.copies = CopyHolder(space, blobs, self.transfer, self.peers.gateways, self._egress)
+        proofs = CopyProofs(blobs, self.reader.report)
+        self.copies = CopyHolder(
+            space, blobs, self.transfer, self.peers.gateways, self._egress, proofs
+        )
         expire = partial(space.expire, config.retention.runs, self.peers.needed_checkpoints)
         interval_s = config.blob.gc_interval / 1000
         self.sweepers = (

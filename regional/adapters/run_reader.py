@@ -18,7 +18,7 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.agent_session import AgentByteChunk, AgentRead
-from intertie.model.federation_session import ByteChunk, ReadBytes
+from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import REPORT
 from intertie.model.names import TaskName, order_of_id, project_of
 from intertie.model.states import RunState
@@ -30,6 +30,7 @@ from regional.adapters.egress import RegionEgress
 from regional.domain.rows import DONE, LISTED, RUN
 from regional.domain.runs.checkpoints import newest_checkpoint
 from regional.domain.runs.gangs import build_update
+from regional.domain.runs.redaction import proof_salt
 from regional.domain.runs.run import RegionRun
 from serverlib.blobs.store import BlobStore
 from serverlib.runtime.fair_limit import FairLimit
@@ -132,10 +133,14 @@ class RunReader:
 
     async def outputs(self, task: str, n: int) -> tuple[StoredFile, ...]:
         """Return the outputs of all ranks of a run, for use within the region. Raises NOT_FOUND."""
-        if self._copies and (copied := await self._copies.outputs(task, n)) is not None:
+        return (await self.report(task, n)).outputs
+
+    async def report(self, task: str, n: int) -> RunUpdate:
+        """Return the report of a run as a holder of its results gets it. Raises NOT_FOUND."""
+        if self._copies and (copied := await self._copies.report(task, n)) is not None:
             return copied
         request = _local_request(task, n)
-        return build_update(await self._ranks(await self._find_run(request), request)).outputs
+        return _report_for_copy(await self._ranks(await self._find_run(request), request))
 
     async def checkpoint_blobs(self, task: str, n: int) -> Mapping[str, int]:
         """Return the size of each blob of the checkpoint that a run wrote. Raises NOT_FOUND."""
@@ -157,7 +162,8 @@ class RunReader:
         run = await self._find_run(request)
         self._egress.check(run, request)
         if request.stream == REPORT:
-            report = _report(await self._ranks(run, request), with_all_logs=request.for_copy)
+            build = _report_for_copy if request.for_copy else build_update
+            report = msgspec.json.encode(build(await self._ranks(run, request)))
             start = request.offset if request.offset >= 0 else max(0, len(report) + request.offset)
             data = report[start : start + min(request.limit, MAX_CHUNK)]
             return _chunk_of_file(request, data, start, len(report))
@@ -255,12 +261,9 @@ class RunReader:
         return _chunk_of_file(request, data, offset, end)
 
 
-def _report(ranks: Sequence[RegionRun], *, with_all_logs: bool) -> bytes:
-    update = build_update(ranks)
-    if with_all_logs:
-        logs = (changed(file, rank=run.rank) for run in ranks for file in run.result.logs)
-        update = changed(update, logs=tuple(logs))
-    return msgspec.json.encode(update)
+def _report_for_copy(ranks: Sequence[RegionRun]) -> RunUpdate:
+    logs = (changed(file, rank=run.rank) for run in ranks for file in run.result.logs)
+    return changed(build_update(ranks), logs=tuple(logs), proof_salt=proof_salt(ranks[0]))
 
 
 def _local_request(task: str, n: int) -> ReadBytes:

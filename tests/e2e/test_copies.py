@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import hashlib
 import os
+import re
 import shutil
 import signal
 from collections.abc import AsyncIterator
@@ -14,7 +15,7 @@ import pytest
 from devcluster.plan import read_plan
 from intertie.base.values import changed
 from intertie.model.spec import CheckpointSpec, DataItem, Placement, Residency, Tolerance
-from intertie.model.states import OnDisconnect, Outcome, TaskState
+from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 from tests.support.cluster import LARGE, RealCluster, User, make_cluster, separate_regions
@@ -43,15 +44,20 @@ echo first run; echo "$1" > state; sleep 600"""
 
 @contextlib.asynccontextmanager
 async def federation(
-    *regions: str, east_space: str = ""
+    *regions: str, east_space: str = "", default_timing: bool = False
 ) -> AsyncIterator[tuple[RealCluster, User]]:
     cluster = make_cluster()
     plan = cluster.layout.root / "regions.toml"
     plan.write_text('federation = "east"\n' + "".join(regions))
+    if default_timing:
+        for name in ("federation", "region"):
+            del cluster.changes[name]["timing"]
     for name in ("west", "east", "abroad"):
         cluster.changes[name] = dict(cluster.changes["region"])
     if east_space:
-        cluster.change("east", "retention", max_copy_bytes=east_space)
+        cluster.change(
+            "east", "retention", max_copy_bytes=east_space, max_project_copy_bytes=east_space
+        )
     separate_regions(cluster)
     try:
         await asyncio.to_thread(cluster.up, plan=read_plan(plan))
@@ -88,7 +94,7 @@ def held(task: Task) -> dict[str, int]:
 
 
 async def cli(cluster: RealCluster, *arguments: str | Path) -> str:
-    context = "dev-admin" if arguments[0] == "region" else "dev"
+    context = "dev-admin" if arguments[0] == "region" or "fence" in arguments else "dev"
     result = await asyncio.to_thread(cluster.cli, "--context", context, *arguments)
     assert result.returncode == 0, result.stderr
     return result.stdout + result.stderr
@@ -193,6 +199,56 @@ async def test_full_holder_keeps_its_copy_and_a_forced_departure_is_reported(
 
 
 @pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_last_snapshot_and_a_pending_resume_survive_until_all_copies_are_gone(
+    tmp_path: Path,
+) -> None:
+    async with federation(WEST, EAST) as (cluster, user):
+        script = "echo 9 > $INTERTIE_CHECKPOINT_DIR/state"
+        first = await user.wait(await user.submit(script, placement=IN_WEST))
+        await user.wait_until(first, lambda t: held(t) == {"east": 1}, "a copy after the end")
+        for region in ("west", "east"):
+            await cli(cluster, "region", "cordon", region, "--reason", "as if it were busy")
+        resuming = await user.submit(SAVE_ONCE, resume_from=first.id)
+        stuck = await user.submit("true", resume_from=first.id, placement=Placement(only=("west",)))
+        for task in (resuming, stuck):
+            await user.wait_until(task, lambda t: held(t) == {"east": 1}, "a copy")
+
+        await asyncio.to_thread(destroy, cluster, "west")
+        await cli(cluster, "region", "uncordon", "east", "--reason", "free again")
+        assert (await user.wait(resuming, 120)).state is TaskState.SUCCEEDED
+        assert await user.logs(resuming) == b"resumed 9\n"
+        await cli(cluster, "task", "checkpoint", first.id, "--download", tmp_path / "checkpoint")
+        assert (tmp_path / "checkpoint/state").read_text() == "9\n"
+
+        for region in ("west", "east"):
+            await cli(cluster, "region", "remove", region, "--reason", "it is lost", "--yes")
+        await wait_for_event(cluster, stuck, "all copies of snapshot 1 are gone")
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_previous_snapshot_is_handed_over_if_the_newest_is_damaged(tmp_path: Path) -> None:
+    script = """cd $INTERTIE_CHECKPOINT_DIR; echo older > state
+    while [ ! -e "$1" ]; do sleep 0.1; done; head -c 2000000 /dev/zero > state"""
+    async with federation(WEST, EAST) as (cluster, user):
+        go, only_one = cluster.layout.root / "go", changed(OFTEN, copies=1)
+        task = await user.submit(script, str(go), placement=IN_WEST, checkpoint=only_one)
+        await user.wait_until(task, lambda t: t.checkpoint is not None, "a checkpoint")
+        go.touch()
+        await user.wait(task)
+        (blob,) = blob_files(cluster, "west", bytes(2_000_000))
+        blob.write_bytes(b"x" * 2_000_000)
+
+        await cli(cluster, "region", "drain", "west", "--leave", "--reason", "end of the lease")
+        await asyncio.to_thread(destroy, cluster, "west")
+        await wait_for_event(cluster, task, "missing or damaged in west")
+        await wait_for_event(cluster, task, "did not hand over snapshot 2")
+        await cli(cluster, "task", "checkpoint", task.id, "--download", tmp_path / "checkpoint")
+        assert (tmp_path / "checkpoint/state").read_text() == "older\n"
+
+
+@pytest.mark.heavy
 @pytest.mark.timeout(900)
 async def test_trainer_loses_at_most_one_interval_and_the_delay_of_the_copy() -> None:
     python = os.environ.get("INTERTIE_TEST_ML_PYTHON")
@@ -201,12 +257,12 @@ async def test_trainer_loses_at_most_one_interval_and_the_delay_of_the_copy() ->
     # It saves every 10 steps, and its first run stops working at step 35.
     program = (Path(__file__).parents[1] / "data/checkpoints/trainer_job.py").read_text()
     env = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1", "USER": "task"}
-    async with federation(WEST, EAST) as (cluster, user):
+    # With the 6 s lease of other tests, a node that stalls under load would lose the first run.
+    async with federation(WEST, EAST, default_timing=True) as (cluster, user):
         command, checkpoint = (python, "-uc", program), CheckpointSpec(interval=5_000)
         fields = {"resources": LARGE, "placement": IN_WEST, "checkpoint": checkpoint}
         spec = user.spec("", command=command, env=env)
-        tolerance = Tolerance(on_disconnect=OnDisconnect.MOVE, move_after=20_000)
-        task = await user.create(changed(spec, tolerance=tolerance, **fields))
+        task = await user.create(changed(spec, tolerance=Tolerance(), **fields))
         await user.wait_for_log(task, b"step=35 ", 400)
 
         async def is_copied() -> bool:
@@ -220,6 +276,11 @@ async def test_trainer_loses_at_most_one_interval_and_the_delay_of_the_copy() ->
 
         await eventually(is_copied, every_s=0.5)
         await asyncio.to_thread(destroy, cluster, "west")
+        await wait_for_event(cluster, task, "intertie task fence")
+        shown = await cli(cluster, "task", "show", task.id)
+        assert re.search(r"resumes from snapshot \d+ in east", " ".join(shown.split()))
+        (advice,) = re.findall("`intertie (task fence [^`]+) REASON`", shown)
+        await cli(cluster, *advice.split(), "the site has no power")
         ended = await user.wait(task, 400)
         assert ended.state is TaskState.SUCCEEDED, await user.logs(task, "stderr")
         words = (await user.logs(task)).decode().split()

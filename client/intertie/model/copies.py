@@ -28,6 +28,8 @@ class CopyRequest(Value, frozen=True, kw_only=True):
     residency: Residency = Residency()
     data_classes: tuple[str, ...] = ()
     since_ms: int = 0
+    proof_for: str = ""
+    proof_only: bool = False
 
 
 class ReleaseCopy(Value, frozen=True, kw_only=True):
@@ -48,3 +50,4 @@ class CopyStatus(Value, frozen=True, kw_only=True):
     error: str = ""
     message: str = ""
     lacks_previous: bool = False
+    proof: str = ""

@@ -147,6 +147,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     nodes: tuple[str, ...] = ()
     placement_reasons: tuple[str, ...] = ()
     run_ms: int = 0
+    proof_salt: str = ""
 
 
 class GrantRequest(Value, frozen=True, kw_only=True):

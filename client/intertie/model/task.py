@@ -70,6 +70,19 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
         newest = Snapshot(step=self.step, manifests=manifests, size=self.size)
         return (newest,) if self.previous is None else (newest, self.previous)
 
+    def rolled_back(self) -> "CheckpointRef | None":
+        """Return the checkpoint without its newest snapshot, or None if it has no other."""
+        if self.previous is None:
+            return None
+        return CheckpointRef(
+            step=self.previous.step,
+            manifest=self.previous.manifests[0],
+            other_ranks=self.previous.manifests[1:],
+            size=self.previous.size,
+            token=self.token,
+            committed_ms=self.committed_ms,
+        )
+
     def restorable(self, nodes: int) -> tuple[Snapshot, ...]:
         """Return the snapshots that a run on this many nodes tries to restore, in order.
 
@@ -102,13 +115,14 @@ class CheckpointCopy(Value, frozen=True, kw_only=True):
 
     `checkpoint` is None while that region has no complete snapshot. A copy that `is_primary` has
     replaced the region that wrote the snapshot. One that `is_abandoned` is from before the task
-    started from the beginning.
+    started from the beginning. `is_proven` means that a leaving region confirmed its content.
     """
 
     origin: CheckpointOrigin
     checkpoint: CheckpointRef | None = None
     is_primary: bool = False
     is_abandoned: bool = False
+    is_proven: bool = False
 
     @property
     def region(self) -> str:

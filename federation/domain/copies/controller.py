@@ -9,7 +9,7 @@ import heapq
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from federation.domain.copies.departures import Departures
+from federation.domain.copies.departures import MAX_ENDED, Departures
 from federation.domain.copies.fallback import CopyFallback
 from federation.domain.copies.holders import GRACE_NS, NO_HOLDER, CopyHolders, data_classes_of
 from federation.domain.copies.holdings import (
@@ -17,11 +17,12 @@ from federation.domain.copies.holdings import (
     copy_at,
     holdings_of,
     reliable_holdings,
+    successors,
     wanted_copies,
     with_copy,
     with_primary,
 )
-from federation.domain.copies.transfers import MAX_STALL_NS, CopyTransfer, CopyTransfers
+from federation.domain.copies.transfers import BAD_DATA, MAX_STALL_NS, CopyTransfer, CopyTransfers
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRecord, RegionRegistry
@@ -41,6 +42,8 @@ from serverlib.runtime.timers import earliest
 
 BACKOFF_NS = 120 * NS_PER_S
 """How long a holder is not asked again for a task after a failure."""
+LAST_COPY_NS = 600 * NS_PER_S
+"""How long after the end of a task a holder is sought for its last snapshot."""
 
 
 @dataclass(slots=True)
@@ -48,6 +51,7 @@ class _CopyState:
     """What is known about a task besides its stored copies. Times are boot_ns."""
 
     due_ns: int = 0
+    ended_ns: int = 0
     backoff_ns: dict[str, int] = field(default_factory=dict)
     confirmed: dict[str, str] = field(default_factory=dict)
     """The incarnation of each holder that last confirmed its copy."""
@@ -80,8 +84,10 @@ class CopyController:
         self.fallback = CopyFallback(effects, timing, fleet, tasks, holders)
         self._states: dict[str, _CopyState] = {}
         self._dirty: dict[str, None] = {}
-        self._queued: dict[str, dict[str, None]] = {}
-        """The tasks that wait for a busy holder, in order."""
+        self._queued: dict[tuple[str, str], dict[str, None]] = {}
+        """The tasks that wait for a busy holder, in order, by holder and project."""
+        self._ended: dict[str, Task] = {}
+        """The final tasks whose last snapshot is still to be copied."""
         self._timers: list[tuple[int, str]] = []
         self._review_ns: int | None = None
         self._terms: dict[str, object] = {}
@@ -108,17 +114,21 @@ class CopyController:
         if state.bad_snapshot and before is not None and before.checkpoint != after.checkpoint:
             state.bad_snapshot = None
             state.backoff_ns.clear()  # The holders were not at fault.
-        if after.state is TaskState.SUCCEEDED:
-            for copy in after.copies:
-                if copy.origin != after.checkpoint_origin:
-                    release = ReleaseCopy(task=str(after.name), when_full=True)
-                    self._effects.send(copy.region, release)
+        if not after.is_final:
+            self._ended.pop(after.id, None)
+        elif len(self._terms) > 1 and len(self._ended) < MAX_ENDED:
+            self._ended[after.id] = after
+            state.ended_ns = self._effects.now.boot_ns
+        else:
+            self._make_copies_spare(after)
 
     def on_tasks_deleted(self, ids: Iterable[str]) -> None:
-        """Stop handing over the data of final tasks."""
+        """Stop copying the data of final tasks."""
         for task_id in ids:
             if task_id not in self._tasks.live:
                 self.departures.forget(task_id)
+            if self._ended.pop(task_id, None) is not None:
+                self._mark(task_id)
 
     def on_region_change(self, before: RegionRecord | None, record: RegionRecord) -> None:
         """Review all tasks after the state of a region has changed."""
@@ -161,26 +171,28 @@ class CopyController:
             return
         self._mark(transfer.task)
         task = self._find(transfer.task)
-        if task is None or transfer.resend_ns:
+        if task is None or transfer in self.transfers.of_task(task.id):
             return
+        status = transfer.result(status)
         if status.error:
             self._on_failure(task, transfer, status.error, status.message)
         elif isinstance(transfer.request, ReleaseCopy):
             self._save(task, with_copy(task, region, None))
         elif transfer.request.run:
-            self._on_results_copied(task, region, transfer.request.run)
+            self._on_results_copied(task, transfer.holder, transfer.request.run)
         else:
             self._on_checkpoint_copied(task, transfer, status)
 
     def reconcile(self) -> None:
         """Reconcile the noted tasks. Those that have waited for a holder go first."""
-        for holder, queue in list(self._queued.items()):
-            while queue and self.transfers.has_capacity(holder):
+        for key, queue in list(self._queued.items()):
+            while queue and self.transfers.has_capacity(*key):
                 task_id = next(iter(queue))
                 del queue[task_id]
                 self._reconcile(task_id)
+                self._queued[key] = self._queued.pop(key)  # Projects take turns.
             if not queue:
-                del self._queued[holder]
+                del self._queued[key]
         while self._dirty:
             dirty, self._dirty = self._dirty, {}
             for task_id in dirty:
@@ -206,6 +218,7 @@ class CopyController:
             self._copy_checkpoint,
             self._hand_over_results,
             self._check_copies,
+            self._check_last_copy,
         ):
             if (task := self._find(task_id)) is not None:
                 step(task)
@@ -236,14 +249,16 @@ class CopyController:
 
     def _copy_checkpoint(self, task: Task) -> None:
         """Ask one more region for the newest snapshot that can be fetched, if too few have it."""
-        holdings = reliable_holdings(task)
+        holdings = holdings_of(task) if task.id in self._ended else reliable_holdings(task)
         source = next((each for each in holdings if self.holders.is_connected(each.region)), None)
         if source is None:
             return
+        wanted = self._wanted_copies(task)
         is_handover = source.region in self.holders.leaving
-        wanted = wanted_copies(spec_of(task))
-        if task.is_final or source.checkpoint.is_inherited:
-            wanted = int(is_handover and bool(self.departures.checkpoint_left(task, source.region)))
+        if is_handover and (left := self.departures.checkpoint_left(task, source.region)):
+            source = left
+            wanted = 1
+            holdings = successors(task, left)
         have = {h.region for h in holdings if h.position >= source.position}
         have = {region for region in have if self._is_safe(task, region)}
         busy = {t.holder for t in self.transfers.of_task(task.id) if t.source is not None}
@@ -259,12 +274,43 @@ class CopyController:
             self._request(task, source.origin, self._effects.now.utc_ms),
             snapshots=snapshots if is_handover else snapshots[:1],
             keep=held.snapshots[0] if held else None,
+            proof_for=holder if is_handover else "",
         )
         if old is None:
             empty = CheckpointCopy(origin=changed(source.origin, region=holder))
             self._save(task, with_copy(task, holder, empty))
         self.transfers.start(task.id, holder, request, source)
         self._mark(task.id)
+
+    def _wanted_copies(self, task: Task) -> int:
+        """Return how many regions should have the checkpoint, apart from a handover."""
+        if task.checkpoint is None or task.members is not None:
+            return 0
+        if task.is_final and (task.id not in self._ended or task.checkpoint.is_inherited):
+            return 0
+        return wanted_copies(spec_of(task))
+
+    def _check_last_copy(self, task: Task) -> None:
+        """Drop a final task from memory when its last snapshot is copied, or no region takes it."""
+        if task.id not in self._ended or self.transfers.of_task(task.id):
+            return
+        if any(task.id in queue for queue in self._queued.values()):
+            return
+        holdings = holdings_of(task)
+        count = sum(each.position == holdings[0].position for each in holdings)
+        due_ns = self._states[task.id].ended_ns + LAST_COPY_NS
+        if count < self._wanted_copies(task) and self._effects.now.boot_ns < due_ns:
+            self._wake_at(task.id, due_ns)
+            return
+        del self._ended[task.id]
+        self._make_copies_spare(task)
+        self._mark(task.id)
+
+    def _make_copies_spare(self, task: Task) -> None:
+        """Let full holders delete the copies of a task that has succeeded."""
+        for copy in task.copies if task.state is TaskState.SUCCEEDED else ():
+            if copy.origin != task.checkpoint_origin and not copy.is_proven:
+                self._effects.send(copy.region, ReleaseCopy(task=str(task.name), when_full=True))
 
     def _hand_over_results(self, task: Task) -> None:
         if any(transfer.request.run for transfer in self.transfers.of_task(task.id)):
@@ -275,7 +321,8 @@ class CopyController:
                 if holder := self._choose(task, region, size, set(), run.n):
                     source = CheckpointOrigin(task=str(task.name), run=run.n, region=region)
                     request = self._request(task, source, task.ended_ms or self._effects.now.utc_ms)
-                    self.transfers.start(task.id, holder, changed(request, run=run.n))
+                    request = changed(request, run=run.n, proof_for=holder)
+                    self.transfers.start(task.id, holder, request)
                 return
 
     def _check_copies(self, task: Task) -> None:
@@ -302,7 +349,9 @@ class CopyController:
 
     def _is_surplus(self, task: Task, copy: CheckpointCopy) -> bool:
         assert copy.checkpoint is not None, "the copy is complete"
-        if copy.origin == task.checkpoint_origin:
+        primary = task.checkpoint_origin
+        is_leaving = primary is not None and primary.region in self.holders.leaving
+        if copy.origin == primary or (copy.is_proven and is_leaving):
             return False
         position = copy.checkpoint.token, copy.checkpoint.step
         regions = {
@@ -333,8 +382,8 @@ class CopyController:
                 continue
             if region in releasing:
                 return ""
-            if not self.transfers.has_capacity(region):
-                self._queued.setdefault(region, {})[task.id] = None
+            if not self.transfers.has_capacity(region, task.project):
+                self._queued.setdefault((region, task.project), {})[task.id] = None
                 return ""
             self.departures.problems.pop(task.id, None)
             return region
@@ -362,15 +411,19 @@ class CopyController:
             return
         state.reported = {each for each in state.reported if each[0] not in ("", holder)}
         has_both = len(request.snapshots) > 1 and not status.lacks_previous
-        held = changed(
-            source.checkpoint, previous=request.snapshots[1] if has_both else request.keep
-        )
+        kept = None if request.keep == request.snapshots[0] else request.keep
+        held = changed(source.checkpoint, previous=request.snapshots[1] if has_both else kept)
         old, primary = copy_at(task, holder), task.checkpoint_origin
-        copy = CheckpointCopy(origin=changed(source.origin, region=holder), checkpoint=held)
+        copy = CheckpointCopy(
+            origin=changed(source.origin, region=holder),
+            checkpoint=held,
+            is_proven=transfer.is_handover,
+        )
         after = with_copy(task, holder, copy)
         if old is not None and old.is_primary and old.origin == primary:
             return  # The task fell back to this holder meanwhile. It has kept that snapshot.
-        if task.is_final and source.origin == primary and source.checkpoint == task.checkpoint:
+        is_current = source.origin == primary and source.checkpoint == task.checkpoint
+        if task.is_final and transfer.is_handover and is_current:
             after = with_primary(after, Holding(copy.origin, held))
         is_first = request.keep is None
         message = f"{holder} has a copy of snapshot {held.step}"
@@ -390,15 +443,21 @@ class CopyController:
             after = with_copy(task, holder, CheckpointCopy(origin=old.origin))
             self._save(task, after, "COPY_LOST", message)
             return
-        if code == Reason.NOT_FOUND and source is not None:
-            if all(each.position != source.position for each in holdings_of(task)):
+        state = self._states[task.id]
+        is_skipped = False
+        # Damaged results hold up the handover instead, because their other files are intact.
+        if transfer.claim is not None and code in (BAD_DATA if source else (Reason.NOT_FOUND,)):
+            part = source.checkpoint.manifest if source else request.run
+            is_skipped = self.departures.mark_missing(task.id, part)
+        if code in BAD_DATA and source is not None:
+            is_listed = any(each.position == source.position for each in holdings_of(task))
+            if code == Reason.NOT_FOUND and not is_listed and not transfer.is_handover:
                 return  # A newer snapshot replaced it before the transfer began.
-            self.departures.mark_missing(task.id, source.checkpoint.manifest)
-        elif code == Reason.NOT_FOUND and request.run:
-            self.departures.mark_missing(task.id, request.run)
-        if code in (Reason.NOT_FOUND, Reason.DIGEST_MISMATCH) and source is not None:
-            self._states[task.id].bad_snapshot = source
-        self._states[task.id].backoff_ns[holder] = self._effects.now.boot_ns + BACKOFF_NS
+            state.bad_snapshot = source
+        if not is_skipped:  # Otherwise the holder goes on with what else the source has.
+            state.backoff_ns[holder] = self._effects.now.boot_ns + BACKOFF_NS
+        if request.run and transfer.claim is not None:
+            self._effects.send(holder, ReleaseCopy(task=request.task, run=request.run))
         if source is not None or request.run:
             what = f"snapshot {source.checkpoint.step}" if source else f"run {request.run}"
             self.departures.problems[task.id] = f"{holder}: {text}"
@@ -409,7 +468,8 @@ class CopyController:
     # --- helpers ---------------------------------------------------------------------------------
 
     def _find(self, task_id: str) -> Task | None:
-        return self._tasks.live.get(task_id) or self.departures.ended.get(task_id)
+        task = self._tasks.live.get(task_id) or self._ended.get(task_id)
+        return task or self.departures.ended.get(task_id)
 
     def _mark(self, task_id: str) -> None:
         self._dirty[task_id] = None
@@ -449,6 +509,8 @@ class CopyController:
         after = changed(after, version=task.version + 1)
         if task.is_final:
             self._tasks.update_final(after)
+            if task.id in self._ended:
+                self._ended[task.id] = after
             self.departures.on_task_change(task, after)
         else:
             self._tasks.update(task, after, reason)

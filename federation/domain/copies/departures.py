@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from federation.domain.copies.holders import GONE, CopyHolders
-from federation.domain.copies.holdings import Holding, reliable_holdings, results_at
+from federation.domain.copies.holdings import Holding, reliable_holdings, results_at, successors
 from federation.domain.copies.transfers import CopyTransfers
 from federation.domain.effects import EffectBuffer, ScanEndedTasks
 from federation.domain.events import EndedTasksRead
@@ -183,27 +183,34 @@ class Departures:
 
     def only_holding(self, task: Task, region: str) -> Holding | None:
         """Return a region's snapshot, unless a region that stays has it or a newer one."""
-        holdings = reliable_holdings(task)
-        own = next((holding for holding in holdings if holding.region == region), None)
-        if own is None:
-            return None
-        safe = (each for each in holdings if self._holders.is_safe(each.region))
-        return None if any(each.position >= own.position for each in safe) else own
+        own = next((each for each in reliable_holdings(task) if each.region == region), None)
+        return None if own is None or self._is_replaced(task, own) else own
 
-    def mark_missing(self, task_id: str, part: int | str) -> None:
-        """Stop waiting for a run's results or a manifest, which the leaving region lacks."""
-        if self._holders.leaving:
+    def _is_replaced(self, task: Task, own: Holding) -> bool:
+        if own.origin != task.checkpoint_origin or self._holders.is_gone(own.region):
+            others = [each for each in reliable_holdings(task) if each.position >= own.position]
+        else:
+            others = successors(task, own)
+        return any(self._holders.is_safe(each.region) for each in others)
+
+    def mark_missing(self, task_id: str, part: int | str) -> bool:
+        """Stop waiting for a run or manifest that the leaving region lacks. Return if it is new."""
+        is_new = bool(self._holders.leaving) and (task_id, part) not in self._missing
+        if is_new:
             self._missing.add((task_id, part))
+        return is_new
 
     def results_left(self, task: Task, region: str) -> list[Run]:
         """Return the runs whose results a region must still hand over."""
         return [run for run in results_at(task, region) if (task.id, run.n) not in self._missing]
 
     def checkpoint_left(self, task: Task, region: str) -> Holding | None:
-        """Return the snapshot that a region must still hand over."""
+        """Return the snapshot that a region must still hand over: the newest that is intact."""
         holding = self.only_holding(task, region)
-        is_missing = holding is not None and (task.id, holding.checkpoint.manifest) in self._missing
-        return None if is_missing else holding
+        while holding is not None and (task.id, holding.checkpoint.manifest) in self._missing:
+            previous = holding.checkpoint.rolled_back()
+            holding = None if previous is None else Holding(holding.origin, previous)
+        return None if holding is None or self._is_replaced(task, holding) else holding
 
     def _has_work(self, task: Task, region: str) -> bool:
         return bool(self.results_left(task, region) or self.checkpoint_left(task, region))

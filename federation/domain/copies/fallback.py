@@ -11,6 +11,7 @@ from federation.domain.copies.holdings import (
     Holding,
     best_holding,
     copy_at,
+    is_proven_at,
     wanted_copies,
     with_copy,
     with_primary,
@@ -74,15 +75,20 @@ class CopyFallback:
             return 0
         since_ns = self._fleet.unreachable_since(region)
         if since_ns is None:
-            is_leaving = region in self._holders.leaving
-            if is_leaving and is_current and self._holders.is_safe(best.region):
-                self._switch(task, task, best, f"{region} is leaving")
+            if region in self._holders.leaving:
+                proven = best_holding(task, lambda r: self._has_taken_over(task, r))
+                if proven is not None and proven.position == (ref.token, ref.step):
+                    self._switch(task, task, proven, f"{region} is leaving")
             return 0
         due_ns = since_ns + self._wait_ns(ref, best)
         if not self._holders.is_gone(region) and self._effects.now.boot_ns < due_ns:
             return due_ns
         self._switch(task, task, best, f"{region or 'its region'} is unavailable")
         return 0
+
+    def _has_taken_over(self, task: Task, region: str) -> bool:
+        is_usable = self._holders.is_safe(region) and self._holders.is_connected(region)
+        return is_usable and is_proven_at(task, region)
 
     def readable(self, task: Task) -> Task:
         """Return a held or final task with the checkpoint that downloads and new tasks get now."""
@@ -149,6 +155,7 @@ class CopyFallback:
         message += f" in {holding.region}"
         if holding.position != (ref.token, ref.step):
             behind_ms = max(0, ref.committed_ms - holding.checkpoint.committed_ms)
-            message += f", which is {format_millis(behind_ms)} older than snapshot {ref.step}"
+            older = f"{format_millis(behind_ms)} older" if behind_ms else "older"
+            message += f", which is {older} than snapshot {ref.step}"
         self._tasks.update(task, after, "")
         self._tasks.record_event(task, after, "CHECKPOINT_COPY_USED", message)

@@ -8,10 +8,11 @@ from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.router import Router
 from intertie.base.interfaces import NS_PER_MS
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.task import Plan
 from intertie.model.units import format_millis, format_size
+from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.rules.residency import Hop, check_egress, constraints_of, day_of
 
 GRACE_NS = 60_000 * NS_PER_MS
@@ -62,7 +63,7 @@ class CopyHolders:
     def permitted(self, project: str, spec: TaskSpec, source: str, size: int = 0) -> list[str]:
         """Return the regions that may copy data of a task from `source`, best first.
 
-        Those that offer less than `size` bytes come last. Their refusal explains the problem.
+        Those that offer too little for `size` bytes come last. Their refusal explains why.
         A region that could also run the task is best, because a resumed run needs no transfer.
         Among equals, a hash spreads the load. The offered space does not count, because a region
         could claim any amount to attract everyone's data.
@@ -90,7 +91,10 @@ class CopyHolders:
         return sorted(regions, key=rank)
 
     def _offers(self, region: str, size: int) -> bool:
-        return size <= (self._fleet.members[region].hello.copy_bytes or 0)
+        return 2 * size <= self._space(region)  # The old snapshot stays while the next arrives.
+
+    def _space(self, region: str) -> int:
+        return self._fleet.members[region].hello.copy_bytes or 0
 
     def _accepts(self, region: str, project: str, spec: TaskSpec) -> bool:
         member = self._fleet.members[region]
@@ -108,18 +112,29 @@ class CopyHolders:
     def describe(self, project: str, spec: TaskSpec, plan: Plan) -> str:
         """Say where the snapshots of a planned task would be copied to, and what that costs."""
         source = plan.chosen or next((v.region for v in plan.verdicts if v.feasible), "")
-        checkpoint, extra = spec.checkpoint, wanted_copies(spec) - 1
-        if checkpoint is None or extra < 1 or not source:
+        checkpoint = spec.checkpoint or CheckpointSpec()
+        extra = wanted_copies(spec) - 1
+        if extra < 1 or not source:
             return ""
+        if spec.checkpoint is None and (spec.service is not None or len(plan.verdicts) == 1):
+            return ""  # Nobody expects a copy for a service, or in a federation of one region.
+        subject = "Snapshots" if spec.checkpoint else "Checkpoints, if the task saves any,"
         permitted = self.permitted(project, spec, source, checkpoint.size)
         regions = [region for region in permitted if self._offers(region, checkpoint.size)][:extra]
+        if permitted and not regions:
+            needed = format_size(2 * checkpoint.size)
+            offered = format_size(max(map(self._space, permitted)))
+            return (
+                f"{subject} stay only in {source}: a copy needs {needed}, and no region offers a "
+                f"project more than {offered} (`retention.max_project_copy_bytes`)."
+            )
         if not regions:
-            return f"Snapshots stay only in {source}: {NO_HOLDER}."
+            return f"{subject} stay only in {source}: {NO_HOLDER}."
         size = format_size(checkpoint.size) if checkpoint.size else "one snapshot"
         space = format_size(3 * checkpoint.size) if checkpoint.size else "three snapshots"
-        period = f" every {format_millis(checkpoint.interval)}" if checkpoint.interval else ""
+        period = f" every {format_millis(checkpoint.interval or CHECKPOINT_INTERVAL_MS)}"
         fewer = f" That is fewer than requested: {NO_HOLDER}." if len(regions) < extra else ""
         return (
-            f"Snapshots are copied from {source} to {', '.join(regions)}. Each copy transfers up "
+            f"{subject} are copied from {source} to {', '.join(regions)}. Each copy transfers up "
             f"to {size}{period} and stores up to {space}. Copies are not billed.{fewer}"
         )

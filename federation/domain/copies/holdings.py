@@ -53,7 +53,7 @@ def holdings_of(task: Task) -> list[Holding]:
         held = Holding(copy.origin, ref if _is_ahead(copy, ref) else copy.checkpoint)
         if copy.has(ref) or not _is_ahead(copy, ref):
             copies.append(held)
-    copies.sort(key=lambda holding: holding.position, reverse=True)
+    copies.sort(key=lambda each: (each.position, is_proven_at(task, each.region)), reverse=True)
     return copies if origin is None else [Holding(origin, ref), *copies]
 
 
@@ -65,7 +65,25 @@ def _is_ahead(copy: CheckpointCopy, ref: CheckpointRef) -> bool:
 def reliable_holdings(task: Task) -> list[Holding]:
     """Like `holdings_of`, without the copies that a full region may delete."""
     holdings = holdings_of(task)
-    return holdings[:1] if task.state is TaskState.SUCCEEDED else holdings
+    if task.state is not TaskState.SUCCEEDED:
+        return holdings
+    return holdings[:1] + [each for each in holdings[1:] if is_proven_at(task, each.region)]
+
+
+def is_proven_at(task: Task, region: str) -> bool:
+    """Return whether a region has proven its copy in a handover."""
+    copy = copy_at(task, region)
+    return copy is not None and copy.is_proven
+
+
+def successors(task: Task, leaving: Holding) -> list[Holding]:
+    """Return the holdings that can replace one whose region is leaving.
+
+    A newer one needs no proof: the leaving region has lost that snapshot, and cannot check it.
+    """
+    proven = [each for each in reliable_holdings(task) if is_proven_at(task, each.region)]
+    newer = [each for each in holdings_of(task) if each.position > leaving.position]
+    return newer + [each for each in proven if each.position == leaving.position]
 
 
 def best_holding(task: Task, is_usable: Callable[[str], bool]) -> Holding | None:

@@ -2,6 +2,9 @@
 
 A transfer keeps its snapshot until it ends, also across disconnects. Otherwise a task that saves
 faster than its snapshots can be copied would never get a copy.
+
+A handover does not rely on what the holder reports. Its request then goes to the source, which must
+compute the same proof from its own data, or confirm that the data is missing or damaged.
 """
 
 from dataclasses import dataclass
@@ -14,8 +17,11 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
+from intertie.model.names import project_of
 
 MAX_PER_HOLDER = 16
+"""How many copies a holder makes at once. One project can have half of them."""
+BAD_DATA = (Reason.NOT_FOUND, Reason.DIGEST_MISMATCH)
 RESEND_NS = 5_000 * NS_PER_MS
 MAX_STALL_NS = 300_000 * NS_PER_MS
 """A transfer fails after this long without progress."""
@@ -26,7 +32,8 @@ class CopyTransfer:
     """A request to `holder` for the task with the ID `task`. Times are boot_ns.
 
     `source` is set if it copies a checkpoint. `session` is the one that the request was sent on,
-    or 0 while it waits until `resend_ns`.
+    or 0 while it waits until `resend_ns`. `claim` is the holder's result, while the source
+    checks it. `checked_bytes` is the progress of that check.
     """
 
     task: str
@@ -38,6 +45,35 @@ class CopyTransfer:
     session: int = 0
     resend_ns: int = 0
     last_error: str = ""
+    claim: CopyStatus | None = None
+    checked_bytes: int = 0
+
+    @property
+    def is_handover(self) -> bool:
+        """Whether the source is leaving, and checks the result."""
+        return isinstance(self.request, CopyRequest) and bool(self.request.proof_for)
+
+    @property
+    def recipient(self) -> str:
+        """The region whose answer is awaited."""
+        if isinstance(self.request, CopyRequest) and self.claim is not None:
+            return self.request.source.region
+        return self.holder
+
+    def result(self, status: CopyStatus) -> CopyStatus:
+        """Return the result of the transfer, given the last status of the recipient."""
+        claim = self.claim
+        if claim is None or status.error in BAD_DATA:
+            return status
+        if status.error:
+            message = f"{self.recipient} could not check the copy ({status.error})"
+        elif claim.error:
+            message = f"it reports missing or damaged data, but {self.recipient} has all of it"
+        elif not status.proof or claim.proof != status.proof:
+            message = f"it reports a complete copy, but its proof differs from {self.recipient}'s"
+        else:
+            return claim
+        return changed(claim, error="UNPROVEN", message=message)
 
     @property
     def deadline(self) -> int:
@@ -53,15 +89,20 @@ class CopyTransfers:
         self._fleet = fleet
         self._ids = count(1)
         self._by_holder: dict[str, dict[int, CopyTransfer]] = {}
+        self._by_id: dict[int, CopyTransfer] = {}
         self._by_task: dict[str, list[CopyTransfer]] = {}
 
     def of_task(self, task_id: str) -> list[CopyTransfer]:
         """Return the transfers of a task."""
         return list(self._by_task.get(task_id, ()))
 
-    def has_capacity(self, holder: str) -> bool:
-        """Return whether a holder can take another request."""
-        return len(self._by_holder.get(holder, ())) < MAX_PER_HOLDER
+    def has_capacity(self, holder: str, project: str) -> bool:
+        """Return whether a holder can take another request of a project."""
+        transfers = self._by_holder.get(holder, {}).values()
+        if len(transfers) >= MAX_PER_HOLDER:
+            return False
+        own = sum(project_of(transfer.request.task) == project for transfer in transfers)
+        return own < MAX_PER_HOLDER // 2
 
     def source_for(self, holder: str, name: str, *, results: bool) -> str:
         """Return the region from which a holder is copying data of the named task, or ""."""
@@ -84,38 +125,50 @@ class CopyTransfers:
         request = changed(request, id=next(self._ids))
         transfer = CopyTransfer(task_id, holder, request, source, self._effects.now.boot_ns)
         self._by_holder.setdefault(holder, {})[request.id] = transfer
+        self._by_id[request.id] = transfer
         self._by_task.setdefault(task_id, []).append(transfer)
         self.send_if_due(transfer)
 
     def send_if_due(self, transfer: CopyTransfer) -> None:
-        """Send a request that the holder's current session has not received."""
+        """Send a request that the recipient's current session has not received."""
         if self._effects.now.boot_ns < transfer.resend_ns:
             return
         transfer.resend_ns = 0
-        session = self._fleet.session_of(transfer.holder)
+        session = self._fleet.session_of(transfer.recipient)
         if session and session != transfer.session:
             transfer.session = session
-            self._effects.send(transfer.holder, transfer.request)
+            self._effects.send(transfer.recipient, transfer.request)
 
-    def on_status(self, holder: str, status: CopyStatus) -> CopyTransfer | None:
+    def on_status(self, region: str, status: CopyStatus) -> CopyTransfer | None:
         """Apply a status, and return its transfer, if that is known. It may have ended."""
-        transfer = self._by_holder.get(holder, {}).get(status.id)
-        if transfer is None:
+        transfer = self._by_id.get(status.id)
+        if transfer is None or transfer.recipient != region:
             return None
         now_ns = self._effects.now.boot_ns
-        if status.copied_bytes > transfer.copied_bytes:
+        is_checking = transfer.claim is not None
+        needs_check = transfer.is_handover and not is_checking and status.error in ("", *BAD_DATA)
+        if is_checking and status.copied_bytes > transfer.checked_bytes:
+            transfer.checked_bytes = status.copied_bytes
+            transfer.progress_ns = now_ns
+        elif not is_checking and status.copied_bytes > transfer.copied_bytes:
             transfer.copied_bytes = status.copied_bytes
             transfer.progress_ns = now_ns
         if status.done and status.error == Reason.REGION_UNREACHABLE:
             transfer.session = 0
             transfer.resend_ns = now_ns + RESEND_NS
             transfer.last_error = status.message
+        elif status.done and needs_check:
+            transfer.claim = status
+            transfer.request = changed(transfer.request, proof_only=True)
+            transfer.session = 0
+            transfer.progress_ns = now_ns
         elif status.done:
             self.remove(transfer)
         return transfer
 
     def remove(self, transfer: CopyTransfer) -> None:
         """Stop tracking a transfer. The holder can then no longer start to read from the source."""
+        del self._by_id[transfer.request.id]
         del self._by_holder[transfer.holder][transfer.request.id]
         self._by_task[transfer.task].remove(transfer)
         if not self._by_task[transfer.task]:

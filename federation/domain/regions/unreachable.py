@@ -11,6 +11,7 @@ The circuit breaker can delay both kinds of rescheduling.
 
 from collections.abc import Callable
 
+from federation.domain.copies.holdings import best_holding
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.tasks import lifecycle
@@ -19,7 +20,7 @@ from federation.domain.tasks.lifecycle import is_movable
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
-from intertie.model.states import TaskState
+from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
 
 _ACTIVE = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
@@ -125,7 +126,10 @@ class UnreachableRegions:
         now = self._effects.now
         if task.state in _ACTIVE:
             after = lifecycle.transition(task, TaskState.UNKNOWN, now.utc_ms)
-            self._tasks.update(task, after, "UNREACHABLE", f"{task.region} is unreachable")
+            message = f"{task.region} is unreachable"
+            if lifecycle.spec_of(task).tolerance.on_disconnect is OnDisconnect.STAY:
+                message += f". The task waits for it. {fence_advice(task)}."
+            self._tasks.update(task, after, "UNREACHABLE", message)
             task = after
         self._enqueuer.enqueue_duplicate_if_due(task)
         if self._is_move_due(task) and self._may_reschedule(now.boot_ns):
@@ -141,6 +145,19 @@ class UnreachableRegions:
 
     def _tasks_at(self, region: str) -> list[Task]:
         return [self._tasks.live[task_id] for task_id in self._tasks.at_region.get(region, ())]
+
+
+def fence_advice(task: Task) -> str:
+    """Say how to free a task from a lost region, and which snapshot it would resume from."""
+    command = f"intertie task fence {task.id} --project {task.project} --attest REASON"
+    advice = f"If the run is dead, ask an administrator to run `{command}`"
+    origin = task.checkpoint_origin
+    if origin is None or origin.in_s3 or task.state is TaskState.CANCELLING:
+        return advice
+    copy = best_holding(task, lambda region: region != task.region)
+    if copy is None:
+        return f"{advice}; no other region has the task's checkpoint"
+    return f"{advice}; the task then resumes from snapshot {copy.checkpoint.step} in {copy.region}"
 
 
 def reschedule_at_ns(task: Task, fleet: Fleet, now_ns: int) -> int:

@@ -50,8 +50,8 @@ def checkpoint_warnings(spec: TaskSpec) -> tuple[str, ...]:
 
 def region_warnings(spec: TaskSpec, offers: Mapping[str, Offer]) -> tuple[str, ...]:
     """Return the warnings about the regions that made these offers. Equal ones are combined."""
-    checkpoint, nodes = spec.checkpoint, _nodes(spec)
-    if checkpoint is None:
+    checkpoint, nodes = spec.checkpoint or CheckpointSpec(), _nodes(spec)
+    if spec.checkpoint is None and nodes == 1:  # A large gang usually saves, even without settings.
         return ()
     if not checkpoint.size and _disk(spec) * nodes >= _LARGE_DISK_BYTES:
         return ("checkpoint.size: set it to check the regions' limits on storage and notice time",)

@@ -32,6 +32,7 @@ _MAX_FETCH_RETRY_MS = 5 * 60_000
 _MAX_RESTORE_RETRY_MS = HOUR_MS
 """Longer than for a fetch, because a node holds devices while it tries to restore."""
 _RECHECK_MS = 5_000
+_GONE = (RegionState.LEFT, RegionState.REMOVED)
 _FROM_START = "`intertie task retry --from-start` gives it up"
 
 
@@ -72,12 +73,12 @@ class CheckpointWaits:
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Count the live tasks that need the checkpoint of each run."""
-        if before is not None and before.checkpoint and (origin := before.checkpoint_origin):
-            self._needed[origin.task, origin.run] -= 1
-            if self._needed[origin.task, origin.run] <= 0:
-                del self._needed[origin.task, origin.run]
-        if not after.is_final and after.checkpoint and (origin := after.checkpoint_origin):
-            self._needed[origin.task, origin.run] += 1
+        for run in _needed_runs(before):
+            self._needed[run] -= 1
+            if self._needed[run] <= 0:
+                del self._needed[run]
+        for run in _needed_runs(after):
+            self._needed[run] += 1
 
     def is_needed(self, task: str, run: int) -> bool:
         """Return whether a live task may resume from a run's checkpoint. `task` is a full name."""
@@ -116,6 +117,11 @@ class CheckpointWaits:
                 self._queued[region].discard(task_id)
             elif self.wait_of(task) != self._waiting.get(task_id):
                 changed_ids.append(task_id)
+        if self._state_of(region) in _GONE:  # It may have had the last copy.
+            for task_id, waiting in self._waiting.items():
+                task = self._tasks.live[task_id]
+                if task.copies and _holder(task) != region and self.wait_of(task) != waiting:
+                    changed_ids.append(task_id)
         return changed_ids
 
     def queued_tasks(self) -> list[str]:
@@ -139,11 +145,11 @@ class CheckpointWaits:
         assert task.checkpoint is not None, "the task has a checkpoint"
         snapshot = f"snapshot {task.checkpoint.step}"
         state = self._state_of(region)
-        is_gone = state in (RegionState.LEFT, RegionState.REMOVED)
+        is_gone = state in _GONE
         detail = f"{snapshot} is at {region}, which is unreachable"
         next_step = f"continues when {region} returns; {_FROM_START}"
         holders = (c.region for c in task.copies if c.checkpoint and not c.is_abandoned)
-        others = (r for r in holders if self._state_of(r) is not RegionState.REMOVED)
+        others = (r for r in holders if self._state_of(r) not in _GONE)
         holder = next((other for other in others if other != region), "")
         if holder and is_gone:
             detail = f"{region} is gone, and the copy in {holder} is unreachable"
@@ -253,6 +259,14 @@ def explain_restart(task: Task, why: str) -> str:
     if (origin := task.checkpoint_origin) is not None:
         text += f" Snapshot {task.checkpoint.step} of run {origin.run} is not deleted."
     return text
+
+
+def _needed_runs(task: Task | None) -> set[tuple[str, int]]:
+    """Return the runs that wrote a live task's checkpoint and its copies, which may be older."""
+    if task is None or task.is_final or task.checkpoint is None:
+        return set()
+    copies = (copy.origin for copy in task.copies if copy.checkpoint and not copy.is_abandoned)
+    return {(each.task, each.run) for each in (task.checkpoint_origin, *copies) if each is not None}
 
 
 def _holder(task: Task) -> str:

@@ -3,7 +3,7 @@
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry, membership_error
-from federation.domain.regions.unreachable import reschedule_at_ns
+from federation.domain.regions.unreachable import fence_advice, reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.decisions import changed_inputs, replay_differences
 from federation.domain.routing.remedies import remedy_for
@@ -221,7 +221,7 @@ class Explainer:
                 reason=WaitReason.STALE,
                 detail=detail,
                 since_ms=task.updated_ms,
-                next="waits until the region reports it or an administrator fences it (task fence)",
+                next=f"waits for {task.region}, so that it never runs twice. {fence_advice(task)}",
             )
         due_ns = reschedule_at_ns(task, self._fleet, self._effects.now.boot_ns)
         return Wait(
@@ -243,7 +243,7 @@ def _stranded_wait(task: Task) -> Wait:
         reason=WaitReason.STALE,
         detail=f"{task.region} is no longer a member, and the run there may still be running",
         since_ms=task.updated_ms,
-        next="waits until an administrator confirms that it has ended and fences it (task fence)",
+        next=f"waits, so that it never runs twice. {fence_advice(task)}",
     )
 
 

@@ -69,21 +69,13 @@ def retry_member(member: Task, array: Task, event: RetryTask, now_ms: int) -> Ta
 
 
 def _roll_back_checkpoint(task: Task) -> Task:
-    if task.checkpoint is None or (previous := task.checkpoint.previous) is None:
+    if task.checkpoint is None or (previous := task.checkpoint.rolled_back()) is None:
         raise invalid(
             "previous_checkpoint",
             f"{task.name} has no previous snapshot",
             remedy="Retry from the newest one, or submit a new task.",
         )
-    checkpoint = changed(
-        task.checkpoint,
-        step=previous.step,
-        manifest=previous.manifests[0],
-        other_ranks=previous.manifests[1:],
-        size=previous.size,
-        previous=None,
-    )
-    return changed(task, checkpoint=checkpoint)
+    return changed(task, checkpoint=previous)
 
 
 def _not_retryable(task: Task) -> IntertieError:

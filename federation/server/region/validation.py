@@ -165,7 +165,7 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:  # noqa: C90
             raise _protocol_error("an invalid data_deleted.id")
         case CopyStatus() if not 0 <= message.copied_bytes < 1 << 60:
             raise _protocol_error("copy_status.copied_bytes: out of range")
-        case CopyStatus() if len(message.error + message.message) > MAX_CLASS_TEXT:
+        case CopyStatus() if len(message.error + message.message + message.proof) > MAX_CLASS_TEXT:
             raise _protocol_error(f"copy_status.message: has over {MAX_CLASS_TEXT} characters")
         case RegionHello():
             raise _protocol_error("a second hello")

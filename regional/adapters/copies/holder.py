@@ -32,6 +32,7 @@ from intertie.model.manifest import MAX_BYTES
 from intertie.model.names import project_of
 from intertie.model.task import Snapshot, StoredFile
 from intertie.transport.gateways import Gateways, Read, Target
+from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.copies.rows import (
     StoredCopy,
     blobs_of_copy,
@@ -70,6 +71,7 @@ class CopyHolder:
         transfer: Fetches the blobs that the project does not have here.
         gateways: Reads from other regions.
         egress: Checks residency.
+        proofs: Computes the proofs of handovers.
     """
 
     def __init__(
@@ -79,12 +81,14 @@ class CopyHolder:
         transfer: SnapshotTransfer,
         gateways: Gateways,
         egress: RegionEgress,
+        proofs: CopyProofs,
     ) -> None:
         self.space = space
         self._blobs = blobs
         self._transfer = transfer
         self._gateways = gateways
         self._egress = egress
+        self._proofs = proofs
         self._running: dict[str, asyncio.Task[CopyStatus]] = {}
 
     async def serve(
@@ -92,6 +96,8 @@ class CopyHolder:
     ) -> None:
         """Send the progress and the result of a request. It replaces one for the same copy."""
         key, progress = copy_key(request.task, request.run), TransferProgress()
+        if isinstance(request, CopyRequest) and request.proof_only:
+            key += f" for {request.proof_for}"  # Several holders may wait for their proofs.
         work = asyncio.create_task(self._work(request, progress, self._running.get(key)))
         self._running[key] = work
         try:
@@ -122,7 +128,10 @@ class CopyHolder:
             if isinstance(request, ReleaseCopy):
                 await self._release(request)
                 return done
-            return await self._copy(request, progress, done)
+            status = done if request.proof_only else await self._copy(request, progress, done)
+            if request.proof_for and not status.error:
+                return changed(status, proof=await self._proofs.compute(request, progress))
+            return status
         except IntertieError as exc:
             code, text = _explain(exc, request)
             cause = exc.message
@@ -190,7 +199,9 @@ class CopyHolder:
         try:
             await self._fetch_all(request, request.snapshots, progress)
         except IntertieError as exc:
-            if len(request.snapshots) == 1 or exc.reason not in _PROBLEMS:
+            # A full holder can still prove the copy that it already has.
+            is_held = exc.reason is Reason.QUOTA_EXCEEDED and request.keep == request.snapshots[0]
+            if len(request.snapshots) == 1 or not (is_held or exc.reason in _PROBLEMS):
                 raise
             await self._fetch_all(request, request.snapshots[:1], progress)
             return request.snapshots[:1]
@@ -203,7 +214,7 @@ class CopyHolder:
         manifests = [manifest for snapshot in snapshots for manifest in snapshot.manifests]
         sizes = await self._transfer.list_blobs(project, manifests, fetch, max_bytes=1 << 60)
         lists = {stat.sha256: stat.size for stat in await self._blobs.stat(manifests)}
-        await self.space.reserve(copy_key(request.task, 0), sizes | lists, request.keep)
+        await self.space.reserve(copy_key(request.task, 0), sizes | lists, request.keep, snapshots)
         await self._transfer.fetch_blobs(project, sizes | lists, fetch, progress=progress)
 
     async def _fetch_results(self, request: CopyRequest, progress: TransferProgress) -> str:
@@ -276,6 +287,9 @@ def _explain(exc: IntertieError, request: CopyRequest | ReleaseCopy) -> tuple[Re
     source = request.source.region if isinstance(request, CopyRequest) else "its store"
     if exc.reason is Reason.QUOTA_EXCEEDED:
         return exc.reason, exc.message
+    is_source = isinstance(request, CopyRequest) and request.proof_only
+    if is_source and exc.reason is Reason.DIGEST_MISMATCH:
+        return exc.reason, f"a part of it is missing or damaged in {source}"
     if exc.reason in _PROBLEMS:
         return exc.reason, _PROBLEMS[exc.reason].format(source=source)
     if exc.entry.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED"):

@@ -63,10 +63,10 @@ class CopyReader:
             raise error(Reason.NOT_FOUND, message, remedy="List its outputs.")
         return sorted((file for file in found if file.size), key=lambda file: file.start)
 
-    async def outputs(self, task: str, run: int) -> tuple[StoredFile, ...] | None:
-        """Return the outputs of a run, or None if they were not handed over to this region."""
+    async def report(self, task: str, run: int) -> RunUpdate | None:
+        """Return the report of a run, or None if it was not handed over to this region."""
         copy = await self._space.get(copy_key(task, run))
-        return None if copy is None else (await self._report_of(copy)).outputs
+        return None if copy is None else await self._report_of(copy)
 
     async def _blobs_of(self, copy: StoredCopy) -> dict[str, int]:
         if (sizes := self._sizes.get(copy.snapshots)) is None:

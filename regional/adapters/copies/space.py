@@ -1,16 +1,19 @@
 """Store the records of copies, and keep their blobs within the space that the operator offers.
 
 The used space consists of the complete copies, the reservations of transfers, and released blobs
-that are not deleted yet. A blob that the copies of two tasks share counts twice.
+that are not deleted yet. A blob that the copies of two tasks share counts twice, unless the copies
+are equal, as for tasks that resume from the same task. One project gets only a part of the space.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping
+from typing import NamedTuple
 
 from intertie.base.codec import encode_body
 from intertie.base.interfaces import Change, Clock, Delete, Put, ShardCommit
 from intertie.base.values import changed
 from intertie.errors import Reason, error
+from intertie.model.names import project_of
 from intertie.model.task import Snapshot
 from intertie.model.units import format_size
 from regional.adapters.copies.rows import COPY, StoredCopy, blobs_of_copy, decode_copy
@@ -25,6 +28,14 @@ RESERVATION_MS = 3_600_000
 """How long an interrupted transfer keeps its space and the blobs that it has fetched."""
 
 
+class _Usage(NamedTuple):
+    """The bytes of a complete copy. `content` is its snapshots, or the digest of its report."""
+
+    project: str
+    content: tuple[Snapshot, ...] | str
+    size: int
+
+
 class CopySpace:
     """The copies of a region. Call `load` first. Methods raise StoreUnavailableError.
 
@@ -34,6 +45,7 @@ class CopySpace:
         unneeded: Returns those of some digests that no run, payload or complete copy needs.
         clock: The time source.
         max_bytes: The space that the operator offers.
+        max_project_bytes: The part of it that one project may use.
     """
 
     def __init__(
@@ -43,14 +55,16 @@ class CopySpace:
         unneeded: Callable[[set[str]], Awaitable[set[str]]],
         clock: Clock,
         max_bytes: int,
+        max_project_bytes: int,
     ) -> None:
         self._commit_loop = commit_loop
         self._blobs = blobs
         self._unneeded = unneeded
         self._clock = clock
-        self.max_bytes = max_bytes
+        self._max_bytes = max_bytes
+        self._max_project_bytes = max_project_bytes
         self._lock = asyncio.Lock()
-        self._sizes: dict[str, int] = {}
+        self._usage: dict[str, _Usage] = {}
         self._inherited: dict[str, str] = {}
         """The task that wrote a copy's data, by key, if that is not the copy's own task."""
         self._reserved: dict[str, dict[str, int]] = {}
@@ -64,7 +78,7 @@ class CopySpace:
 
     async def get(self, key: str) -> StoredCopy | None:
         """Return a complete copy."""
-        body = await self._commit_loop.store.get(SHARD, COPY, key) if key in self._sizes else None
+        body = await self._commit_loop.store.get(SHARD, COPY, key) if key in self._usage else None
         return None if body is None else decode_copy(body)
 
     def inherited_from(self, task: str) -> list[str]:
@@ -75,8 +89,16 @@ class CopySpace:
         """Return the digests that unfinished copies need."""
         return {sha256 for sizes in self._reserved.values() for sha256 in sizes}
 
-    async def reserve(self, key: str, sizes: Mapping[str, int], keep: Snapshot | None) -> None:
+    async def reserve(
+        self,
+        key: str,
+        sizes: Mapping[str, int],
+        keep: Snapshot | None,
+        snapshots: tuple[Snapshot, ...] = (),
+    ) -> None:
         """Reserve space for the next version of a copy, which has these blobs and `keep`.
+
+        For a checkpoint, `snapshots` are those that the blobs belong to.
 
         Raises:
             IntertieError: QUOTA_EXCEEDED. The snapshot `keep` is then still complete.
@@ -85,21 +107,25 @@ class CopySpace:
             self._unreserve(key)
             old = await self.get(key)
             needed = await self._not_in(old, sizes)
-            if self._excess(needed):
-                await self._drop_spare_copies(key, needed)
-            if old is not None and keep is not None and self._excess(needed):
+            project = project_of(key)
+            if (
+                old is None
+                and _Usage(project, snapshots, sum(sizes.values())) in self._usage.values()
+            ):
+                needed = {}
+            await self._make_space(key, needed)
+            if old is not None and keep is not None and self._exceeded_limit(needed, project):
                 old = changed(old, snapshots=(keep,))
                 await self._put(old)
                 needed = await self._not_in(old, sizes)
+                await self._make_space(key, needed)
             self._reserved[key] = dict.fromkeys(sizes, 0) | needed
             self._released = {d: size for d, size in self._released.items() if d not in sizes}
-            if self._excess({}):
+            if limit := self._exceeded_limit({}, project):
                 self._unreserve(key)
-                raise error(
-                    Reason.QUOTA_EXCEEDED,
-                    f"it is full: the copy needs {format_size(sum(needed.values()))} more, and "
-                    f"`retention.max_copy_bytes` is {format_size(self.max_bytes)}",
-                )
+                more = format_size(sum(needed.values()))
+                message = f"it is full: the copy needs {more} more, and {limit}"
+                raise error(Reason.QUOTA_EXCEEDED, message)
             if self._excess(self._released):
                 await self._delete_released()
 
@@ -127,11 +153,11 @@ class CopySpace:
             self._unreserve(key)
             if (copy := await self.get(key)) is not None:
                 await self._delete(copy)
-            self._sizes.pop(key, None)
+            self._usage.pop(key, None)
 
     async def release_tasks(self, tasks: Container[str]) -> None:
         """Release the complete and unfinished copies of some tasks, and delete their blobs."""
-        keys = [key for key in {*self._sizes, *self._reserved} if key.rpartition("/")[0] in tasks]
+        keys = [key for key in {*self._usage, *self._reserved} if key.rpartition("/")[0] in tasks]
         for key in keys:
             await self.release(key)
         if keys:
@@ -158,20 +184,40 @@ class CopySpace:
                     self._unreserve(key)
             return await self._delete_released() if self._released else 0
 
-    def _excess(self, more: Mapping[str, int]) -> int:
-        reserved = sum(sum(sizes.values()) for sizes in self._reserved.values())
-        return max(0, sum(self._sizes.values()) + reserved + sum(more.values()) - self.max_bytes)
+    def _excess(self, more: Mapping[str, int], project: str = "") -> int:
+        """Return the bytes by which more blobs exceed the limit of a project, or of the region."""
+        used = sum(each.size for each in set(self._usage.values()) if project in ("", each.project))
+        for key, sizes in self._reserved.items():
+            if project in ("", project_of(key)):
+                used += sum(sizes.values())
+        limit = self._max_project_bytes if project else self._max_bytes
+        return max(0, used + sum(more.values()) - limit)
+
+    def _exceeded_limit(self, more: Mapping[str, int], project: str) -> str:
+        """Describe the limit that more blobs of a project would exceed, or return ""."""
+        if self._excess(more, project):
+            limit = format_size(self._max_project_bytes)
+            return f"a project may use {limit} there (`retention.max_project_copy_bytes`)"
+        if self._excess(more):
+            return f"`retention.max_copy_bytes` is {format_size(self._max_bytes)}"
+        return ""
 
     async def _not_in(self, copy: StoredCopy | None, sizes: Mapping[str, int]) -> dict[str, int]:
         held = await blobs_of_copy(copy, self._blobs.store) if copy else {}
         return {sha256: size for sha256, size in sizes.items() if sha256 not in held}
 
-    async def _drop_spare_copies(self, key: str, needed: Mapping[str, int]) -> None:
-        spare = [copy async for copy in self._scan() if copy.is_spare and copy.key != key]
-        if sum(copy.size for copy in spare) < self._excess(needed):
-            return
-        for copy in sorted(spare, key=lambda copy: copy.since_ms):
-            if self._excess(needed):
+    async def _make_space(self, key: str, needed: Mapping[str, int]) -> None:
+        """Delete the oldest spare copies if that helps: first for the project's own limit."""
+        for project in (project_of(key), ""):
+            if not self._excess(needed, project):
+                continue
+            spare = [copy async for copy in self._scan() if copy.is_spare and copy.key != key]
+            spare = [copy for copy in spare if project in ("", project_of(copy.task))]
+            if sum(copy.size for copy in spare) < self._excess(needed, project):
+                return
+            for copy in sorted(spare, key=lambda copy: copy.since_ms):
+                if not self._excess(needed, project):
+                    break
                 await self._delete(copy)
 
     async def _put(self, copy: StoredCopy) -> dict[str, int]:
@@ -186,7 +232,7 @@ class CopySpace:
     async def _delete(self, copy: StoredCopy) -> None:
         held = await blobs_of_copy(copy, self._blobs.store)
         await self._commit(Delete(COPY, copy.key))
-        self._sizes.pop(copy.key, None)
+        self._usage.pop(copy.key, None)
         self._inherited.pop(copy.key, None)
         self._released |= held
 
@@ -202,7 +248,9 @@ class CopySpace:
         return count
 
     def _index(self, copy: StoredCopy) -> None:
-        self._sizes[copy.key] = copy.size
+        self._usage[copy.key] = _Usage(
+            project_of(copy.task), copy.report or copy.snapshots, copy.size
+        )
         self._inherited.pop(copy.key, None)
         if copy.source_task != copy.task:
             self._inherited[copy.key] = copy.source_task

@@ -81,5 +81,11 @@ def mask_image_digest(spec: TaskSpec, digest: str) -> str:
     return f"sha256:{int(digest.removeprefix('sha256:'), 16) ^ mask:064x}"
 
 
+def proof_salt(run: RegionRun) -> str:
+    """Return the secret that keeps the federation from guessing results from a handover's proof."""
+    ref = run.spec.payload
+    return "" if ref is None else _mac(ref.salt, "handover").hex()
+
+
 def _mac(salt: str, text: str) -> bytes:
     return hmac.digest(salt.encode(), text.encode(), "sha256")

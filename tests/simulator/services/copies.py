@@ -36,4 +36,5 @@ class SimulatedHolder:
             error = Reason.REGION_UNREACHABLE
         elif rng.random() < 0.08:
             error = rng.choice(_FAULTS)
-        self._send(CopyStatus(id=request.id, done=True, error=error))
+        proof = request.proof_for if isinstance(request, CopyRequest) else ""
+        self._send(CopyStatus(id=request.id, done=True, error=error, proof=proof))

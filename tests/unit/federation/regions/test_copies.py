@@ -63,6 +63,23 @@ class Scene:
         self.harness.receive(CopyStatus(id=request.id, done=True, **status), region)
         return request
 
+    def hand_over(self, missing_step: int = 0) -> None:
+        """Answer all requests as honest regions do."""
+        while requests := self.requests():
+            for region, request in requests:
+                is_missing = request.snapshots and request.snapshots[0].step == missing_step
+                error = "DIGEST_MISMATCH" if is_missing else ""
+                status = CopyStatus(id=request.id, done=True, error=error, proof=request.proof_for)
+                self.harness.receive(status, region)
+
+    def remove(self, region: str) -> None:
+        self.harness.handle(
+            ChangeRegion(
+                correlation_id=1, region=region, to=RegionState.REMOVED, reason="r", actor="a"
+            )
+        )
+        self.harness.advance(1)
+
     def leave(self, id_: str = "d1", **more: Any) -> None:
         drain = CreateDrain(
             correlation_id=1, region="eu", id=id_, reason="r", actor="root", leave=True, **more
@@ -243,7 +260,9 @@ def test_region_leaves_only_after_the_handover() -> None:
     assert [(r.run, len(r.snapshots)) for _, r in requests] == [(0, 2), (1, 0)]
     for region, request in requests:
         assert not scene.has_left()
-        scene.harness.receive(CopyStatus(id=request.id, done=True), region)
+        scene.harness.receive(CopyStatus(id=request.id, done=True, proof="us"), region)
+    assert not scene.has_left()
+    scene.hand_over()
 
     assert scene.has_left()
     assert present(scene.current.checkpoint_origin).region == "us"
@@ -349,3 +368,161 @@ def test_plan_names_the_holder_and_the_cost() -> None:
     text = holders.describe("demo", spec, Plan(verdicts=(), chosen="eu"))
     assert "from eu to us" in text
     assert "100.0MiB every 10m and stores up to 300.0MiB" in text
+
+
+def test_plan_names_the_default_copy_and_a_limit_that_prevents_one() -> None:
+    holders, plan = Scene("us").harness.core.copies.holders, Plan(verdicts=(), chosen="eu")
+    text = holders.describe("demo", make_spec(), plan)
+    assert "if the task saves any, are copied from eu to us" in text
+    assert "one snapshot every 10m and stores up to three snapshots. Copies are not billed" in text
+    text = holders.describe("demo", make_spec(checkpoint=CheckpointSpec(size=1 << 30)), plan)
+    assert "needs 2.0GiB, and no region offers a project more than 1.0GiB" in text
+
+
+@pytest.mark.parametrize("lie", [{}, {"proof": "a guess"}, {"error": "NOT_FOUND"}], ids=str)
+@pytest.mark.parametrize("data", ["results", "snapshot", "earlier copy"])
+def test_lying_holder_does_not_end_a_handover(lie: dict[str, Any], data: str) -> None:
+    scene = Scene("us", checkpoint=CheckpointSpec(copies=2 if data == "earlier copy" else 1))
+    if data == "results":
+        scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    else:
+        scene.save(1)
+        scene.hand_over()
+        scene.harness.end(scene.task, Outcome.EVICTED, checkpoint=scene.current.checkpoint)
+    scene.leave()
+    while requests := scene.requests():
+        for region, request in requests:
+            is_lie = region == "us" and bool(request.run) == (data == "results")
+            answer: dict[str, Any] = lie if is_lie else {"proof": "us"}
+            for _ in range(2):  # A holder must not be able to answer for the source.
+                scene.harness.receive(CopyStatus(id=request.id, done=True, **answer), region)
+    assert not scene.has_left()
+    assert "it reports" in scene.events("COPY_FAILED")[-1]
+
+    scene.harness.connect("honest")
+    scene.hand_over()
+    assert scene.has_left()
+    origin = scene.current.checkpoint_origin
+    assert (origin.region if origin else scene.current.runs[0].stored_at) == "honest"
+
+
+@pytest.mark.parametrize("outcome", [Outcome.SUCCEEDED, Outcome.EVICTED])
+@pytest.mark.parametrize(("copies", "step"), [(1, 1), (2, 2)])
+def test_previous_snapshot_is_handed_over_if_no_region_has_the_newest(
+    outcome: Outcome, copies: int, step: int
+) -> None:
+    scene = Scene("us", checkpoint=CheckpointSpec(copies=copies))
+    scene.save(1)
+    scene.save(2)
+    scene.hand_over()
+    scene.end(outcome)
+    scene.leave()
+    scene.hand_over(missing_step=2)
+    assert scene.has_left()
+    scene.harness.disconnect("eu")
+    scene.harness.advance(1)
+    task = scene.harness.core.copies.fallback.readable(scene.current)
+    assert (present(task.checkpoint_origin).region, present(task.checkpoint).step) == ("us", step)
+    if step == 1:
+        (message,) = scene.events("DATA_LEFT_BEHIND" if task.is_final else "CHECKPOINT_COPY_USED")
+        assert message.endswith("snapshot 2")
+
+
+@pytest.mark.parametrize(("error", "leaves"), [("NOT_FOUND", True), ("DIGEST_MISMATCH", False)])
+def test_one_damaged_file_does_not_discard_the_other_results(error: str, leaves: bool) -> None:
+    scene = Scene("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.leave()
+    scene.answer(error="NOT_FOUND")
+    scene.answer(error=error)
+    assert scene.has_left() is leaves
+
+
+@pytest.mark.parametrize(
+    ("outcome", "failure", "state"),
+    [
+        (Outcome.SUCCEEDED, None, TaskState.SUCCEEDED),
+        (Outcome.FAILED, FailureClass.USER, TaskState.FAILED),
+        (Outcome.FAILED, FailureClass.HARDWARE, TaskState.HELD),
+    ],
+)
+def test_last_snapshot_is_copied(
+    outcome: Outcome, failure: FailureClass | None, state: TaskState
+) -> None:
+    scene = Scene("us", max_attempts=1)
+    scene.save(1)
+    scene.save(2)
+    scene.end(outcome, failure=failure)
+    scene.answer()
+    assert not messages(scene.harness.effects, ReleaseCopy)
+    scene.answer()
+    assert (scene.current.state, scene.held) == (state, {"us": 2})
+    assert present(scene.current.checkpoint_origin).region == "eu"
+    releases = [release.when_full for _, release in messages(scene.harness.effects, ReleaseCopy)]
+    assert releases == ([True] if state is TaskState.SUCCEEDED else [])
+
+
+def test_last_copy_does_not_bring_a_deleted_task_back() -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED)
+    scene.harness.handle(DeleteTasks(tasks=(scene.current,)))
+    scene.answer()
+    assert not any(isinstance(row, Task) for row in scene.harness.rows.values())
+
+
+def test_pending_task_that_resumes_from_another_uses_a_copy() -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED)
+    source = scene.current
+    scene.task = scene.harness.submit(make_spec(resume_from=source.id), source=source)
+    scene.hand_over()
+    scene.harness.disconnect("eu")
+    scene.harness.advance(10)
+    (assigned,) = scene.harness.place_after_backoff("us")
+    origin = present(assigned.to_assignment(b"").checkpoint_origin)
+    assert (origin.task, origin.region) == (str(source.name), "us")
+
+
+@pytest.mark.parametrize("order", [("eu", "us"), ("us", "eu")])
+def test_user_learns_that_all_copies_are_gone(order: tuple[str, str]) -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.answer()
+    scene.end(Outcome.EVICTED)
+    for region in order:
+        scene.harness.disconnect(region)
+    for region in order:
+        assert "all copies" not in scene.events("CHECKPOINT_UNAVAILABLE")[-1]
+        scene.remove(region)
+    message = scene.events("CHECKPOINT_UNAVAILABLE")[-1]
+    assert "all copies of snapshot 1 are gone" in message
+    assert "intertie task retry --from-start" in message
+    assert scene.current.state is TaskState.PENDING
+
+
+def test_copy_from_an_earlier_run_does_not_expire_while_the_task_relies_on_it() -> None:
+    scene = Scene("us", placement=Placement(only=("eu",)))
+    scene.save(1)
+    scene.answer()
+    scene.end(Outcome.EVICTED)
+    assert scene.harness.place_after_backoff("eu")
+    scene.harness.accept(scene.task)
+    scene.save(2)
+    assert scene.harness.core.checkpoints.is_needed(str(scene.task.name), 1)
+    scene.answer()
+    assert not scene.harness.core.checkpoints.is_needed(str(scene.task.name), 1)
+
+
+def test_one_project_cannot_occupy_all_transfers_of_a_holder() -> None:
+    scene = Scene("us")
+    scene.save(1)
+    source = scene.current
+    for _ in range(20):
+        scene.harness.submit(make_spec(resume_from=source.id), source=source)
+    requests = scene.requests()
+    assert len(requests) == 8
+    assert scene.harness.core.copies.transfers.has_capacity("us", "other")
+    scene.harness.receive(CopyStatus(id=requests[0][1].id, done=True), "us")
+    assert len(scene.requests()) == 1

@@ -76,13 +76,15 @@ class CheckpointOrigin(_message.Message):
     def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., region: _Optional[str] = ..., variant: _Optional[int] = ..., in_s3: bool = ...) -> None: ...
 
 class CheckpointCopy(_message.Message):
-    __slots__ = ("origin", "checkpoint", "is_primary", "is_abandoned")
+    __slots__ = ("origin", "checkpoint", "is_primary", "is_abandoned", "is_proven")
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     IS_PRIMARY_FIELD_NUMBER: _ClassVar[int]
     IS_ABANDONED_FIELD_NUMBER: _ClassVar[int]
+    IS_PROVEN_FIELD_NUMBER: _ClassVar[int]
     origin: CheckpointOrigin
     checkpoint: CheckpointRef
     is_primary: bool
     is_abandoned: bool
-    def __init__(self, origin: _Optional[_Union[CheckpointOrigin, _Mapping]] = ..., checkpoint: _Optional[_Union[CheckpointRef, _Mapping]] = ..., is_primary: bool = ..., is_abandoned: bool = ...) -> None: ...
+    is_proven: bool
+    def __init__(self, origin: _Optional[_Union[CheckpointOrigin, _Mapping]] = ..., checkpoint: _Optional[_Union[CheckpointRef, _Mapping]] = ..., is_primary: bool = ..., is_abandoned: bool = ..., is_proven: bool = ...) -> None: ...

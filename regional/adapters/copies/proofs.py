@@ -1,0 +1,102 @@
+"""Compute the proof that this region has the data of a handover.
+
+A proof is the SHA-256 of the holder's name followed by all of the data. Neither the digests of the
+files nor the proof of another holder help to compute it. The holder and the leaving region both
+compute it, and the federation compares the two.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import aclosing
+from hashlib import sha256
+
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.copies import CopyRequest
+from intertie.model.federation_session import RunUpdate
+from regional.adapters.chunked_outputs import OutputChunks
+from regional.adapters.snapshot_transfer import TransferProgress
+from regional.adapters.snapshots import files_of
+from serverlib.blobs.store import BlobStore
+
+MAX_UNFINISHED = 256
+
+
+class _UnfinishedProof:
+    """The state of a computation, which has read the first of `digests` up to `offset`."""
+
+    def __init__(self, prefix: str, digests: Iterable[str]) -> None:
+        self.digests = deque(digests)
+        self.offset = 0
+        self.read_bytes = 0
+        self.of_all = sha256(f"{prefix}\n".encode())
+        self.of_blob = sha256()
+
+
+class CopyProofs:
+    """Computes proofs. One that is cancelled, as at the end of a session, resumes later.
+
+    Args:
+        blobs: The region's blob store.
+        report: Returns the report of a run or of its copy, by task name and number.
+    """
+
+    def __init__(
+        self, blobs: BlobStore, report: Callable[[str, int], Awaitable[RunUpdate]]
+    ) -> None:
+        self._blobs = blobs
+        self._chunks = OutputChunks(blobs)
+        self._report = report
+        self._unfinished: OrderedDict[CopyRequest, _UnfinishedProof] = OrderedDict()
+
+    async def compute(self, request: CopyRequest, progress: TransferProgress) -> str:
+        """Return the proof for the run of a request, or for the first of its snapshots.
+
+        Raises:
+            IntertieError: NOT_FOUND for an unknown run. DIGEST_MISMATCH if a blob is missing or
+                damaged. A damaged one is deleted, so that a holder fetches it again.
+        """
+        report = await self._report(request.task, request.run) if request.run else None
+        try:
+            return await self._resume(request, report, progress)
+        except IntertieError as exc:
+            self._unfinished.pop(request, None)
+            if exc.reason is not Reason.NOT_FOUND:
+                raise
+            raise error(Reason.DIGEST_MISMATCH, exc.message) from exc
+
+    async def _resume(
+        self, request: CopyRequest, report: RunUpdate | None, progress: TransferProgress
+    ) -> str:
+        if (proof := self._unfinished.get(request)) is None:
+            proof = self._unfinished[request] = await self._begin(request, report)
+            if len(self._unfinished) > MAX_UNFINISHED:
+                self._unfinished.popitem(last=False)
+        progress.done_bytes += proof.read_bytes
+        while proof.digests:
+            digest = proof.digests[0]
+            async with aclosing(self._blobs.read(digest, proof.offset)) as parts:
+                async for data in parts:
+                    proof.of_all.update(data)
+                    proof.of_blob.update(data)
+                    proof.offset += len(data)
+                    proof.read_bytes += len(data)
+                    progress.done_bytes += len(data)
+            if proof.of_blob.hexdigest() != digest:
+                await self._blobs.delete_if_damaged(digest)
+                raise error(Reason.DIGEST_MISMATCH, f"The blob {digest} is damaged.")
+            proof.digests.popleft()
+            proof.offset = 0
+            proof.of_blob = sha256()
+        self._unfinished.pop(request, None)
+        return proof.of_all.hexdigest()
+
+    async def _begin(self, request: CopyRequest, report: RunUpdate | None) -> _UnfinishedProof:
+        if report is None:
+            manifests = request.snapshots[0].manifests
+            listed = [await files_of(self._blobs, manifest) for manifest in manifests]
+            return _UnfinishedProof(request.proof_for, sorted(set(manifests).union(*listed)))
+        digests = []
+        for file in (*report.logs, *report.outputs):
+            if file.size and file.sha256:
+                digests += [segment.sha256 for segment in await self._chunks.segments(file)]
+        return _UnfinishedProof(f"{request.proof_for} {report.proof_salt}", digests)
