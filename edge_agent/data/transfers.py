@@ -23,6 +23,7 @@ from edge_agent.supervisor.masking import mask_text
 from edge_agent.workspace.progress import TransferText
 from edge_agent.workspace.secrets import RunSecrets
 from edge_agent.workspace.steps import Mount
+from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.variables import expand_variables
@@ -131,6 +132,11 @@ class Transfers:
                 if last.done:
                     progress(describe(last.done, last.total))
 
+        uid = None
+        if isinstance(job, PutObjects) and not sandbox.unavailable:
+            # The helper has only the run's own access, so it need not check who owns a file.
+            uid = job.uid
+            job = changed(job, uid=None)
         policy = sandbox.policy
         request = TransferRequest(
             job=job,
@@ -149,7 +155,6 @@ class Transfers:
                 _COMMAND, limits=limits, env=env, stdin=stdin, on_line=on_line
             )
         else:
-            uid = job.uid if isinstance(job, PutObjects) else None
             result = await sandbox.run_helper(
                 _COMMAND,
                 limits=limits,
@@ -158,6 +163,7 @@ class Transfers:
                 stdin=stdin,
                 on_line=on_line,
                 uid=uid,
+                as_root=uid is not None and bool(command.execution.image),
             )
         if last.result is not None:
             return last.result

@@ -15,11 +15,13 @@ from edge_agent.supervisor.masking import mask_text
 from edge_agent.workspace.cpu_allowance import CpuAllowance
 from edge_agent.workspace.directories import Directories
 from edge_agent.workspace.secrets import RunSecrets
+from edge_agent.workspace.steps import Prepared
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.devices import DeviceEvent
-from intertie.model.failure import Diagnosis
+from intertie.model.failure import Diagnosis, EvidenceSource
+from intertie.model.states import FailureClass
 from intertie.rules.failure.diagnosis import Observations, diagnose
 from intertie.rules.logscan.reader import BLOCK_BYTES, excerpt
 from intertie.rules.logscan.rules import load_rules
@@ -36,6 +38,11 @@ _STORAGE_ERROR = re.compile(
 )
 """Some kernel messages start with a process name, which a task chooses. Each pattern therefore
 matches at the start of a message, and needs more than the 15 characters that such a name has."""
+_USER_CHANGE = re.compile(
+    r"failed switching to|(set(e|re|res)?[ug]id|set (user|group)[ -]?id).{0,60}invalid argument",
+    re.IGNORECASE,
+)
+"""How gosu, su, setpriv and daemons report a user ID that does not exist in their namespace."""
 
 
 @dataclass(eq=False)
@@ -83,12 +90,30 @@ class FailureDiagnoser:
         with suppress(RefusedError), CpuAllowance() as cpu:
             findings += filter(None, (scan(log, rules, cpu.pace) for log in (stderr, stdout)))
         best = max(findings, key=lambda finding: finding.confidence, default=None)
+        found = best.diagnosis if best else None
+        image = Prepared.read(directories).image
+        if image is not None and not image.has_owners:
+            found = _failed_user_change(stderr) or _failed_user_change(stdout) or found
         return changed(
             seen,
-            log=best.diagnosis if best else None,
+            log=found,
             last_line=last_line(stderr),
             storage_error=storage_error(self.clock.now().utc_ms - request.started_ms),
         )
+
+
+def _failed_user_change(log: str) -> Diagnosis | None:
+    line = next(filter(_USER_CHANGE.search, log[-1000:].splitlines()), None)
+    if line is None:
+        return None
+    return Diagnosis(
+        failure_class=FailureClass.USER,
+        confidence=0.9,
+        source=EvidenceSource.LOG,
+        summary="it tried to change its user, but an image has only one user ID on this node",
+        evidence=last_line(line),
+        action="add `requires: [image_users]` to get a root agent, or set USER in the image",
+    )
 
 
 def _blocks(base: str) -> Iterator[bytes]:

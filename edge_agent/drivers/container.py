@@ -3,8 +3,11 @@
 import errno
 import os
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
+from edge_agent.drivers.environment import entrypoint_of
 from edge_agent.sandbox import image, oci
 from edge_agent.sandbox.image import SandboxUser
 from edge_agent.sandbox.nat import MixedGang
@@ -17,7 +20,7 @@ from edge_agent.sandbox.runtime import (
     Sandbox,
     bind,
 )
-from edge_agent.supervisor.container.spec import WRITABLE_LAYER, ContainerSpec
+from edge_agent.supervisor.container.spec import STOP_SIGNAL, WRITABLE_LAYER, ContainerSpec
 from edge_agent.supervisor.protocol import SHARED_TMP
 from edge_agent.workspace.directories import (
     INSIDE,
@@ -26,12 +29,14 @@ from edge_agent.workspace.directories import (
     RunDirectories,
     has_entries,
 )
+from edge_agent.workspace.image_users import run_tree, share_directories
 from edge_agent.workspace.results import WorkDirectory
 from edge_agent.workspace.steps import Image, Mount, Prepared
 from intertie.base.values import changed
+from intertie.errors import invalid
+from intertie.model import inputs
 from intertie.model.agent_session import StartRun
 from intertie.model.egress import has_overlay, parse_rank_endpoint
-from intertie.tree.reader import TreeReader
 
 SHM_BYTES = 1 << 30
 """Size of /dev/shm for a run without a memory limit."""
@@ -52,15 +57,38 @@ def container_user(prepared: Prepared, uid: int | None, name: str) -> SandboxUse
     if prepared.image is None:
         return SandboxUser(name, uid or os.geteuid(), uid or os.getegid(), INSIDE.work)
     user = image.find_user(prepared.image.rootfs, prepared.image.user)
-    return SandboxUser(user.name, user.uid, user.gid, user.home or INSIDE.work)
+    return replace(user, home=user.home or INSIDE.work)
 
 
-def working_directory(command: StartRun, source: Image | None) -> str:
-    """Return the image's directory for a task that brings no files, or else the work directory."""
-    has_files = command.execution.files or command.data or command.model_weights
-    path = source.working_dir if source is not None and not has_files else ""
-    exists = source is not None and path and image.resolve(source.rootfs, path).is_dir()
-    return os.path.normpath(f"/{path.lstrip('/')}") if exists else INSIDE.work
+def working_directory(command: StartRun, source: Image | None, work: str = INSIDE.work) -> str:
+    """Return where the command starts (docs/tasks/environments.md, "Directory")."""
+    execution = command.execution
+    if execution.cwd or source is None:
+        return os.path.normpath(Path(work, execution.cwd))
+    own = os.path.normpath(f"/{source.working_dir.lstrip('/')}")
+    if not any(execution.entrypoint):
+        program = next(iter(entrypoint_of(execution, source)), "")
+        if not execution.command or ("/" in program and not program.startswith("/")):
+            return own
+    items = (*command.data, *command.model_weights)
+    # The region adds each input that is a single uploaded file to `files`.
+    has_code = len(execution.files) > sum(map(inputs.is_file_blob, items))
+    return work if has_code or (items and own == "/") else own
+
+
+def check_relative_cwd(cwd: str, directories: RunDirectories) -> None:
+    """Raise CallerError for an unusable `run.cwd`, because a failed chdir blames the node."""
+    if not cwd or cwd.startswith("/"):
+        return
+    work = Path(directories.work).resolve()
+    with suppress(OSError):
+        path = Path(os.path.realpath(work / cwd, strict=True))
+        if path.is_relative_to(work) and path.is_dir():
+            return
+    raise invalid(
+        "run.cwd",
+        f"{cwd[:200]!r} is not a directory in run.workdir; upload it, or use cd in the command",
+    )
 
 
 def results_directory(
@@ -69,9 +97,9 @@ def results_directory(
     """Return where the host has what a run wrote to its working directory, if anywhere. Blocks."""
     prepared = Prepared.read(directories)
     cwd = working_directory(command, prepared.image)
-    if prepared.image is None or cwd == INSIDE.work:
-        tree = TreeReader(Path(directories.work), uid, cwd)
-        mounts = {mount.target.removeprefix(f"{cwd}/") for mount in prepared.mounts}
+    if prepared.image is None or Path(cwd).is_relative_to(INSIDE.root):
+        tree = run_tree(directories.work, uid, INSIDE.work)
+        mounts = {mount.target.removeprefix(f"{INSIDE.work}/") for mount in prepared.mounts}
         work = WorkDirectory(directories=directories, tree=tree, mounts=mounts)
         return work if has_entries(directories.work) else None
     original = image.resolve(prepared.image.rootfs, cwd)
@@ -80,7 +108,7 @@ def results_directory(
     root = layer / relative
     if not root.is_dir() or root.resolve() != root:  # The run may have replaced it with a link.
         return None
-    tree = TreeReader(root, uid, cwd)
+    tree = run_tree(root, uid, cwd)
     return WorkDirectory(directories=directories, tree=tree, original=original)
 
 
@@ -138,23 +166,33 @@ def describe_run(
     network = network_of(command, sandbox)
     for mount in prepared.mounts:
         _create_mount_point(directories, mount)
+    source = prepared.image
+    has_range = source is not None and source.has_owners
+    if has_range:
+        share_directories(directories, writable=user.uid == 0)  # Only root can change its user.
+    missing_tmp = [
+        path for path in SHARED_TMP if not (source and image.resolve(source.rootfs, path).is_dir())
+    ]
     container = sandbox.describe(
         state_dir=directories.sandbox,
         uid=uid,
         user=user,
-        rootfs=prepared.image.rootfs if prepared.image else None,
+        rootfs=source.rootfs if source else None,
+        has_range=has_range,
         network=network,
         gang=gang_of(command),
         shm_bytes=command.shm or command.memory or SHM_BYTES,
         mounts=[
             oci.bind(directories.root, INSIDE.root, writable=True),
             oci.empty(f"{INSIDE.root}/{LOGS}"),
-            *(oci.bind(directories.scratch, path, writable=True) for path in SHARED_TMP),
+            *(oci.bind(directories.scratch, path, writable=True) for path in missing_tmp),
             *device_mounts,
             *sandbox.host_mounts(writable=True),
             *map(bind, prepared.mounts),
         ],
     )
+    if source is not None and source.stop_signal:
+        container.config.setdefault("annotations", {})[STOP_SIGNAL] = str(source.stop_signal)
     if uid is None:
         # The task's user owns the run's directory, and could replace `out` with a link that the
         # agent would follow. A mount point cannot be replaced, even if the mount is hidden.

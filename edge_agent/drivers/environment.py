@@ -47,10 +47,9 @@ def task_argv(execution: RunSpec, image: Image | None = None) -> tuple[str, ...]
     command = execution.command
     if execution.shell:
         command = (shell_of(image), "-e", "-c", *command)
-    if execution.entrypoint or image is None:
-        argv = (*(() if execution.entrypoint == ("",) else execution.entrypoint), *command)
-    else:
-        argv = (*image.entrypoint, *(command or image.command))
+    if image is not None and not (command or execution.entrypoint):
+        command = image.command
+    argv = (*entrypoint_of(execution, image), *command)
     if not argv:
         raise ImageError("the image has no command; set run.command")
     return (
@@ -58,6 +57,14 @@ def task_argv(execution: RunSpec, image: Image | None = None) -> tuple[str, ...]
         if execution.setup
         else argv
     )
+
+
+def entrypoint_of(execution: RunSpec, image: Image | None) -> tuple[str, ...]:
+    """Return the entrypoint. A script replaces the image's, which might never run its arguments."""
+    entrypoint = execution.entrypoint
+    if image is not None and not (entrypoint or execution.shell):
+        entrypoint = image.entrypoint
+    return () if entrypoint == ("",) else entrypoint
 
 
 def shell_of(image: Image | None) -> str:

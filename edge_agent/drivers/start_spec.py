@@ -14,6 +14,7 @@ from edge_agent.domain.events import (
 from edge_agent.drivers import device_access, translate
 from edge_agent.drivers.accounts import register_account, user_name
 from edge_agent.drivers.container import (
+    check_relative_cwd,
     container_user,
     describe_run,
     link_mounts,
@@ -38,6 +39,7 @@ from edge_agent.staging.checkpoints import Restored
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.spec import Limits, StartSpec
 from edge_agent.workspace.directories import INSIDE, Directories, RunDirectories
+from edge_agent.workspace.image_users import allow_host_access
 from edge_agent.workspace.steps import Mount, Prepared
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
@@ -83,16 +85,19 @@ class StartSpecBuilder:
         command, settings = request.command, self._settings
         prepared, uid = Prepared.read(directories), self._directories.uid(request.slot)
         device_files = self._device_files(command)
+        check_relative_cwd(command.execution.cwd, directories)
         groups: tuple[int, ...] = ()
         if self._sandbox.unavailable:
             self._check_runs_without_sandbox(command, prepared)
             groups = device_access.groups_of(device_files.values())
+            if uid is not None:
+                allow_host_access(directories)
             link_mounts(directories, prepared)
             command = with_host_port(command)
             paths = directories
-            cwd = directories.work
+            cwd = working_directory(command, None, paths.work)
             container = None
-            user = SandboxUser(register_account(uid, cwd), 0, 0, cwd)
+            user = SandboxUser(register_account(uid, paths.work), 0, 0, paths.work)
             fallback = str(self._directories.bin)
         else:
             paths = INSIDE
@@ -108,7 +113,7 @@ class StartSpecBuilder:
             prepared=prepared,
             defaults={
                 "PATH": search_path(prepared, settings.task_path, fallback),
-                **_login_variables(user, cwd),
+                **_login_variables(user, cwd, container),
                 **({"TMPDIR": paths.scratch} if container else {}),
             },
             operator=self._operator_variables(command, container),
@@ -202,5 +207,11 @@ class StartSpecBuilder:
         return container
 
 
-def _login_variables(user: SandboxUser, cwd: str) -> dict[str, str]:
+def _login_variables(
+    user: SandboxUser, cwd: str, container: ContainerSpec | None
+) -> dict[str, str]:
+    if container is not None and container.image:
+        # As in podman. USER would be wrong after an entrypoint has changed the user.
+        hostname = container.config.get("hostname") or socket.gethostname()
+        return {"HOME": user.home, "PWD": cwd, "HOSTNAME": hostname}
     return {"HOME": user.home, "PWD": cwd, "USER": user.name, "LOGNAME": user.name}

@@ -10,6 +10,7 @@ from edge_agent.sandbox.host import read_text
 from intertie.errors import invalid
 
 _MAX_STEPS = 256
+_MAX_GROUPS = 1024
 _MAX_ID = 2**32 - 2
 
 
@@ -25,6 +26,8 @@ class SandboxUser:
     uid: int
     gid: int
     home: str = ""
+    groups: tuple[int, ...] = ()
+    """The groups that list the user as a member."""
 
 
 def resolve(rootfs: str, path: str) -> Path:
@@ -73,7 +76,17 @@ def find_user(rootfs: str, text: str) -> SandboxUser:
     gid = _parse_id(gid_text if group else gid_text or "0")
     if home and not resolve(rootfs, home).is_dir():
         home = ""
-    return SandboxUser(login or (f"intertie-{uid}" if uid else "root"), uid, gid, home)
+    groups = _groups_of(rootfs, login) if login and not group else ()
+    return SandboxUser(login or (f"intertie-{uid}" if uid else "root"), uid, gid, home, groups)
+
+
+def _groups_of(rootfs: str, login: str) -> tuple[int, ...]:
+    pattern = r"^[^:\n]*+:[^:\n]*+:([0-9]{1,10}):(.+)$"
+    entries = re.findall(pattern, read_file(rootfs, "/etc/group"), re.MULTILINE)
+    groups = {int(gid) for gid, members in entries if login in members.split(",")}
+    if len(groups) > _MAX_GROUPS:
+        raise ImageError(f"the image's user is in more than {_MAX_GROUPS} groups")
+    return tuple(sorted(groups))
 
 
 def _parse_id(text: str) -> int:

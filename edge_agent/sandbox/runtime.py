@@ -27,7 +27,7 @@ from edge_agent.sandbox.limits import MIN_PIDS, HelperLimits
 from edge_agent.sandbox.nat import MixedGang, describe_veth, with_overlay
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.supervisor import container
-from edge_agent.supervisor.container import veth
+from edge_agent.supervisor.container import id_ranges, veth
 from edge_agent.supervisor.container.launcher import ContainerCommand, memory_file
 from edge_agent.supervisor.container.limited_helper import KERNEL, NOT_STARTED
 from edge_agent.supervisor.container.spec import ContainerSpec
@@ -96,6 +96,8 @@ class Sandbox:
         """The network of helpers, and of tasks that may use the internet."""
         self.has_veth = False
         """Whether the filtered network uses veth and NAT."""
+        self.has_image_users = False
+        """Whether an image gets a range of user IDs."""
         self.has_rdma = True
         """Whether gangs get the node's RDMA devices. NCCL would choose them even if they fail."""
         self.policy: EgressPolicy = self._load_policy()
@@ -196,6 +198,7 @@ class Sandbox:
         mounts: Sequence[oci.Config],
         policy: EgressPolicy | None = None,
         gang: GangNetwork | None = None,
+        has_range: bool = False,
     ) -> ContainerSpec:
         """Return the description of a container. The caller may still edit its `config`.
 
@@ -203,12 +206,13 @@ class Sandbox:
             state_dir: A private directory for the container. It is created when it starts.
             uid: The container's user on the host, or None if the agent is not root.
             user: Its user inside.
-            rootfs: An unpacked image whose files have one owner, or None for the minimal host.
+            rootfs: An unpacked image, or None for the minimal host.
             network: `NO_NETWORK`, `FILTERED` or `HOST_NETWORK`.
             shm_bytes: The size of /dev/shm.
             mounts: Mounts in addition to those of the system.
             policy: Replaces the operator's egress policy.
             gang: The ranks that it may also reach. Needs `has_veth`.
+            has_range: Whether it has other users than `user`. Needs `has_image_users`.
         """
         policy = policy or self.policy
         config = oci.base_config(
@@ -217,7 +221,11 @@ class Sandbox:
             host_id=uid or 0,
             shm_bytes=shm_bytes,
             host_network=network == HOST_NETWORK,
+            has_range=has_range,
         )
+        if has_range:
+            groups = {gid for gid in user.groups if gid < id_ranges.BLOCK_SIZE - 1}
+            config["process"]["user"]["additionalGids"] = sorted({user.gid, *groups})
         binds = [
             oci.bind(program("catatonit"), oci.INIT),
             *(() if rootfs else self._system),
@@ -243,7 +251,7 @@ class Sandbox:
             state_dir=state_dir,
             mount_dir=str(self._mount_dir),
             image=rootfs,
-            files=names | _etc_files(user, rootfs),
+            files=names | _etc_files(user, rootfs, has_range=has_range),
             links={} if rootfs else self._links,
             network=slirp,
             firewall=firewall,
@@ -309,6 +317,7 @@ class Sandbox:
         on_line: Callable[[str], None] | None = None,
         uid: int | None = None,
         parent: Path | None = None,
+        as_root: bool = False,
     ) -> HelperResult:
         """Run a program in a container under the egress policy, and wait for it.
 
@@ -331,6 +340,8 @@ class Sandbox:
             uid: Run as this user instead of `helper_uid`, to read the files of a run.
             parent: Keep its /tmp and its changes to the image below this directory, so that they
                 count against that directory's limit. The helper must not be able to write to it.
+            as_root: Be the container's root, to read the files of all users of an image. This
+                needs `has_image_users`, and is then implied by `rootfs`.
 
         Raises:
             IntertieError: WRONG_STATE if the node has no sandbox; see `HelperLimits.check`.
@@ -339,6 +350,8 @@ class Sandbox:
         if self.unavailable:
             raise error(Reason.WRONG_STATE, f"This node has no sandbox: {self.unavailable}.")
         uid = uid or self.helper_uid
+        has_range = self.has_image_users and (as_root or rootfs is not None)
+        user = SandboxUser("intertie", uid or os.geteuid(), uid or os.getegid(), TMP)
         directory = tempfile.mkdtemp(prefix="helper-", dir=parent or self._directory)
         try:
             Path(directory, "home").mkdir()
@@ -349,7 +362,8 @@ class Sandbox:
             spec = self.describe(
                 state_dir=f"{directory}/state",
                 uid=uid,
-                user=SandboxUser("intertie", uid or os.geteuid(), uid or os.getegid(), TMP),
+                user=SandboxUser("root", 0, 0, TMP) if has_range else user,
+                has_range=has_range,
                 rootfs=rootfs,
                 network=self.network if network else NO_NETWORK,
                 policy=policy,
@@ -451,7 +465,7 @@ def _agent_directories() -> list[str]:
     return [path for path in paths if not path.startswith("/usr/")]
 
 
-def _etc_files(user: SandboxUser, rootfs: str | None) -> dict[str, str]:
+def _etc_files(user: SandboxUser, rootfs: str | None, *, has_range: bool) -> dict[str, str]:
     """Return the files that give the user a name, which whoami, git and getpass need."""
     account = f"{user.uid}:{user.gid}:{user.name}:{user.home}"  # git needs the full-name field.
     entries = {
@@ -463,7 +477,7 @@ def _etc_files(user: SandboxUser, rootfs: str | None) -> dict[str, str]:
         text = image.read_file(rootfs, path) if rootfs else ""
         if str(number) not in re.findall(r"^[^:\n]*:[^:\n]*:(\d+):", text, re.MULTILINE):
             files[path] = entry + text
-    if rootfs and image.resolve(rootfs, "/etc/apt/apt.conf.d").is_dir():
+    if rootfs and not has_range and image.resolve(rootfs, "/etc/apt/apt.conf.d").is_dir():
         # apt checks that it has changed to its own user, which does not exist here.
         files["/etc/apt/apt.conf.d/99intertie"] = 'APT::Sandbox::User "root";\n'
     return files

@@ -76,6 +76,7 @@ async def _report(
         "devices": devices.problems | {f"device {i}": why for i, why in support.devices.items()},
         "opened": [] if support.tasks else sorted(set(indexes) - set(support.devices)),
         "veth": support.veth,
+        "image_users": support.image_users,
         "has_rdma": support.has_rdma,
         "disk_quotas": support.disk_quotas,
         "checks": checks,

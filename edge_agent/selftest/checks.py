@@ -63,6 +63,10 @@ async def _check(
     expected = await asyncio.to_thread(_check_installation, settings)
     try:
         async with open_trials(settings, devices, directory, cgroup) as trials:
+            if not expected.sandbox:
+                is_limited = settings.cgroup == "none" or "pids" in trials.backend
+                problem = remedies.for_image_users(settings.uid, has_process_limit=is_limited)
+                expected = changed(expected, image_users=problem)
             support = await _Checks(trials, devices, directory.parent).run(expected)
     except OSError as exc:
         return changed(expected, tasks=f"{exc}; check the disk of {directory.parent}")
@@ -137,6 +141,7 @@ class _Checks:
         sandbox.unavailable = support.sandbox
         sandbox.network = usable_network(sandbox.settings, support)
         sandbox.has_veth = not support.veth
+        sandbox.has_image_users = not support.image_users
         result = await self._trials.run(trial)
         if result.stage == "cgroup":
             raise _CgroupError(f"a task cannot enter its cgroup: {result.error}")
@@ -165,6 +170,9 @@ class _Checks:
             if result.error and result.stage != "exec":
                 support = changed(support, network=f"{result.error}; check slirp4netns and nft")
         result = await self._run(Trial(has_image=True), support)
+        if result.error and not support.image_users:
+            support = changed(support, image_users=result.error)
+            result = await self._run(Trial(has_image=True), support)
         if result.error and result.stage != "exec":
             remedy = "put state_dir on a local file system"
             support = changed(support, images=f"{result.error}; {remedy}")

@@ -13,6 +13,7 @@ import msgspec
 import edge_agent
 from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.runtime import program
+from edge_agent.supervisor.container.id_ranges import HOST_IDS
 
 MIN_CRUN = (1, 8)
 """The oldest version that was tested. Much older ones ignore options on which isolation relies."""
@@ -96,6 +97,19 @@ def for_tasks(directory: Path) -> str:
     if os.statvfs(directory).f_flag & os.ST_NOEXEC:
         return f"{directory} is on a `noexec` file system; set state_dir to another one"
     return f"check that other users can enter {directory} and run /bin/sh"
+
+
+def for_image_users(uid: int | None, *, has_process_limit: bool) -> str:
+    """Return why images cannot get a range of user IDs, or "". `uid` is the user of trials."""
+    if uid is None:
+        return "needs a root agent"
+    if not has_process_limit:
+        return "needs a pids cgroup, because each user would have its own process limit"
+    for path in ("/etc/subuid", "/etc/subgid"):
+        for first, count in re.findall(r":(\d+):(\d+)$", read_text(path), re.MULTILINE):
+            if int(first) + int(count) > HOST_IDS.start:
+                return f"needs the IDs from {HOST_IDS.start}, but {path} assigns some of them"
+    return ""
 
 
 def for_limits(backend: str) -> str:

@@ -27,6 +27,8 @@ class Support(Value, frozen=True, kw_only=True):
         limits: The kernel does not enforce some or all limits of a run.
         network: The filtered network of the sandbox.
         veth: That network uses only slirp4netns. This is slower, but not a problem.
+        image_users: An image has only one user ID. That is normal without root, so it is not
+            among the `problems`.
         device_images: An image cannot use the accelerators.
         rdma: The node has RDMA devices, but a gang cannot use them.
         has_rdma: Whether RDMA devices exist and were tried.
@@ -43,6 +45,7 @@ class Support(Value, frozen=True, kw_only=True):
     network: str = ""
     veth: str = "needs the filtered network"
     images: str = ""
+    image_users: str = NEEDS_SANDBOX
     device_images: str = ""
     rdma: str = ""
     has_rdma: bool = False
@@ -86,6 +89,7 @@ def restrict(sandbox: Sandbox, support: Support) -> None:
     sandbox.unavailable = support.sandbox
     sandbox.network = usable_network(sandbox.settings, support)
     sandbox.has_veth = not support.veth
+    sandbox.has_image_users = not support.image_users
     sandbox.has_rdma = not support.rdma
 
 
@@ -130,6 +134,8 @@ def advertise(
     # A build can run the task's code, which must not be root.
     if (is_missing and sandbox.helper_uid is not None) or (is_offline and not has_wheels):
         tags["python_builds"] = "false"
+    if tags["images"] == "true" and not support.image_users:
+        tags["image_users"] = "true"
     if support.device_images:
         tags["device_images"] = "false"
     if support.rdma or (gang_network == FILTERED and not allows_host):

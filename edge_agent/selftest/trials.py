@@ -213,7 +213,12 @@ class Trials:
             devices = [self._devices[index] for index in trial.devices]
             shell = (Mount(source=path, target=path) for path in host.program_files(_SHELL))
             prepared = Prepared(
-                image=Image(digest="", rootfs=self._empty_image(), user=_IMAGE_USER),
+                image=Image(
+                    digest="",
+                    rootfs=self._empty_image(),
+                    user=_IMAGE_USER,
+                    has_owners=self.sandbox.has_image_users,
+                ),
                 device_edits=device_edits(devices, self._settings.cdi_directories, _HOOK_TIMEOUT_S),
                 mounts=(*trial.mounts, *shell),
             )
@@ -268,6 +273,7 @@ async def open_trials(
 def _start_command(trial: Trial, number: int) -> StartRun:
     execution = RunSpec(
         command=(f"./{_SCRIPT}", *trial.arguments),
+        cwd=".",
         network="" if trial.has_network or trial.is_gang else NO_NETWORK,
         timeout=trial.timeout_ms,
     )

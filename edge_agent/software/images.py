@@ -10,6 +10,7 @@ import hashlib
 import json
 import platform
 import re
+import signal
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -19,6 +20,7 @@ import msgspec
 
 from edge_agent.devices.cdi import device_edits
 from edge_agent.domain.settings import ImageSettings
+from edge_agent.sandbox.image_files import create_directories, restore_owners
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.limits import error_output, with_size_limit
@@ -75,6 +77,8 @@ class _Process(msgspec.Struct, rename="pascal"):
     env: tuple[str, ...] | None = None
     user: str = ""
     working_dir: str = ""
+    stop_signal: str = ""
+    volumes: dict[str, object] | None = None
 
 
 class _Configuration(msgspec.Struct):
@@ -140,11 +144,12 @@ class ImageStep:
             manifest = await self._inspect(source, "--raw")
             image = changed(image, digest=f"sha256:{hashlib.sha256(manifest).hexdigest()}")
         run.pin_image(image.digest)
+        has_owners = self._sandbox.has_image_users
         entry = await self._cache.get(
             run,
             "run.image",
-            ("image", scope, str(image)),
-            partial(self._pull, run, _Source(image, source.auth, limits)),
+            ("image", scope, str(image), "all owners" if has_owners else "one owner"),
+            partial(self._pull, run, _Source(image, source.auth, limits), has_owners=has_owners),
             shared=scope != "project",
             resume=True,
         )
@@ -159,6 +164,8 @@ class ImageStep:
             env={name: value for name, _, value in (e.partition("=") for e in process.env or ())},
             user=process.user,
             working_dir=process.working_dir,
+            stop_signal=_signal_number(process.stop_signal),
+            has_owners=has_owners,
         )
         return changed(prepared, image=unpacked)
 
@@ -175,7 +182,9 @@ class ImageStep:
         except (OSError, ValueError, LookupError, TypeError):
             raise OSError(0, "images.auth_file is not a readable JSON file with `auths`") from None
 
-    async def _pull(self, run: StagingContext, source: _Source, entry: Path) -> None:
+    async def _pull(
+        self, run: StagingContext, source: _Source, entry: Path, *, has_owners: bool
+    ) -> None:
         process = _process_of(await self._inspect(source, "--config"))
         files = entry / "files"
         files.mkdir(exist_ok=True)
@@ -215,6 +224,7 @@ class ImageStep:
             if result.code:
                 detail = error_output(result).lstrip("\u2a2f ")[-500:]
                 raise invalid("run.image", f"has a layer that cannot be unpacked: {detail}")
+            await asyncio.to_thread(_complete, files / "rootfs", process, has_owners=has_owners)
         except CallerError:
             await asyncio.to_thread(remove_tree, str(files))  # There is nothing to resume.
             raise
@@ -255,6 +265,28 @@ class ImageStep:
             remedy = self._sandbox.settings.egress_remedy
             raise registry_error(source.image, error_output(result), remedy)
         return result.stdout
+
+
+def _complete(rootfs: Path, process: _Process, *, has_owners: bool) -> None:
+    if rootfs.is_symlink() or not rootfs.is_dir():
+        raise invalid("run.image", "has a layer that replaces its root directory")
+    if has_owners:
+        restore_owners(str(rootfs), rootfs.stat().st_uid)
+    paths = (process.working_dir, *(process.volumes or ()))
+    create_directories(str(rootfs), paths, process.user, has_owners=has_owners)
+
+
+def _signal_number(text: str) -> int:
+    """Parse a `StopSignal`, such as `SIGQUIT`, `quit`, `3` or `SIGRTMIN+3`."""
+    numbers = {name[3:]: int(number) for name, number in signal.Signals.__members__.items()}
+    numbers |= {str(number): number for number in range(1, signal.NSIG)}
+    for offset in range(1, signal.SIGRTMAX - signal.SIGRTMIN):
+        numbers[f"RTMIN+{offset}"] = signal.SIGRTMIN + offset
+        numbers[f"RTMAX-{offset}"] = signal.SIGRTMAX - offset
+    try:
+        return numbers[text.upper().removeprefix("SIG") or "TERM"]
+    except KeyError:
+        raise invalid("run.image", f"has the unknown StopSignal {text[:40]!r}") from None
 
 
 def registry_error(image: ImageReference, output: str, egress_remedy: str = "") -> IntertieError:
@@ -303,6 +335,7 @@ def _process_of(configuration: bytes) -> _Process:
         raise invalid("run.image", description, remedy=_WRONG_ARCHITECTURE)
     process = image.config or _Process()
     _check_process(process)
+    _signal_number(process.stop_signal)
     return process
 
 
@@ -313,6 +346,7 @@ def _check_process(process: _Process) -> None:
         "Env": process.env or (),
         "Entrypoint": process.entrypoint or (),
         "Cmd": process.cmd or (),
+        "Volumes": tuple(process.volumes or ()),
     }
     if sum(map(len, fields.values())) > MAX_STRINGS:
         raise invalid("run.image", f"has more than {MAX_STRINGS} variables and arguments")

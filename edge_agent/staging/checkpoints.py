@@ -26,6 +26,7 @@ from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from edge_agent.workspace.blobs import RegionBlobs
 from edge_agent.workspace.chunks import ChunkReader
 from edge_agent.workspace.directories import INSIDE, Directories, RunDirectories
+from edge_agent.workspace.image_users import run_tree
 from edge_agent.workspace.observer import DirectoryScan, Observer
 from edge_agent.workspace.progress import report_blocked
 from edge_agent.workspace.sources import Bytes, task_files
@@ -47,7 +48,7 @@ from intertie.model.manifest import (
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.tree.bundle import Bundle, bundle_small_files
-from intertie.tree.reader import RefusedError, TreeReader
+from intertie.tree.reader import RefusedError
 
 POLL_S = 0.2
 POLL_S_PER_FILE = 0.002
@@ -151,7 +152,7 @@ class Snapshotter:
         self._blobs = blobs
         self._clock = clock
         self._notice = Path(directories.control, NOTICE_FILE)
-        self._tree = TreeReader(Path(directories.checkpoint), uid, INSIDE.checkpoint)
+        self._tree = run_tree(directories.checkpoint, uid, INSIDE.checkpoint)
         self._s3 = S3Snapshots(transfers, self._tree)
         self._restored = restored = Restored.read(directories)
         self._borrowed = {entry.path for entry in restored.borrowed}
@@ -267,7 +268,7 @@ class Snapshotter:
 
     def _with_notice(self, end: RunEnding) -> RunEnding:
         """Add the stop time from the supervisor's notice file, which the task may have replaced."""
-        control = TreeReader(self._notice.parent, self._tree.uid)
+        control = run_tree(self._notice.parent, self._tree.uid)
         with suppress(*_ERRORS, ValueError, LookupError, TypeError, OverflowError, RecursionError):
             status = self._notice.lstat()
             notice = json.loads(

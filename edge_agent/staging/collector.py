@@ -8,7 +8,6 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from pathlib import Path
 
 from edge_agent.data.exports import export_outputs
 from edge_agent.data.transfers import Transfers
@@ -18,6 +17,7 @@ from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.supervisor.logs import LogReader
 from edge_agent.workspace.blobs import RegionBlobs
 from edge_agent.workspace.directories import INSIDE, Directories, RunDirectories
+from edge_agent.workspace.image_users import run_tree
 from edge_agent.workspace.outputs import Outputs, read_outputs, upload_outputs
 from edge_agent.workspace.results import WorkDirectory
 from edge_agent.workspace.secrets import RunSecrets
@@ -67,7 +67,7 @@ class Collector:
         An unexpected exception in one part fails the run, but the other parts are still kept.
         """
         key, directories = request.key, self._directories.for_run(request.key)
-        tree = TreeReader(Path(directories.out), self._directories.uid(request.slot), INSIDE.out)
+        tree = run_tree(directories.out, self._directories.uid(request.slot), INSIDE.out)
         result, outputs = Collected(key=key), Outputs()
         internal_errors: list[str] = []
         warnings: list[str] = []

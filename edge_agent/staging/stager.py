@@ -29,6 +29,7 @@ from edge_agent.workspace.blobs import RegionBlobs
 from edge_agent.workspace.cache import BlobCache
 from edge_agent.workspace.directories import Directories
 from edge_agent.workspace.files import FileStager
+from edge_agent.workspace.image_users import share_checkpoint
 from edge_agent.workspace.progress import ProgressReporter, TransferWatch, current_watch
 from edge_agent.workspace.results import mark_staged
 from edge_agent.workspace.secrets import RunSecrets
@@ -153,6 +154,8 @@ class Stager:
             why = mask_text(exc.message, secrets.values())
             message = f"the checkpoint could not be restored; {why}"
             return StagingFailed(key=request.key, message=message, evidence="checkpoint")
+        if uid is not None and prepared.image is not None and prepared.image.has_owners:
+            await asyncio.to_thread(share_checkpoint, directories, uid)
         await asyncio.to_thread(restored.write, directories)
         return Staged(key=request.key, resumed_step=restored.step)
 

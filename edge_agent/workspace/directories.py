@@ -17,6 +17,7 @@
 
 NAME is `<task id>-<token>`. A run's slot determines its user ID. If the agent cannot change users,
 it owns all directories and tasks are not isolated from each other.
+`image_users` changes some of these modes for an image with several users.
 """
 
 import os
@@ -89,6 +90,11 @@ class RunDirectories:
         return f"{self.root}/{LOGS}/no-outputs"
 
     @property
+    def no_sandbox(self) -> str:
+        """An empty file that exists if the run uses these paths on the host, as its own user."""
+        return f"{self.root}/{LOGS}/no-sandbox"
+
+    @property
     def sandbox(self) -> str:
         """The private state of the run's container."""
         return f"{self.root}/{LOGS}/sandbox"
@@ -134,7 +140,6 @@ class Directories:
             raise older_state_error(str(self.state))
         for directory, mode in (
             (self.state, TRAVERSABLE),
-            (self.runs, TRAVERSABLE),
             (self.bin, 0o755),
             (self.journal, PRIVATE),
             (self.supervisor, PRIVATE),
@@ -144,6 +149,7 @@ class Directories:
         ):
             directory.mkdir(mode=mode, parents=True, exist_ok=True)
             directory.chmod(mode)
+        self.runs.mkdir(TRAVERSABLE, exist_ok=True)  # `image_users` may have closed it.
         if not (self.bin / "python").exists():
             self._install_python_fallback()
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from edge_agent.domain.snapshot import ObservedFile, is_log
 from edge_agent.workspace.cpu_allowance import CpuAllowance
+from edge_agent.workspace.image_users import shared_mode
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed
 from intertie.model.manifest import MAX_FILES
@@ -57,6 +58,7 @@ class Observer:
         self._max_entries = max_entries
         self._tree = tree
         self._restored = {_comparable(entry) for entry in restored}
+        self._restored_modes = {entry.path: entry.mode for entry in self._restored}
         self._clock = clock
         self._files: dict[str, ObservedFile] = {}
         self._removed_ms = 0
@@ -88,6 +90,9 @@ class Observer:
 
     def _observe(self, entry: FileRef, pace: Pace) -> ObservedFile:
         pace()
+        mode = self._restored_modes.get(entry.path, entry.mode)
+        if mode != entry.mode == shared_mode(mode):  # The node changed it, not the task.
+            entry = changed(entry, mode=mode)
         if _comparable(entry) in self._restored:
             return ObservedFile(entry=entry, changed_ms=0)
         before = self._files.get(entry.path)

@@ -29,7 +29,10 @@ MAX_UNDECLARED_FILES = 10_000
 
 _WHOLE_DIRECTORY = frozenset({"*", "**", "**/*"})
 _GENERATED = frozenset({"__pycache__", ".git"})
-_SYSTEM = frozenset({"dev", "etc", "home", "proc", "root", "run", "sys", "usr", "var"})
+_SYSTEM = frozenset(
+    {"bin", "dev", "etc", "home", "lib", "lib64", "proc", "root", "run", "sbin", "sys", "tmp"}
+    | {"usr", "var"}
+)
 """Never results, if an image's working directory is `/`."""
 _CACHES = frozenset({".cache", ".git", ".keras", ".local", "site-packages"})
 _MODEL_SUFFIXES = (".ckpt", ".gguf", ".h5", ".keras", ".onnx", ".pt", ".pth", ".safetensors")

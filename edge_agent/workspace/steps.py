@@ -37,6 +37,9 @@ class Image(Value, frozen=True, kw_only=True):
     env: Mapping[str, str] = field(default_factory=dict)
     user: str = ""
     working_dir: str = ""
+    stop_signal: int = 0
+    has_owners: bool = False
+    """Whether its files have their own owners, so that it runs with a range of user IDs."""
 
 
 class Prepared(Value, frozen=True, kw_only=True):

@@ -59,6 +59,9 @@ def doctor(
     probes |= {name: {"value": text} for name, text in _results(report).items()}
     if not report["parts"]["network"]:
         probes["sandbox_link"] = {"value": _link(report["veth"], has_config=config is not None)}
+    if not report["parts"]["images"]:
+        why = report["image_users"]
+        probes["image_users"] = {"value": f"only one: {why}" if why else "a range for each run"}
     if output.is_structured:
         print_structured(probes | ({"device_checks": report["checks"]} if devices else {}), output)
     else:

@@ -169,6 +169,7 @@ class RunSpec(Value, frozen=True, kw_only=True):
     secret_scope: str = ""
     network: str = ""
     timeout: Millis = 0
+    cwd: str = ""
 
 
 class Topology(Value, frozen=True, kw_only=True):

@@ -89,6 +89,9 @@ TAGS: Mapping[str, Tag] = {
     "device_images": Tag(
         Flag(), "An image can use the node's accelerators: its CDI files work.", default="true"
     ),
+    "image_users": Tag(
+        Flag(), "An image can change its user, as with `su` or `gosu`.", default="false"
+    ),
     "python_builds": Tag(
         Flag(), "The node can build the environment of `run.python`.", default="true"
     ),
@@ -141,6 +144,7 @@ SANDBOX_TAGS = (
     "gang_network",
     "images",
     "device_images",
+    "image_users",
     "python_builds",
     "services",
     "shared_ports",

@@ -45,14 +45,15 @@ class Listing:
 class TreeReader:
     """Reads below `root` and never follows a symbolic link.
 
-    With a `uid`, only files of that user are read: a task must not obtain another user's file by
-    making a hard link to it. `alias` is the path of `root` inside a sandbox, which absolute links
-    may use.
+    With a `uid`, only files of that user and of `other_uids` are read: a task must not obtain
+    another user's file by making a hard link to it. `alias` is the path of `root` inside a sandbox,
+    which absolute links may use.
     """
 
     root: Path
     uid: int | None = None
     alias: str = ""
+    other_uids: range = range(0)
 
     def scan(
         self, select: Select | None = None, max_entries: int = MAX_FILES, pace: Pace = lambda: None
@@ -139,12 +140,15 @@ class TreeReader:
         fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
         try:
             status = os.fstat(fd)
-            is_own = stat.S_ISREG(status.st_mode) and self.uid in (None, status.st_uid)
+            is_own = stat.S_ISREG(status.st_mode) and self._owns(status)
             if not is_own or status.st_size < entry.size:
                 raise RefusedError(f"{entry.path!r} changed while it was read")
             return os.pread(fd, min(limit, entry.size - offset), offset)
         finally:
             os.close(fd)
+
+    def _owns(self, status: os.stat_result) -> bool:
+        return self.uid in (None, status.st_uid) or status.st_uid in self.other_uids
 
     def _link_entry(self, path: str, target: str) -> FileRef:
         target = portable_name(target)
@@ -158,7 +162,7 @@ class TreeReader:
         kind = stat.S_IFMT(status.st_mode)
         if kind not in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
             return f"{path!r} is a {_SPECIAL.get(kind, 'device')}"
-        if kind == stat.S_IFREG and self.uid not in (None, status.st_uid):
+        if kind == stat.S_IFREG and not self._owns(status):
             return f"{path!r} is not the task's own file"
         return relative_path_error(path)
 

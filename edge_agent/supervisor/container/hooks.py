@@ -4,7 +4,7 @@ A `createContainer` hook runs as the container's only user. Unless that is root,
 capabilities that the hook needs to mount and to create namespaces. Such a hook therefore runs
 through a copy of setpriv(1) with file capabilities, which passes them on as ambient ones
 (capabilities(7)). They hold only in the container's user namespace, as those of its root would.
-Mapping a second user ID would do the same, but an agent that is not root has only one.
+A container with a range of IDs needs none of this, because its hooks run as its root.
 """
 
 import contextlib
@@ -14,6 +14,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
+from edge_agent.supervisor.container.id_ranges import has_range
 from edge_agent.supervisor.container.spec import ContainerSpec
 
 _CAPABILITIES: Final = {
@@ -44,7 +45,7 @@ def prepared(spec: ContainerSpec, uid: int | None) -> Iterator[None]:
         streams = ("run.oci.hooks.stdout", "run.oci.hooks.stderr")  # crun(1)
         config.setdefault("annotations", {}).update(dict.fromkeys(streams, _log_path(spec)))
     hooks = config.get("hooks", {}).get("createContainer")
-    if not hooks or config["process"]["user"]["uid"] == 0:
+    if not hooks or config["process"]["user"]["uid"] == 0 or has_range(config):
         yield
         return
     setpriv = f"{spec.mount_dir}/setpriv"

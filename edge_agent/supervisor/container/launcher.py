@@ -156,6 +156,9 @@ def _crun(spec: ContainerSpec, arguments: Sequence[str], streams: Mapping[int, i
         messages = [_message(line) for line in lines]
         if about_hook := next(filter(hooks.is_about_hook, messages), None):
             raise StageError("hook", errno.EIO, hooks.explain(spec, about_hook))
+        if arguments[0] == "exec" and messages[-1].startswith(("chdir", "open executable")):
+            message = f"the task's user cannot use its program or directory: {messages[-1]}"
+            raise StageError("exec", errno.EACCES, message)
         raise OSError(errno.EIO, f"crun {arguments[0]}: {messages[-1]}")
     with open(pid_file, "rb") as file:
         return int(file.read())
@@ -213,7 +216,7 @@ def _check_command(command: ContainerCommand, init: int, where: str) -> None:
     os.chroot(f"/proc/{init}/root")
     try:
         if not os.path.isdir(command.cwd):
-            raise OSError(errno.ENOENT, f"directory {command.cwd!r} does not exist {where}")
+            raise OSError(errno.ENOENT, f"run.cwd: {command.cwd!r} is not a directory {where}")
         os.chdir(command.cwd)
         programs.check(command.argv[0], command.env, where)
     except OSError as error:

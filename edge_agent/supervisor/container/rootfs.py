@@ -1,10 +1,12 @@
 """Build a container's root file system in a new mount namespace of the calling process."""
 
 import os
+import stat
 
+from edge_agent.supervisor.container.id_ranges import ImageIdMap
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine import linux
-from edge_agent.supervisor.machine.walk import chown_tree
+from edge_agent.supervisor.machine.walk import chown_tree, for_each
 
 HYBRID_CGROUPS = "/sys/fs/cgroup/unified"
 
@@ -23,12 +25,13 @@ def enter_namespace(uid: int | None) -> None:
 
 
 def build(spec: ContainerSpec, owner: int) -> None:
-    """Mount the root at `rootfs` in `spec.mount_dir`. Its files appear to belong to `owner`."""
+    """Mount the root at `rootfs` in `spec.mount_dir`. `owner` is its user on the host."""
     linux.mount("tmpfs", spec.mount_dir, "size=16m,mode=755")
     os.chdir(spec.mount_dir)
     if spec.image is None:
         os.mkdir("rootfs")
-        _add_files(spec, "rootfs", owner)
+        _add_files(spec, "rootfs")
+        chown_tree("rootfs", owner, owner)
         return
     for directory in ("rootfs", "lower", spec.writable_layer, f"{spec.state_dir}/work"):
         os.mkdir(directory)
@@ -36,22 +39,50 @@ def build(spec: ContainerSpec, owner: int) -> None:
     for mount in spec.config["mounts"]:
         if mount["type"] != "bind":
             os.makedirs(spec.writable_layer + mount["destination"], exist_ok=True)
-    _add_files(spec, spec.writable_layer, owner)
+    status = os.stat(spec.image)
+    users = ImageIdMap(spec.config["linux"]["uidMappings"], status.st_uid)
+    groups = ImageIdMap(spec.config["linux"]["gidMappings"], status.st_gid)
+    _add_files(spec, spec.writable_layer)
+    os.lchown(spec.writable_layer, users.root, groups.root)
+    _copy_attributes(spec.image, spec.writable_layer, users, groups)
     # Overlay options cannot hold every path, so they name these links.
     os.symlink(spec.state_dir, "state")
     options = "upperdir=state/upper,workdir=state/work"
-    status = os.stat(spec.image)
     if owner == 0:
         os.symlink(spec.image, "image")
         _mount_overlay(f"lowerdir=image,{options},userxattr")
         return
     try:
-        _mount_idmapped(spec.image, "lower", (status.st_uid, status.st_gid), owner)
+        _mount_idmapped(spec.image, "lower", users, groups)
         _mount_overlay(f"lowerdir=lower,{options}")
     except OSError:  # Linux before 5.19. With metacopy, a change of owner copies no data.
         os.symlink(spec.image, "image")
         _mount_overlay(f"lowerdir=image,{options},metacopy=on")
-        chown_tree("rootfs", owner)
+        _translate_owners("rootfs", users, groups)
+
+
+def _copy_attributes(image: str, layer: str, users: ImageIdMap, groups: ImageIdMap) -> None:
+    """Give what we added to the layer the owner and mode of what it covers in the image."""
+    for name in os.listdir(layer):
+        original, added = f"{image}/{name}", f"{layer}/{name}"
+        status = os.lstat(added)
+        covered = os.lstat(original) if os.path.lexists(original) else None
+        if covered is None or stat.S_IFMT(covered.st_mode) != stat.S_IFMT(status.st_mode):
+            chown_tree(added, users.root, groups.root)
+            continue
+        os.lchown(added, users.translate(covered.st_uid), groups.translate(covered.st_gid))
+        os.chmod(added, stat.S_IMODE(covered.st_mode))
+        if stat.S_ISDIR(covered.st_mode):
+            _copy_attributes(original, added, users, groups)
+
+
+def _translate_owners(root: str, users: ImageIdMap, groups: ImageIdMap) -> None:
+    def chown(directory: int, entry: os.DirEntry[str]) -> None:
+        status = entry.stat(follow_symlinks=False)
+        uid, gid = users.translate(status.st_uid), groups.translate(status.st_gid)
+        os.chown(entry.name, uid, gid, dir_fd=directory, follow_symlinks=False)
+
+    for_each(root, chown)
 
 
 def _mount_overlay(options: str) -> None:
@@ -62,8 +93,8 @@ def _mount_overlay(options: str) -> None:
         linux.mount("overlay", "rootfs", options)
 
 
-def _mount_idmapped(source: str, target: str, stored: tuple[int, int], owner: int) -> None:
-    """Mount `source` so that files of the `stored` user and group appear to belong to `owner`."""
+def _mount_idmapped(source: str, target: str, users: ImageIdMap, groups: ImageIdMap) -> None:
+    """Mount `source` so that its files appear to belong to the container's users."""
     pid = os.fork()
     if pid == 0:
         try:
@@ -72,21 +103,20 @@ def _mount_idmapped(source: str, target: str, stored: tuple[int, int], owner: in
             os._exit(0)
     os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # A zombie keeps its user namespace.
     try:
-        write_file(f"/proc/{pid}/uid_map", f"{stored[0]} {owner} 1")
-        write_file(f"/proc/{pid}/gid_map", f"{stored[1]} {owner} 1")
+        write_file(f"/proc/{pid}/uid_map", str(users))
+        write_file(f"/proc/{pid}/gid_map", str(groups))
         linux.bind_idmapped(source, target, f"/proc/{pid}/ns/user")
     finally:
         os.waitpid(pid, 0)
 
 
-def _add_files(spec: ContainerSpec, root: str, owner: int) -> None:
+def _add_files(spec: ContainerSpec, root: str) -> None:
     for path, text in spec.files.items():
         os.makedirs(root + os.path.dirname(path), exist_ok=True)
         write_file(root + path, text)
     for path, target in spec.links.items():
         os.makedirs(root + os.path.dirname(path), exist_ok=True)
         os.symlink(target, root + path)
-    chown_tree(root, owner)
 
 
 def write_file(path: str, text: str) -> None:

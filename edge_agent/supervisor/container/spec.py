@@ -1,5 +1,6 @@
 """The description of a container. The agent builds it (`edge_agent.sandbox`)."""
 
+import signal
 from typing import NamedTuple
 
 from edge_agent.supervisor.protocol import Body
@@ -7,6 +8,8 @@ from edge_agent.supervisor.protocol import Body
 NAME = "sandbox"
 """The container's ID. Each container has its own runtime state directory."""
 WRITABLE_LAYER = "upper"
+STOP_SIGNAL = "org.opencontainers.image.stopSignal"
+"""The annotation with the number of the image's stop signal."""
 
 
 class ContainerSpec(NamedTuple):
@@ -31,6 +34,11 @@ class ContainerSpec(NamedTuple):
     """The slirp4netns command without its descriptors and target, or empty."""
     firewall: list[str]
     """The command that installs the egress rules in the container's network namespace."""
+
+    @property
+    def stop_signal(self) -> int:
+        """The signal that asks the container's processes to stop."""
+        return int(self.config.get("annotations", {}).get(STOP_SIGNAL, signal.SIGTERM))
 
     @property
     def writable_layer(self) -> str:

@@ -66,6 +66,7 @@ class RunProcess:
         self.key = key
         self.mark = mark
         self.spec = spec._replace(env={}, masked=(), argv=spec.argv[:1], container=None)
+        self.stop_signal = spec.container.stop_signal if spec.container else signal.SIGTERM
         self.group: RunCgroup | None = None
         self.pid = 0
         self.ticks = 0
@@ -433,16 +434,17 @@ class Children:
             os.kill(child_run.pid, signal.Signals[spec.notice_signal])
 
     def terminate(self, key: PlacementKey) -> None:
-        """Send SIGTERM once to each process of the run, whatever its session, except helpers."""
+        """Send the stop signal once to each process of the run, in any session, except helpers."""
         child_run = self._runs[key]
+        number = child_run.stop_signal
         procs = self._processes(child_run)
         grouped = {proc.name for proc in procs if proc.pgid == child_run.pid}
         if grouped and grouped.isdisjoint(_HELPERS):
-            procfs.send_group(child_run.pid, signal.SIGTERM)  # also reaches a child forked just now
+            procfs.send_group(child_run.pid, number)  # also reaches a child forked just now
             procs = [proc for proc in procs if proc.pgid != child_run.pid]
         for proc in procs:
             if proc.name not in _HELPERS or proc.pid == child_run.pid:
-                procfs.send(proc, signal.SIGTERM)
+                procfs.send(proc, number)
 
     def poll(self, key: PlacementKey) -> Polled:
         """Check whether a process remains that may still be writing."""
@@ -565,6 +567,7 @@ def _write_notice(directory: str, text: str, uid: int | None, gid: int | None) -
         fd = os.open(f"{path}.tmp", flags, 0o600)
         try:
             os.write(fd, text.encode("ascii"))
+            os.fchmod(fd, 0o644)  # An image may have changed its user.
             if uid is not None:
                 os.fchown(fd, uid, -1 if gid is None else gid)
         finally:

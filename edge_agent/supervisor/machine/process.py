@@ -215,6 +215,8 @@ def _set_up(exec_plan: ExecPlan, stdout: int, stderr: int, stage: list[str]) -> 
     if exec_plan.uid is not None:
         for pipe in (stdout, stderr):
             os.fchown(pipe, exec_plan.uid, -1)  # opening /dev/stdout checks the pipe's owner
+            if exec_plan.container is not None:
+                os.fchmod(pipe, 0o622)  # An image may change its user.
     if exec_plan.groups is not None:
         os.setgroups(exec_plan.groups)
     stage[0] = "streams"

@@ -37,6 +37,8 @@ def not_found(name: str, environment: Mapping[str, str], where: str) -> OSError:
         message += f" in PATH={environment.get('PATH', os.defpath)}"
         if os.path.isfile(name):
             message += f"; write ./{name} to run the file in the work directory"
+    elif not os.path.isabs(name):
+        message += f"; the command starts in {os.getcwd()}, which run.cwd can change"
     return FileNotFoundError(errno.ENOENT, message)
 
 

@@ -104,14 +104,15 @@ def for_each(root: str, visit: Visit) -> None:
         raise OSError(errno.EIO, str(error)) from None
 
 
-def chown_tree(root: str, owner: int) -> None:
-    """Give a tree to the user and group with one ID. Raises OSError."""
+def chown_tree(root: str, uid: int, gid: int) -> None:
+    """Give a file or tree to a user and group. Raises OSError."""
 
     def chown(directory: int, entry: os.DirEntry[str]) -> None:
-        os.chown(entry.name, owner, owner, dir_fd=directory, follow_symlinks=False)
+        os.chown(entry.name, uid, gid, dir_fd=directory, follow_symlinks=False)
 
-    os.lchown(root, owner, owner)
-    for_each(root, chown)
+    os.lchown(root, uid, gid)
+    if os.path.isdir(root):
+        for_each(root, chown)
 
 
 class _Walk:

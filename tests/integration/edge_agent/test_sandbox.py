@@ -25,6 +25,7 @@ from intertie.model.agent_session import AgentRunUpdate, StartRun
 from intertie.model.spec import PythonSpec
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
+from tests.support.podman import program_layer
 from tests.support.processes import alive
 from tests.support.registry import build_backend
 from tests.support.waiting import eventually
@@ -186,7 +187,6 @@ def busybox_image(directory: Path, owner: int, user: str) -> Image:
     return Image(
         digest="sha256:0",
         rootfs=str(directory),
-        entrypoint=("env", "ENTERED=yes"),
         env={"PATH": "/bin", "FROM": "image"},
         user=user,
         working_dir="/app",
@@ -202,13 +202,13 @@ async def test_image_is_writable_for_one_run_and_is_not_root_on_the_host(
     owner = node.agent.state.stat().st_uid
     image = busybox_image(node.site.root / "image", owner, user)
     script = (
-        "echo changed > /bin/new; echo >> /etc/passwd; echo $(id -un) $ENTERED $FROM $PWD; "
+        "echo changed > /bin/new; echo >> /etc/passwd; echo $(id -un) $FROM $PWD; "
         "head -c 6000000 /dev/zero > /intertie/out/file; until [ -e /tmp/go ]; do sleep 0.1; done; "
         "head -c 6000000 /dev/zero > /large; sleep 99"
     )
     command = node.site.command(script, shell=True, disk=8 << 20)
     directories, uid = node.directories(command), node.start_in(image, command)
-    assert await node.site.wait_output("n1", command, b"\n") == f"{name} yes image /app\n".encode()
+    assert await node.site.wait_output("n1", command, b"\n") == f"{name} image /app\n".encode()
     written = Path(directories.out, "file")
     await eventually(written.exists, what="the task writes its output")
     assert written.stat().st_uid == uid != 0
@@ -216,6 +216,20 @@ async def test_image_is_writable_for_one_run_and_is_not_root_on_the_host(
     Path(directories.scratch, "go").touch()
     assert "disk" in (await node.site.region.ended(command)).evidence
     await eventually(lambda: not Path(directories.root).exists(), what="the purge")
+
+
+@pytest.mark.parametrize("node", ["rootless"], indirect=True)
+async def test_change_of_user_fails_with_its_cause_without_a_range(node: Node) -> None:
+    image = busybox_image(node.site.root / "image", unprivileged.NOBODY, "")
+    await asyncio.to_thread(
+        subprocess.run, ["tar", "-xzC", image.rootfs], input=program_layer("gosu").data, check=True
+    )
+    command = node.site.command("/usr/bin/gosu app id", shell=True)
+    node.start_in(image, command)
+    diagnosis = (await node.site.region.ended(command)).diagnosis
+    assert diagnosis is not None
+    assert "only one user ID" in diagnosis.summary
+    assert "image_users" in diagnosis.action
 
 
 @pytest.mark.parametrize("node", ["rootless"], indirect=True)

@@ -140,7 +140,7 @@ def test_image_links_cannot_lead_to_the_host(tmp_path: Path) -> None:
         (RunSpec(command=("a",)), ("entry", "a")),
         (RunSpec(entrypoint=("own",)), ("own",)),
         (RunSpec(entrypoint=("",), command=("a",)), ("a",)),
-        (RunSpec(shell=True, command=("a",)), ("entry", "/bin/sh", "-e", "-c", "a")),
+        (RunSpec(shell=True, command=("a",)), ("/bin/sh", "-e", "-c", "a")),
     ],
 )
 def test_command_follows_dockers_rules(run: RunSpec, argv: tuple[str, ...], tmp_path: Path) -> None:

@@ -204,7 +204,7 @@ def test_a_tree_of_any_depth_gets_its_owner_but_no_target_of_a_link(tmp_path: Pa
     os.symlink(outside, "link", dir_fd=fd)
     os.close(fd)
     try:
-        walk.chown_tree(str(root), 12_345)
+        walk.chown_tree(str(root), 12_345, 12_345)
         assert [status.st_uid for status in walk.walk(str(root)) if status] == [12_345] * 1_101
         assert outside.stat().st_uid == 0
     finally:

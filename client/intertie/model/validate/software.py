@@ -12,7 +12,7 @@ PYTHON_VERSION = re.compile(r"3\.[0-9]{1,2}(\.[0-9]{1,2})?")
 
 
 def check_software(run: RunSpec, violations: Violations) -> None:
-    """Check `run.image`, `run.entrypoint`, `run.python`, `run.setup` and variant images."""
+    """Check the images, `run.entrypoint`, `run.cwd`, `run.python` and `run.setup`."""
     images = {f"run.variants[{i}].image": each.image for i, each in enumerate(run.variants)}
     images["run.image"] = run.image
     for field, image in images.items():
@@ -36,8 +36,21 @@ def check_software(run: RunSpec, violations: Violations) -> None:
             violations.too_large(
                 field, f"is longer than {MAX_SETUP_BYTES} bytes", remedy="Put it into a file."
             )
+    if run.cwd:
+        _check_cwd(run, violations)
     if run.python is not None:
         _check_python(run.python, violations)
+
+
+def _check_cwd(run: RunSpec, violations: Violations) -> None:
+    path = run.cwd.removesuffix("/").removeprefix("/").removeprefix("./")
+    has_image = run.image or (run.variants and all(each.image for each in run.variants))
+    if problem := relative_path_error(path) if run.cwd not in ("/", ".", "./") else "":
+        violations.add("run.cwd", problem)
+    elif run.cwd.startswith("/") and not has_image:
+        violations.contradiction(
+            "run.cwd", "an absolute path needs run.image; write it relative to run.workdir"
+        )
 
 
 def _check_python(python: PythonSpec, violations: Violations) -> None:

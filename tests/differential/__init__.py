@@ -1,0 +1,1 @@
+"""The same inputs through Intertie and through the original tools."""
