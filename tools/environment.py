@@ -19,6 +19,7 @@ ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 TOOLS = ROOT / ".tools"
 ML_VENV = TOOLS / "ml"
+AWS_VENV = TOOLS / "aws"
 CONDA_PREFIX = TOOLS / "conda"
 FOCUS_PREFIX = TOOLS / "focus"
 WHEELS = TOOLS / "wheels"
@@ -154,6 +155,7 @@ def main(purpose: str) -> int:
     if purpose == "test":
         install_buf()
         install_mermaid()
+        install_aws_tools()
     if purpose == "heavy":
         install_heavy_software()
         install_focus_validator()
@@ -179,6 +181,19 @@ def install_heavy_software() -> None:
     if not any(WHEELS.glob("torch-*.whl")):
         progress("downloading the PyTorch wheel into .tools/")
         subprocess.run([*pip, "download", "-qq", "--no-deps", "-d", str(WHEELS), TORCH], check=True)
+
+
+def install_aws_tools() -> None:
+    """Install the AWS client and moto's S3 server, unless their stamp is current."""
+    stamp = AWS_VENV / "intertie.stamp"
+    if stamp.exists() and stamp.read_text(encoding="ascii") == environment_digest():
+        return
+    progress("installing the AWS client and moto into .tools/")
+    create = [sys.executable, "-m", "venv", "--clear", "--without-pip", str(AWS_VENV)]
+    subprocess.run(create, check=True)
+    pip = [str(VENV / "bin" / "python"), "-m", "pip", "--python", str(AWS_VENV)]
+    subprocess.run([*pip, "install", "-qq", "--group", "aws"], check=True, cwd=ROOT)
+    stamp.write_text(environment_digest(), encoding="ascii")
 
 
 def install_focus_validator() -> Path:

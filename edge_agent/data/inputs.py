@@ -6,7 +6,7 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
-from edge_agent.data.jobs import SINGLE_FILE, Download, Object, PutObjects, Resolve
+from edge_agent.data.jobs import SINGLE_FILE, Download, Object, PutObjects, Resolve, SourceVersion
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.settings import Volume
 from edge_agent.software.limits import with_size_limit
@@ -18,7 +18,7 @@ from edge_agent.workspace.directory_cache import DirectoryCache, cache_full_erro
 from edge_agent.workspace.files import FileStager, space_needed
 from edge_agent.workspace.steps import Mount, Prepared, StagingContext
 from intertie.base.values import changed
-from intertie.errors import CallerError, Reason, error
+from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model import inputs
 from intertie.model.dependencies import INPUT_ROOT, TASK
 from intertie.model.manifest import MAX_BYTES, decode_manifest, tree_size
@@ -127,7 +127,19 @@ class InputStep:
         """Ask the source for its version every time, so that nothing stale or revoked is served."""
         run.progress(f"{field}: looking up the source")
         version = await self._transfers.run(run.command, field, Resolve(uri=item.uri))
+        try:
+            return await self._fetch_version(run, field, item, version)
+        except IntertieError as exc:
+            is_versioned_url = version.id and item.uri.startswith(inputs.HTTPS)
+            if exc.reason is not Reason.SOURCE_CHANGED or not is_versioned_url:
+                raise
+        # Mirrors and generated files report another version with each request. Take one response,
+        # as curl does, and do not share it with other runs.
+        return await self._fetch_version(run, field, item, changed(version, id=""))
 
+    async def _fetch_version(
+        self, run: StagingContext, field: str, item: DataItem, version: SourceVersion
+    ) -> Path:
         async def build(target: Path) -> None:
             limit = self._cache.available_bytes(target)
             job = Download(uri=item.uri, version=version.id, target=str(target), max_bytes=limit)

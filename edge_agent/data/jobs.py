@@ -16,7 +16,10 @@ class Resolve(Value, frozen=True, kw_only=True, tag=True):
 
 
 class Download(Value, frozen=True, kw_only=True, tag=True):
-    """Complete the copy of a URI in `target`. It fails if the URI no longer has `version`."""
+    """Complete the copy of a URI in `target`. It fails if the URI no longer has `version`.
+
+    Without a version, an https:// URI is read in one stream, and `target` must be empty.
+    """
 
     uri: str
     version: str

@@ -4,6 +4,7 @@ import hashlib
 import ssl
 import subprocess
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -33,12 +34,14 @@ class WebServer:
         self.certificate.chmod(0o644)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.certificate, key)
-        respond = self._respond
+        self.respond: Callable[[BaseHTTPRequestHandler], None] = self._respond
+        """Replace it to answer requests in another way."""
+        server = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
                 with suppress(OSError):
-                    respond(self)
+                    server.respond(self)
 
             def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - inherited
                 pass

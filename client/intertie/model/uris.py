@@ -14,7 +14,7 @@ _HUB = re.compile(
 )
 VARIABLE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)\}")
 _URL = re.compile(r"https://([^/?@]*@)?([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?([/?].*)?")
-_DIGEST = re.compile(r"sha256=([0-9a-f]{64})")
+_DIGEST = re.compile(r"sha256=([0-9a-fA-F]{64})")
 
 
 class HubUri(Value, frozen=True, kw_only=True):
@@ -58,5 +58,5 @@ def parse_https(uri: str) -> tuple[str, str]:
         raise ValueError("must have the form https://HOST/PATH")
     digest = _DIGEST.fullmatch(fragment)
     if fragment and digest is None:
-        raise ValueError("the only fragment allowed is #sha256= with 64 lowercase hex digits")
-    return url, digest[1] if digest else ""
+        raise ValueError("the only fragment allowed is #sha256= with 64 hex digits")
+    return url, digest[1].lower() if digest else ""

@@ -4,31 +4,35 @@ import hashlib
 import os
 import socket
 import ssl
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 from urllib.request import getproxies
 
+from obstore.exceptions import BaseError, PermissionDeniedError
 from obstore.store import S3Store
 
 from edge_agent.data.jobs import SINGLE_FILE
+from edge_agent.data.worker.errors import name_error
+from edge_agent.data.worker.web import WebFile, version_of
 from edge_agent.sandbox.egress import EgressPolicy
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import Reason, error
 from intertie.model import inputs
 from intertie.model.outputs import OutputPatterns
-from intertie.model.texts import path_conflicts, relative_path_error
+from intertie.model.texts import path_conflicts, relative_path_error, with_parents
 from intertie.model.uris import parse_https, parse_hub, parse_s3
 from intertie.tree.s3 import endpoint_of, open_bucket
 
 if TYPE_CHECKING:
     import httpx
-    from obstore import GetOptions
+    from obstore import GetOptions, ObjectMeta
 
 CHUNK_BYTES = 1 << 20
 MAX_FILES = 1_000_000
+MAX_REDIRECTS = 50
+"""The limit of curl."""
 TIMEOUT_S = 30
 
 
@@ -38,6 +42,7 @@ class RemoteFile:
 
     `read` yields it from an offset up to another, or to its end if that is None. `has_ranges`
     returns whether the server sends a range without the bytes before it; it may ask the server.
+    So may `is_marker`, which returns whether the entry only stands for a directory.
     """
 
     path: str
@@ -45,6 +50,7 @@ class RemoteFile:
     read: Callable[[int, int | None], Iterator[bytes]]
     sha256: str = ""
     has_ranges: Callable[[], bool] = lambda: True
+    is_marker: Callable[[], bool] = lambda: False
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,8 +84,13 @@ class Sources:
         paths = [file.path for file in listing.files]
         problems = [*map(relative_path_error, paths), *(p for _, p in path_conflicts(paths))]
         if problem := next(filter(None, problems), ""):
-            raise error(Reason.INVALID_FIELD, f"a name cannot be used for a file: {problem}.")
+            raise name_error(problem)
         return listing
+
+    def stream(self, uri: str) -> RemoteFile:
+        """Return whichever version an https:// URI serves next, to be read from start to end."""
+        url, sha256 = parse_https(uri)
+        return RemoteFile(SINGLE_FILE, None, WebFile(self._http, url).read_stream, sha256)
 
     def locate(self, uri: str) -> tuple[S3Store, str]:
         """Return the bucket and the key of an s3:// URI."""
@@ -105,29 +116,20 @@ class Sources:
     def _list_s3(self, uri: str) -> SourceListing:
         store, key = self.locate(uri)
         bucket = inputs.S3 + parse_s3(uri)[0]
-        objects = []
-        if key and not uri.endswith("/"):
-            with suppress(FileNotFoundError):
-                objects = [store.head(key)]
-        # Some servers answer HEAD for a directory, so an empty object may be a prefix.
-        if not (objects and objects[0]["size"]):
-            below = []
-            for page in store.list(key or None, chunk_size=1_000):
-                below += [each for each in page if each["path"] != key]
-                if len(below) > MAX_FILES:
-                    raise error(Reason.TOO_LARGE, f"there are more than {MAX_FILES} objects.")
-            objects = below or objects
+        is_prefix = not key or uri.endswith("/")
+        objects = _objects_below(store, key) if is_prefix else _find_objects(store, key)
         is_file = len(objects) == 1 and objects[0]["path"] == key
-        # Consoles create empty objects to show directories.
-        parents = {each["path"].rpartition("/")[0] for each in objects}
-        objects = [each for each in objects if each["size"] or each["path"] not in parents]
         version = hashlib.sha256(endpoint_of(os.environ).encode())
         files = []
         for each in sorted(objects, key=lambda each: each["path"]):
             version.update(repr(sorted(each.items())).encode())
             path = SINGLE_FILE if is_file else each["path"].removeprefix(f"{key}/")
             read = partial(self.read_object, f"{bucket}/{each['path']}", each["e_tag"])
-            files.append(RemoteFile(path, each["size"], read))
+            if each["size"] or is_file:
+                files.append(RemoteFile(path, each["size"], read))
+            else:
+                is_marker = partial(_is_absent, store, each["path"])
+                files.append(RemoteFile(path, 0, read, is_marker=is_marker))
         return SourceListing(files, version.hexdigest(), is_file)
 
     def _list_hub(self, uri: str) -> SourceListing:
@@ -151,63 +153,24 @@ class Sources:
                 is_file = name == repo.path
                 url = hub.hf_hub_url(repo.repository, name, repo_type=repo.kind, revision=info.sha)
                 path = SINGLE_FILE if is_file else name.removeprefix(f"{repo.path}/")
-                read = partial(self._read_url, url, headers)
+                web = WebFile(self._http, url, headers, decodes=True)
                 sha256 = each.lfs.sha256 if each.lfs else ""
-                has_ranges = partial(self._has_ranges, url, headers)
-                files.append(RemoteFile(path, each.size, read, sha256, has_ranges))
+                files.append(RemoteFile(path, each.size, web.read, sha256, web.has_ranges))
         return SourceListing(files, f"{api.endpoint} {info.sha}" if info.sha else "", is_file)
 
     def _list_https(self, uri: str) -> SourceListing:
         url, sha256 = parse_https(uri)
-        # Not HEAD: a presigned URL is valid for one method only.
-        with self._http.stream("GET", url) as response:
-            _raise_for_status(response.status_code)
-            headers, final_url = response.headers, response.url
-        etag, modified = headers.get("etag", ""), headers.get("last-modified", "")
-        is_sized = "content-length" in headers and "content-encoding" not in headers
+        web = WebFile(self._http, url)
+        response = web.probe()
+        headers = response.headers
+        is_sized = "content-length" in headers and "transfer-encoding" not in headers
         size = int(headers["content-length"]) if is_sized else None
-        validator = {"If-Range": etag if etag.startswith('"') else modified}
-        if any(validator.values()) or sha256:
-            sent = {name: value for name, value in validator.items() if value}
-            read = partial(self._read_url, url, sent)
-            file = RemoteFile(SINGLE_FILE, size, read, sha256, partial(self._has_ranges, url, sent))
-        else:  # Nothing would show that two ranges come from different versions.
-            read = partial(self._read_once, url)
-            file = RemoteFile(SINGLE_FILE, size, read, has_ranges=lambda: False)
-        version = (
-            etag or modified
-        ) and f"{final_url.host}{final_url.path} {etag} {modified} {size}"
-        return SourceListing([file], sha256 or version, True)
-
-    def _has_ranges(self, url: str, headers: Mapping[str, str]) -> bool:
-        """Ask for one byte, because `Accept-Ranges` is optional (RFC 9110, section 14.3)."""
-        with self._http.stream("GET", url, headers={**headers, "Range": "bytes=0-0"}) as response:
-            return response.status_code == 206
-
-    def _read_once(self, url: str, offset: int, end: int | None) -> Iterator[bytes]:
-        if offset:
-            raise changed_error("the download broke off, and the server cannot resume it")
-        return self._read_url(url, {}, 0, end)
-
-    def _read_url(
-        self, url: str, headers: Mapping[str, str], offset: int, end: int | None
-    ) -> Iterator[bytes]:
-        last = "" if end is None else str(end - 1)
-        ranged = {**headers, "Range": f"bytes={offset}-{last}"} if offset or last else headers
-        with self._http.stream("GET", url, headers=ranged) as response:
-            if offset and response.status_code == 416:  # The file is already complete.
-                return
-            _raise_for_status(response.status_code)
-            validators = (None, *map(response.headers.get, ("etag", "last-modified")))
-            if headers.get("If-Range") not in validators:
-                raise changed_error()
-            position = offset if response.status_code == 206 else 0
-            for data in response.iter_bytes():
-                if end is not None and position + len(data) > end:
-                    yield data[max(0, offset - position) : end - position]
-                    return
-                yield data[max(0, offset - position) :]
-                position += len(data)
+        file = RemoteFile(SINGLE_FILE, size, web.read, sha256, web.has_ranges)
+        if sha256:
+            return SourceListing([file], sha256, True)
+        web.version = version_of(response)
+        modified = headers.get("last-modified", "")
+        return SourceListing([file], web.version and f"{web.version} {modified} {size}", True)
 
     @cached_property
     def _http(self) -> "httpx.Client":
@@ -223,6 +186,7 @@ class Sources:
 
         return httpx.Client(
             follow_redirects=True,
+            max_redirects=MAX_REDIRECTS,
             timeout=TIMEOUT_S,
             verify=ssl.create_default_context(),
             headers={"Accept-Encoding": "identity"},
@@ -250,24 +214,47 @@ class Sources:
             )
 
 
-def changed_error(what: str = "the source changed during the download") -> IntertieError:
-    """Return the error after which another attempt must start from the beginning."""
-    return error(Reason.SOURCE_CHANGED, f"{what}.")
+def _find_objects(store: S3Store, key: str) -> "Sequence[ObjectMeta]":
+    """Return the object with this key, or else the objects below it."""
+    try:
+        found = store.head(key)
+    except FileNotFoundError:
+        return _objects_below(store, key)
+    except PermissionDeniedError:  # The credentials may cover only the keys below it.
+        if below := _objects_below(store, key):
+            return below
+        raise
+    if found["size"]:
+        return [found]
+    try:  # Some servers answer HEAD for a directory, so an empty object may be a prefix.
+        return _objects_below(store, key) or [found]
+    except BaseError as exc:
+        if "<Code>AccessDenied</Code>" not in str(exc):
+            raise
+        return [found]
 
 
-def _raise_for_status(status: int) -> None:
-    if status >= 300:
-        raise status_error(status, "")
+def _objects_below(store: S3Store, prefix: str) -> "Sequence[ObjectMeta]":
+    """List a prefix, without the directory markers that the listing alone identifies.
+
+    A marker is an empty object whose key ends in a slash. obstore removes that slash, so the marker
+    of an empty directory looks like an empty file until `_is_absent` asks for it.
+    """
+    objects: list[ObjectMeta] = []
+    for page in store.list(prefix or None, chunk_size=1_000):
+        objects += [each for each in page if each["path"] != prefix]
+        if len(objects) > MAX_FILES:
+            raise error(Reason.TOO_LARGE, f"there are more than {MAX_FILES} objects.")
+    files = [each for each in objects if each["size"]]
+    taken = with_parents(each["path"].rpartition("/")[0] for each in objects)
+    taken.update(each["path"] for each in files)
+    empty = {each["path"]: each for each in objects if each["path"] not in taken}
+    return [*files, *empty.values()]
 
 
-def status_error(status: int, detail: str) -> IntertieError:
-    """Return the error for an HTTP status."""
-    message = f"the server answered {status}{detail}."
-    if status in (401, 403):
-        remedy = "Check the credentials in run.secrets (docs/tasks/datasets.md)."
-        return error(Reason.PERMISSION_DENIED, message, remedy=remedy)
-    if status == 412:
-        return changed_error()
-    if status >= 500 or status in (408, 429):
-        return error(Reason.UNREACHABLE, message)
-    return error(Reason.NOT_FOUND if status in (404, 410) else Reason.INVALID_FIELD, message)
+def _is_absent(store: S3Store, key: str) -> bool:
+    try:
+        store.head(key)
+    except FileNotFoundError:
+        return True
+    return False

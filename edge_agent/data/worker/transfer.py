@@ -25,15 +25,11 @@ from edge_agent.data.jobs import (
     Resolve,
     SourceVersion,
 )
-from edge_agent.data.worker.sources import (
-    CHUNK_BYTES,
-    RemoteFile,
-    Sources,
-    changed_error,
-    status_error,
-)
+from edge_agent.data.worker.errors import changed_error, name_error, status_error
+from edge_agent.data.worker.sources import CHUNK_BYTES, RemoteFile, Sources
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.inputs import HTTPS
 from intertie.model.units import format_size
 from intertie.tree.bundle import Bundle
 from intertie.tree.reader import RefusedError, TreeReader
@@ -69,6 +65,9 @@ class Transfer:
                 listing = self._retry(partial(self._sources.list, job.uri))
                 size = sum(file.size or 0 for file in listing.files)
                 return SourceVersion(id=listing.version, size=size, is_file=listing.is_file)
+            case Download() if job.uri.startswith(HTTPS) and not job.version:
+                self._max_bytes = job.max_bytes
+                self._download(Path(job.target), self._sources.stream(job.uri))
             case Download():
                 listing = self._retry(partial(self._sources.list, job.uri))
                 if listing.version != job.version:
@@ -94,6 +93,8 @@ class Transfer:
         return RemoteFile(each.uri.rpartition("/")[2], size, read, each.sha256)
 
     def _download(self, target: Path, file: RemoteFile) -> None:
+        if self._retry(file.is_marker):
+            return
         path = target / file.path
         path.parent.mkdir(parents=True, exist_ok=True)
         digest = hashlib.sha256()
@@ -256,7 +257,12 @@ def explain(exc: Exception) -> IntertieError:
     if isinstance(exc, OSError) and exc.errno in (errno.ENOSPC, errno.EDQUOT):
         return error(Reason.CACHE_FULL, "the node's disk is full.")
     if isinstance(exc, exceptions.InvalidPathError):
-        return error(Reason.INVALID_FIELD, f"a name cannot be used for a file: {line}.")
+        return name_error(line)
+    if "incorrectly configured region" in text:
+        remedy = "Correct AWS_REGION, or remove it."
+        return error(Reason.INVALID_FIELD, "the bucket is in another region.", remedy=remedy)
+    if type(exc).__name__ == "TooManyRedirects":  # S3 jobs do not import httpx.
+        return error(Reason.INVALID_FIELD, "the server redirects in a loop.")
     if isinstance(exc, TypeError | LookupError | AttributeError):
         return error(Reason.INTERNAL, f"unexpected {type(exc).__name__}: {line}.")
     is_permanent = isinstance(exc, ValueError | RefusedError | MemoryError | FileNotFoundError)

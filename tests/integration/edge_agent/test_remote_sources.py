@@ -18,6 +18,7 @@ from edge_agent.data.transfers import Transfers
 from edge_agent.data.worker import transfer
 from edge_agent.data.worker.sources import Sources
 from edge_agent.data.worker.transfer import Transfer
+from edge_agent.data.worker.web import WebFile
 from edge_agent.workspace.sources import Bytes, task_files
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
@@ -125,7 +126,7 @@ def test_only_a_redirect_from_https_to_http_is_refused(web: WebServer, keys: lis
     sources, plain = Sources(None), os.environ["AWS_ENDPOINT_URL"]
     web.files["/x"], web.redirects["/down"] = b"x", plain
     for url in (web.url("/x"), plain):  # as with an HTTP mirror that redirects to a CDN
-        assert b"".join(sources._read_url(url, {}, 0, None))
+        assert b"".join(WebFile(sources._http, url).read(0, None))
     with pytest.raises(CallerError, match="from HTTPS to HTTP"):
         sources.list(web.url("/down"))
 
@@ -154,3 +155,12 @@ async def test_old_snapshots_are_deleted_but_not_their_shared_files(tmp_path: Pa
         assert any("step0" in uri for uri in stored) == (now_ms < KEPT_MS)
     blobs = {uri.rpartition("/")[2] for uri in stored if "manifests" not in uri}
     assert blobs == {"same", "step1", "step2", "step3", "step4", "step5"}
+
+
+def test_a_stream_does_not_resume_with_another_version(web: WebServer) -> None:
+    web.files["/x"] = b"first"
+    file = Sources(None).stream(web.url("/x"))
+    assert b"".join(file.read(0, None)) == b"first"
+    web.files["/x"] = b"other"
+    with pytest.raises(IntertieError, match="the source changed"):
+        list(file.read(2, None))
