@@ -4,16 +4,19 @@ import asyncio
 import hashlib
 import json
 import os
+import shutil
 from pathlib import Path
 
 import pytest
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.formats.specfile import parse_spec
+from intertie.model.lending import Quantity
 from intertie.model.money import Money
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, CheckpointSpec, Estimate, Gang, Residency, RestoreScope
-from intertie.model.states import FailureClass, TaskState
+from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.pool import PoolClient
 from tests.support.cluster import LARGE, RealCluster, User
@@ -284,3 +287,39 @@ async def test_a_framework_resumes_with_its_own_option(
     steps = [int(w[5:]) for w in await output(each_user, task) if w.startswith("step=")]
     assert steps[0] >= 30, [run.message for run in ended.runs]
     assert (len(ended.runs), steps[-1]) == (2, 99)
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(900)
+async def test_the_recipe_for_a_script_with_its_own_directory_survives_a_reclaim(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    python = os.environ.get("INTERTIE_TEST_ML_PYTHON")
+    if not python:
+        pytest.skip("INTERTIE_TEST_ML_PYTHON names no interpreter with the ML frameworks")
+    root = Path(__file__).parents[2]
+    page = (root / "docs/tasks/checkpoints.md").read_text()
+    recipe = page.partition("## A script with its own directory")[2].split("```")[1]
+    shutil.copy(root / "tests/data/checkpoints/own_directory_job.py", tmp_path / "train.py")
+    installed = {"run.python": "null", "run.env.PATH": f"{Path(python).parent}:${{PATH}}"}
+    spec = parse_spec(recipe.removeprefix("yaml").encode(), changes=installed)
+    task = await user.create(changed(spec, resources=LARGE), base=tmp_path)
+    await user.wait_for_log(task, b"step=20 ", 400)
+    async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
+        everything = Quantity(cpu=cluster.agents * LARGE.cpu)
+        reclaim = await pool.create_reclaim(everything, "test", deadline_ms=60_000)
+        try:
+            await user.wait_until(
+                task, lambda t: t.runs[0].outcome is Outcome.RECLAIMED, "a reclaim"
+            )
+        finally:
+            await pool.cancel_reclaim(reclaim.name)
+    ended = await user.wait(task, 400)
+    assert ended.state is TaskState.SUCCEEDED, await user.logs(task, "stderr")
+    steps = [int(word[5:]) for word in await output(user, task) if word.startswith("step=")]
+    assert (steps[0] >= 20, steps[-1]) == (True, 99), [run.message for run in ended.runs]
+    await cli(cluster, "task", "outputs", task.id, "--download", tmp_path / "result")
+    await cli(cluster, "task", "checkpoint", task.id, "--download", tmp_path / "last")
+    assert (tmp_path / "result/out/ckpt.pt").read_bytes() == (
+        tmp_path / "last/ckpt.pt"
+    ).read_bytes()
