@@ -193,3 +193,12 @@ async def test_a_highlighted_secret_is_masked_in_the_diagnosis(
     script = r"""printf 'KeyError: hf_\033[1m%s\033[0m\n' "${TOKEN#hf_}" >&2; exit 1"""
     ended = await user.wait(await user.create(with_token(user.spec(script))))
     assert ended.message == "it exited with code 1: KeyError: ***"
+
+
+@pytest.mark.parametrize("value", ["1", "long-enough"])
+async def test_a_short_value_gets_a_warning(
+    user: User, caplog: pytest.LogCaptureFixture, value: str
+) -> None:
+    await user.client.set_secret("SHORT", value)
+    await user.client.delete_secret("SHORT")
+    assert ("Logs will show ***" in caplog.text) == (value == "1")

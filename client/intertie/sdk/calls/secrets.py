@@ -20,6 +20,8 @@ from intertie.wire.secrets import RESIDENCY, SECRET_INFO
 
 COPIES = 2
 """Number of regions that store a restricted value, so that tasks survive the loss of one."""
+SHORT_VALUE_CHARS = 8
+"""A shorter value is likely to occur in a log by chance."""
 
 _log = logging.getLogger("intertie.files")
 
@@ -60,6 +62,14 @@ def _request(parent: str, name: str, value: str) -> pb.SetSecretRequest:
     data = value.encode(errors="surrogatepass")
     if problem := value_error(data):
         raise invalid(f"value of {name}", problem)
+    if len(value.strip()) < SHORT_VALUE_CHARS:
+        _log.warning(
+            "the value of %s has fewer than %d characters. Logs will show *** wherever the same "
+            "text occurs, and files that contain it are kept only if `outputs` lists them. "
+            "If it is not confidential, set it in run.env instead.",
+            name,
+            SHORT_VALUE_CHARS,
+        )
     return pb.SetSecretRequest(parent=parent, secret=name, value=data)
 
 
