@@ -12,7 +12,7 @@ from intertie.api.agent.v1 import input_service_pb2 as pb
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceServicer
 from intertie.api.federation.v1.task_service_pb2 import ListProducersResponse, ProducerRuns
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri
+from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri, without_consumer
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, decode_manifest
 from intertie.model.outputs import merge_cost, merge_outputs
 from intertie.model.spec import FileRef
@@ -108,7 +108,7 @@ class InputServicer(InputServiceServicer):
             raise error(Reason.NOT_FOUND, f"Node {node} holds no such run.")
         upstream, path = split_task_uri(request.uri)
         count = ready_bytes = 0
-        async for producer, is_array in self._producers(run, upstream):
+        async for producer, is_array in self._producers(run, without_consumer(upstream)):
             root = f"{INPUT_ROOT}/{producer.index}/{path}".rstrip("/") if is_array else INPUT_ROOT
             name = producer.display_name or producer.task
             tree = await self._outputs(run, producer)

@@ -69,6 +69,7 @@ def for_snapshot(spec: TaskSpec) -> TaskSpec:
     if spec.service is not None and (served := spec.service.replicas.regions):
         spec = changed(spec, placement=Placement(only=tuple(each.name for each in served)))
     spec = changed(spec, labels={}, array=0, indexes="", max_parallel=0, depends_on=())
+    spec = changed(spec, allow_failed_members=False)
     spec = changed(spec, data=unnamed(spec.data, "data"), resume_from="", project="")
     return changed(
         spec,

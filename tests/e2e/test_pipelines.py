@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from intertie.errors import Exit
+from intertie.errors import CallerError, Exit
 from intertie.model.spec import DataItem
 from intertie.model.states import TaskState
 from tests.support.cluster import RealCluster, User, last_run
+from tests.support.waiting import eventually_sync
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "pipeline"
 SMALL = "resources: {cpu: 0.1, memory: 64MiB, disk: 16MiB}"
@@ -119,3 +120,39 @@ async def test_an_output_that_the_region_no_longer_has_is_reported(
         blob.unlink()
     task = await user.submit("true", data=(DataItem(name="d", uri=f"task:{producer.id}/x"),))
     assert "The outputs of old have expired or were deleted" in (await user.wait(task)).message
+
+
+async def test_a_task_reads_the_members_that_had_succeeded_when_the_array_ended(user: User) -> None:
+    script = "echo > $INTERTIE_OUTPUT_DIR/model; [ $INTERTIE_ARRAY_INDEX/$INTERTIE_RUN != 1/1 ]"
+    sweep = await user.submit(script, array=3)
+    data = (DataItem(name="x", uri=f"task:{sweep.id}/model"),)
+    early = await user.submit("ls data/x", data=data, allow_failed_members=True)
+    assert (await user.wait(early)).state is TaskState.SUCCEEDED
+    with pytest.raises(CallerError, match="allow_failed_members"):
+        await user.submit("true", data=data)
+
+    # This task accepts the failed array now, but reads it only after the retry.
+    gate = await user.submit("[ $INTERTIE_ARRAY_INDEX = 0 ] || sleep 600", array=2)
+    delayed = await user.submit(
+        "ls data/x", data=data, depends_on=(gate.id,), allow_failed_members=True
+    )
+    await user.client.retry_task(str(sweep.name))
+    await user.wait(sweep)
+    await user.wait_until(gate, lambda t: bool(t.members and t.members.succeeded), "one success")
+    await user.client.cancel_task(str(gate.name), "enough")
+    late = await user.submit("ls data/x", data=data)
+    tasks = await user.wait_all([early, delayed, late], 60)
+    assert [await user.logs(task) for task in tasks] == [b"0\n2\n", b"0\n2\n", b"0\n1\n2\n"]
+
+
+@pytest.mark.heavy
+def test_a_label_with_a_prefix_selects_tasks_and_groups_usage(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    key = "app.kubernetes.io/Part-of"
+    file = write(tmp_path, "run: {command: [sleep, 1]}")
+    name = cluster.cli("submit", file, "-q", "--wait", "--set", f"labels.{key}=shop").stdout
+    assert name
+    assert cluster.cli("task", "list", "-l", f"{key}=shop", "-o", "name").stdout == name
+    usage = ("bill", "usage", "--by", f"label:{key}", "-o", "csv")
+    eventually_sync(lambda: "shop" in cluster.cli(*usage).stdout, what="usage with the label")

@@ -32,13 +32,13 @@ from intertie.model.arrays import indexes_of
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import exposed_credentials
 from intertie.model.spec import Accelerators, Budget, Bytes, Millis, TaskSpec, Unit
-from intertie.model.units import parse_bytes, parse_milli, parse_millis
+from intertie.model.units import MIB, parse_bytes, parse_milli, parse_millis, parse_task_duration
 from intertie.model.validate import validate
 from intertie.model.validate.violations import Violations
 
 _UNITS: Mapping[Unit, Callable[..., int]] = {
     Unit.BYTES: parse_bytes,
-    Unit.MILLIS: parse_millis,
+    Unit.MILLIS: parse_task_duration,
     Unit.MILLI: parse_milli,
 }
 _RETRY_LIMITS: Mapping[str, object] = {
@@ -52,6 +52,8 @@ _RETRY_LIMITS: Mapping[str, object] = {
 T = TypeVar("T")
 
 _RANGES = re.compile(r"([0-9]+[-,][^%]*)(?:%([0-9]{1,9}))?")
+_STEP = re.compile(r"((?<=^labels\.).+|[^.\[\]]+)|\[(\d+)\]")
+"""A name or an index in a field path. The key of a label may contain dots."""
 _INVALID = object()
 """Placeholder for a value whose error has been recorded."""
 
@@ -235,7 +237,9 @@ def _long_array(root: YamlNode) -> YamlNode:
 
 
 def _as_text(node: YamlNode) -> YamlNode:
-    """Turn a number or boolean into the text that the user wrote."""
+    """Turn a number, a boolean or a spelled-out null into the text that the user wrote."""
+    if node.typed and not isinstance(node.value, str | list | dict):
+        return YamlNode(node.typed, node.line)
     if isinstance(node.value, Decimal):
         return YamlNode(f"{node.value:f}", node.line)
     return YamlNode(_describe(node), node.line) if isinstance(node.value, int) else node
@@ -250,7 +254,7 @@ def _wrap_shell_command(run: YamlNode | None) -> None:
     for owner in (run, *listed) if shell and shell.value is True else ():
         if not isinstance(owner.value, dict):
             continue
-        if (command := owner.value.get("command")) and isinstance(command.value, str):
+        if (command := owner.value.get("command")) and isinstance(command.value, str | bool):
             owner.value["command"] = YamlNode([command], command.line)
 
 
@@ -280,7 +284,7 @@ def _expand_python(run: YamlNode | None) -> None:
 
 def _with_override(root: YamlNode, path: str, value: YamlNode) -> YamlNode:
     """Return the tree with `value` set at `path`, creating missing parents."""
-    steps = re.findall(r"([^.\[\]]+)|\[(\d+)\]", path)
+    steps = _STEP.findall(path)
     field_path = "".join(f".{name}" if name else f"[{index}]" for name, index in steps)
     if not steps or field_path.removeprefix(".") != path:
         raise invalid(path, "is not a valid field path", remedy="Use a path such as resources.cpu.")
@@ -332,7 +336,7 @@ def with_line_numbers(exc: CallerError, root: YamlNode, source: str) -> CallerEr
 
 def _line(root: YamlNode, path: str) -> int:
     node = root
-    for name, index in re.findall(r"([^.\[\]]+)|\[(\d+)\]", path):
+    for name, index in _STEP.findall(path):
         inner: YamlNode | None = None
         if name and isinstance(node.value, dict):
             inner = node.value.get(name)
@@ -389,11 +393,17 @@ class _Converter:
         if isinstance(node.value, list | dict):
             return self._reject(path, "must be a single value")
         raw = node.value if isinstance(node.value, bool | int) else str(node.value)
+        # In Slurm, a deadline of 18:00:00 is a time of day.
+        parse_unit = parse_millis if path == "tolerance.deadline" else _UNITS[unit]
         try:
-            return _UNITS[unit](raw, path)
+            number = parse_unit(raw, path)
         except CallerError as exc:
             self._violations.add(path, exc.fields[0].description, remedy=exc.remedy)
             return _INVALID
+        is_file_size = path.endswith("].size")
+        if unit is Unit.BYTES and 0 < number < MIB and str(raw)[-1].isdigit() and not is_file_size:
+            return self._reject(path, f"{raw} has no unit: write {raw}MiB or {raw}GiB")
+        return number
 
     def _money(self, node: YamlNode, path: str) -> object:
         match = money.TEXT.fullmatch(_describe(node))
@@ -407,8 +417,10 @@ class _Converter:
             if path.endswith("run.command"):
                 return self._reject(path, "must be a list: [python, train.py]; or set shell: true")
             return self._reject(path, f"must be a list: [{_describe(node)}]")
-        values = [self.value(item, inner, f"{path}[{i}]") for i, inner in enumerate(node.value)]
-        return tuple(values)
+        nodes = node.value
+        if path.endswith((".command", ".entrypoint")):  # `null` and `~` are arguments too.
+            nodes = [_as_text(inner) if inner.typed else inner for inner in nodes]
+        return tuple(self.value(item, inner, f"{path}[{i}]") for i, inner in enumerate(nodes))
 
     def _mapping(self, item: Any, node: YamlNode, path: str) -> object:  # noqa: ANN401 - a type hint
         if not isinstance(node.value, dict):
@@ -458,10 +470,8 @@ class _Converter:
             return node.value
         if hint is str:
             if isinstance(node.value, list | dict):
-                return self._reject(path, "must be a string")
-            if node.typed is not None:
-                return node.typed
-            return self._reject(path, f'must be a string: write "{_describe(node)}" in quotes')
+                return self._reject(path, "must be a string: write it in quotes")
+            return node.typed or str(node.value)
         expected = {bool: "true or false", int: "an integer"}[hint]
         return self._reject(path, f"{_describe(node)} is not {expected}")
 

@@ -44,8 +44,7 @@ Scalar = str | int | bool | Decimal | None
 class YamlNode:
     """A value and the 1-based line where it starts.
 
-    `typed` is the raw text of a value from the command line, where the shell has removed any
-    quotes.
+    `typed` is a scalar as the user wrote it, such as `+1` or `True`. Python data has none.
     """
 
     value: "Scalar | list[YamlNode] | dict[str, YamlNode]"
@@ -135,7 +134,7 @@ class _Reader:
                 raise _syntax_error(self._source, line, f"undefined anchor {event.anchor!r}")
             node, count, characters = self._anchors[event.anchor]
             self._add(count, characters, line)
-            return YamlNode(node.value, line)
+            return YamlNode(node.value, line, node.typed)
         count, characters = self._count, self._characters
         self._add(1, 0, line)
         if isinstance(event, yaml.ScalarEvent):
@@ -147,7 +146,7 @@ class _Reader:
         else:
             self._plain_tag(event, line)
             value = self._dict(depth)
-        node = YamlNode(value, line)
+        node = YamlNode(value, line, event.value if isinstance(event, yaml.ScalarEvent) else None)
         if event.anchor:
             self._anchors[event.anchor] = node, self._count - count, self._characters - characters
         return node

@@ -18,7 +18,7 @@ from msgspec import NODEFAULT
 from intertie.base.values import fields, is_value
 from intertie.model import money
 from intertie.model.spec import Accelerators, TaskSpec, Unit
-from intertie.model.units import SIZES, TIMES, format_bytes, format_milli, format_millis
+from intertie.model.units import SIZES, SLURM_TIME, TIMES, format_bytes, format_milli, format_millis
 
 DRAFT = "https://json-schema.org/draft/2020-12/schema"
 
@@ -32,10 +32,11 @@ _UNITS: Mapping[Unit, dict[str, Any]] = {
         ],
     },
     Unit.MILLIS: {
-        "description": "A duration, for example 90s or 1h30m.",
+        "description": "A duration, for example 90s, 1h30m or 01:30:00.",
         "anyOf": [
             {"const": 0},
             {"type": "string", "pattern": rf"^(0|({_NUMBER}({'|'.join(TIMES)}))+)$"},
+            {"type": "string", "pattern": f"^(?=.*(-|:.*:)){SLURM_TIME.pattern}$"},
         ],
     },
     Unit.MILLI: {
@@ -47,7 +48,11 @@ _UNITS: Mapping[Unit, dict[str, Any]] = {
     },
 }
 _PRINT = {Unit.BYTES: format_bytes, Unit.MILLIS: format_millis, Unit.MILLI: format_milli}
-_SCALARS: Mapping[type, str] = {str: "string", bool: "boolean", int: "integer"}
+_SCALARS: Mapping[type, str | list[str]] = {
+    str: ["string", "number", "boolean"],  # The parser keeps the text as it is written.
+    bool: "boolean",
+    int: "integer",
+}
 
 
 def task_schema() -> dict[str, Any]:

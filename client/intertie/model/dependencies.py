@@ -12,6 +12,7 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.inputs import items_of
 from intertie.model.spec import DataItem, FileRef, TaskSpec
+from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
 
@@ -49,6 +50,28 @@ def upstreams_of(spec: TaskSpec) -> tuple[str, ...]:
     if not (spec.depends_on or spec.data or spec.model_weights):
         return ()
     return tuple(dict.fromkeys(name for _, name in references(spec)))
+
+
+def satisfies(upstream: Task, spec: TaskSpec) -> bool:
+    """Return whether an upstream task that has ended lets a task with this spec start."""
+    if spec.allow_failed_members and upstream.members is not None:
+        return upstream.members.succeeded > 0
+    return upstream.state is TaskState.SUCCEEDED
+
+
+def with_consumer(item: DataItem, consumer: str) -> DataItem:
+    """Turn `task:ID/PATH` into `task:ID@CONSUMER/PATH`. Other inputs are unchanged.
+
+    Nodes cache an input by its URI. With `allow_failed_members` the content also depends on the
+    consumer, because a retry of the array adds members for later consumers.
+    """
+    upstream, path = split_task_uri(item.uri)
+    return changed(item, uri=task_uri(f"{upstream}@{consumer}", path)) if upstream else item
+
+
+def without_consumer(upstream: str) -> str:
+    """Return the ID in the task part of a URI that `with_consumer` may have changed."""
+    return upstream.partition("@")[0]
 
 
 def with_input_locations(spec: TaskSpec, task: Task) -> TaskSpec:

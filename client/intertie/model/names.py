@@ -30,7 +30,9 @@ _DNS_LABEL = r"[a-z0-9]([a-z0-9-]*[a-z0-9])?"
 TRUST_DOMAIN = re.compile(rf"(?=.{{1,255}}\Z){_DNS_LABEL}(\.{_DNS_LABEL})*")
 TASK_ID = re.compile(_TASK_ID)
 REQUEST_ID = re.compile(_UUID)
-LABEL_KEY = re.compile(r"[a-z][a-z0-9_.-]{0,62}")
+_LABEL_PREFIX = rf"(?=[^/]{{1,253}}/){_DNS_LABEL}(\.{_DNS_LABEL})*/"
+LABEL_KEY = re.compile(rf"({_LABEL_PREFIX})?[A-Za-z0-9][A-Za-z0-9_.-]{{0,62}}")
+"""Matches every key that Kubernetes allows, such as `app.kubernetes.io/name`."""
 DISPLAY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.-]{0,62}")
 
 _TASK = re.compile(rf"projects/({_PROJECT})/tasks/({_TASK_ID})")

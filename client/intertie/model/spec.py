@@ -404,6 +404,7 @@ class TaskSpec(Value, frozen=True, kw_only=True):
     matrix: tuple[Parameter, ...] = ()
     max_parallel: int = 0
     depends_on: tuple[str, ...] = ()
+    allow_failed_members: bool = False
     kind: Kind = Kind.GENERIC
     run: RunSpec
     resources: Resources = Resources()

@@ -246,11 +246,17 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
 
 
 class Producer(Value, frozen=True, kw_only=True):
-    """The ID of an upstream task that has succeeded, and where its `size` bytes of outputs are."""
+    """The ID of an upstream task that has succeeded, and where its `size` bytes of outputs are.
+
+    With `allow_failed_members`, it can be an array that did not succeed. Only then are `ended_ms`
+    (UTC) and `succeeded`, the number of members that had succeeded by that time, set.
+    """
 
     task: str
     regions: tuple[str, ...] = ()
     size: int = 0
+    succeeded: int = 0
+    ended_ms: int = 0
 
 
 class Task(Value, frozen=True, kw_only=True):

@@ -1,6 +1,6 @@
 """Exact parsing and formatting of sizes, durations and fractions.
 
-    512MiB  1.5GiB  2GB  1048576        bytes; a number without a unit is bytes
+    512MiB  1.5Gi  64G  2GB  1048576    bytes; a number without a unit is bytes
     90s  5m  1h30m  250ms  1d           milliseconds; only 0 may omit the unit
     1  0.5  1500m                       thousandths of a core or device
 
@@ -36,11 +36,23 @@ SIZES: Mapping[str, int] = {
     "GB": 10**9,
     "TB": 10**12,
     "PB": 10**15,
+    **{
+        unit: 1024**power
+        for power, letter in enumerate("KMGTP", start=1)
+        for unit in (f"{letter}i", letter, letter.lower())
+    },
 }
-"""Bytes per size unit."""
+"""Bytes per size unit.
+
+A single letter is binary, as in Slurm and Docker. Kubernetes reads it as decimal, which is less, so
+no task gets less memory than its author meant.
+"""
 
 TIMES: Mapping[str, int] = {"d": DAY_MS, "h": HOUR_MS, "m": MINUTE_MS, "s": SECOND_MS, "ms": 1}
 """Milliseconds per time unit, longest unit first."""
+
+SLURM_TIME = re.compile(r"(?:([0-9]{1,3})-)?([0-9]{1,6})(?::([0-9]{1,2}))?(?::([0-9]{1,2}))?")
+"""Days, hours, minutes and seconds, as in `sbatch --time`."""
 
 _NUMBER = r"[0-9]{1,19}(?:\.[0-9]{1,19})?"
 _ONE = re.compile(rf"({_NUMBER})\s*([A-Za-z]*)")
@@ -78,6 +90,22 @@ def parse_millis(text: str | float, field: str = "duration") -> int:
         )
     total = sum(_exact(number, TIMES[unit], field, "milliseconds") for number, unit in parts)
     return _bounded(total, field)
+
+
+def parse_task_duration(text: str | float, field: str) -> int:
+    """Parse as `parse_millis` does, or Slurm's `HH:MM:SS` and `DAYS-HH[:MM[:SS]]`.
+
+    Options such as `--since` do not accept these forms, which would look like times and dates.
+    """
+    match = SLURM_TIME.fullmatch(str(text))
+    if match is None or match[0].isdigit():
+        return parse_millis(text, field)
+    if not (match[1] or match[4]):
+        first, second = int(match[2]), int(match[3])
+        remedy = f"Write {first}h{second}m or {first}m{second}s."
+        raise invalid(field, f"{text!r} can mean hours or minutes", remedy=remedy)
+    days, hours, minutes, seconds = map(int, match.groups("0"))
+    return days * DAY_MS + hours * HOUR_MS + minutes * MINUTE_MS + seconds * SECOND_MS
 
 
 def parse_milli(text: str | float, field: str = "share") -> int:
@@ -147,7 +175,11 @@ def _exact(number: str, factor: int, field: str, base: str) -> int:
     whole, _, decimals = number.partition(".")
     scaled, rest = divmod(int(whole + decimals) * factor, 10 ** len(decimals))
     if rest:
-        raise invalid(field, f"{number} is not a whole number of {base}")
+        raise invalid(
+            field,
+            f"{number} is not a whole number of {base}",
+            remedy="Round it, or use a smaller unit.",
+        )
     return _bounded(scaled, field)
 
 

@@ -15,6 +15,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.arrays import array_id_of, format_summary, uncreated_member
+from intertie.model.dependencies import satisfies
 from intertie.model.states import FailureClass, TaskState, WaitReason
 from intertie.model.task import Producer, Task, Wait
 from intertie.model.texts import abbreviated
@@ -47,7 +48,7 @@ class Dependencies:
             if not other.is_final:
                 message = f"{other.name} ended while the request was handled."
                 raise error(Reason.STORE_UNAVAILABLE, message, remedy="Try again.")
-            if other.state is TaskState.SUCCEEDED:
+            if satisfies(other, lifecycle.spec_of(task)):
                 task = _with_producer(task, other)
             elif must_not_fail:
                 problem, remedy = _failure(other)
@@ -98,12 +99,15 @@ class Dependencies:
 
     def _apply(self, task: Task, upstream: Task) -> Task:
         now_ms = self._effects.now.utc_ms
-        if upstream.state is TaskState.SUCCEEDED:
+        if satisfies(upstream, lifecycle.spec_of(task)):
             after = lifecycle.transition(
                 _with_producer(task, upstream), task.state, now_ms, queued_ms=now_ms
             )
             self._tasks.update(task, after, "UPSTREAM_SUCCEEDED")
-            self._tasks.record_event(task, after, "UPSTREAM_SUCCEEDED", _name(upstream))
+            detail = _name(upstream)
+            if upstream.members is not None and upstream.state is not TaskState.SUCCEEDED:
+                detail += f" ({format_summary(upstream.members)})"
+            self._tasks.record_event(task, after, "UPSTREAM_SUCCEEDED", detail)
             return after
         message = ". ".join(_failure(upstream))
         after = lifecycle.fail_pending(task, FailureClass.UPSTREAM, message, now_ms)
@@ -137,6 +141,8 @@ def _find_live(live: Mapping[str, Task], id_: str) -> Task | None:
 def _with_producer(task: Task, upstream: Task) -> Task:
     if (status := upstream.members) is not None:
         producer = Producer(task=upstream.id, regions=status.regions, size=status.output_bytes)
+        if upstream.state is not TaskState.SUCCEEDED:
+            producer = changed(producer, succeeded=status.succeeded, ended_ms=upstream.ended_ms)
     else:
         producer = Producer(task=upstream.id, regions=upstream.regions, size=output_bytes(upstream))
     waits_for = tuple(id_ for id_ in task.waits_for if id_ != upstream.id)

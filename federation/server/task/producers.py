@@ -7,7 +7,7 @@ from intertie.errors import Reason, error
 from intertie.identity.identity import Identity
 from intertie.model.names import TaskName
 from intertie.model.states import TaskState
-from intertie.model.task import Task
+from intertie.model.task import Producer, Task
 from intertie.model.validate.requests import max_written_bytes
 
 PAGE = 200
@@ -16,18 +16,31 @@ PAGE = 200
 async def list_producers(
     tasks: TaskReader, request: pb.ListProducersRequest, caller: Identity
 ) -> pb.ListProducersResponse:
-    """Serve ListProducers. Raises NOT_FOUND, and WRONG_STATE unless the task has succeeded."""
+    """Serve ListProducers. Raises NOT_FOUND, and WRONG_STATE if the outputs are not ready."""
     task = await tasks.get_for(TaskName.parse(request.name), caller, request.consumer)
-    if task.state is not TaskState.SUCCEEDED:
+    partial = await _partial_array(tasks, task, request.consumer)
+    if partial is None and task.state is not TaskState.SUCCEEDED:
         raise error(Reason.WRONG_STATE, f"The upstream task {task.name} is {task.state}.")
     if task.members is None:
         return pb.ListProducersResponse(producers=[_producer(task)])
     page = await tasks.page(scope_of(task.project, task.id), request.page_token, PAGE)
+    members = [member for _, member in page if member.state is TaskState.SUCCEEDED]
+    if partial is not None and task.ended_ms != partial.ended_ms:
+        # The array was retried. All ranks and attempts of the consumer must read the same members.
+        members = [member for member in members if member.ended_ms <= partial.ended_ms]
     return pb.ListProducersResponse(
-        producers=[_producer(member) for _, member in page],
-        array_size=task.members.size,
+        producers=map(_producer, members),
+        array_size=partial.succeeded if partial else task.members.size,
         next_page_token=page[-1][0] if len(page) == PAGE else "",
     )
+
+
+async def _partial_array(tasks: TaskReader, upstream: Task, consumer: str) -> Producer | None:
+    """Return the consumer's record of an array, if it started without some of the members."""
+    if upstream.members is None or not consumer:
+        return None
+    producers = (await tasks.get(TaskName.parse(consumer, "consumer"))).producers
+    return next((each for each in producers if each.task == upstream.id and each.succeeded), None)
 
 
 def _producer(task: Task) -> pb.ProducerRuns:

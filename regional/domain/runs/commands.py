@@ -4,10 +4,12 @@ from collections.abc import Callable, Iterable
 
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun, StopRun
-from intertie.model.arrays import INDEX_VARIABLE, parameters_of, substitute
+from intertie.model.arrays import INDEX_VARIABLE, array_id_of, parameters_of, substitute
+from intertie.model.dependencies import with_consumer
 from intertie.model.images import image_of, pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
-from intertie.model.spec import CheckpointSpec, Kind, RestoreScope, RunSpec
+from intertie.model.names import TaskName
+from intertie.model.spec import CheckpointSpec, DataItem, Kind, RestoreScope, RunSpec
 from intertie.model.states import Outcome
 from intertie.model.validate.defaults import (
     CHECKPOINT_INTERVAL_MS,
@@ -47,8 +49,8 @@ def start_command(
         execution=execution_spec(run),
         outputs=tuple(output.path or "*" for output in spec.outputs),
         exports=tuple(changed(o, path=o.path or "*") for o in spec.outputs if o.uri),
-        data=spec.data,
-        model_weights=spec.model_weights,
+        data=_inputs(run, spec.data),
+        model_weights=_inputs(run, spec.model_weights),
         checkpoint_uri=checkpoint.uri,
         cache_keys=cache_keys(spec, run.project),
         service=spec.service,
@@ -73,6 +75,14 @@ def start_command(
         restores_own=checkpoint.restore is RestoreScope.OWN,
         checkpoint_shards=checkpoint.shards,
     )
+
+
+def _inputs(run: RegionRun, items: tuple[DataItem, ...]) -> tuple[DataItem, ...]:
+    if not run.spec.allow_failed_members:
+        return items
+    task_id = TaskName.parse(run.task).id
+    consumer = array_id_of(task_id) if run.spec.array else task_id
+    return tuple(with_consumer(item, consumer) for item in items)
 
 
 def execution_spec(run: RegionRun) -> RunSpec:

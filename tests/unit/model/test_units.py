@@ -106,7 +106,7 @@ def test_bool_negative_and_non_finite_values_are_rejected(
     [
         (parse_bytes, "512Mib", "did you mean MiB?"),
         (parse_bytes, "512mb", "did you mean MB?"),
-        (parse_bytes, "5Gi", "did you mean"),
+        (parse_bytes, "5Gb", "did you mean"),
         (parse_bytes, "5Q", "units are B, KiB"),
         (parse_millis, "5S", "did you mean s?"),
         (parse_millis, "5min", "did you mean m"),

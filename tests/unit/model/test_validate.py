@@ -88,7 +88,9 @@ def test_a_full_spec_of_this_version_is_valid() -> None:
                 ),
             ),
             resources=Resources(
-                cpu=500, architecture=("x86_64",), accelerators=Accelerators(count=8, memory=1)
+                cpu=500,
+                architecture=("x86_64",),
+                accelerators=Accelerators(count=8, memory=1 << 30),
             ),
             gang=Gang(nodes=1),
             placement=Placement(only=("eu", "cn-1"), prefer=("eu",), never=("us",)),
@@ -112,7 +114,7 @@ def test_all_violations_are_reported_together() -> None:
         (spec(name="x" * 64), "name", "not a valid name"),
         (spec(project="Vision"), "project", "not a valid project"),
         (spec(array=10_000_001), "array", "10000001"),
-        (spec(labels={"Team": "a"}), "labels", "'Team' is not a valid label"),
+        (spec(labels={"a b": "a"}), "labels", "'a b' is not a valid label"),
         (spec(labels={"a": "\n"}), "labels.a", "control characters"),
         (spec(labels={"a": "\ud800"}), "labels.a", "control characters"),
         (spec(tolerance=Tolerance(max_attempts=0)), "tolerance.max_attempts", "between 1"),

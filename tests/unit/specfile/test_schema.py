@@ -41,14 +41,19 @@ def test_schema_prints_defaults_with_units() -> None:
     ("model", "field", "good", "bad"),
     [
         ("Resources", "memory", ["512MiB", "1.5GiB", "2 GB", "7"], ["512Mib", "-1", "1e3", ""]),
-        ("RunSpec", "timeout", ["90s", "1h30m", "250ms", "0"], ["90", "5min", "", "-5s"]),
+        (
+            "RunSpec",
+            "timeout",
+            ["90s", "1h30m", "250ms", "0", "01:59:00", "2-12"],
+            ["90", "1:30", "5min", "", "-5s"],
+        ),
         ("Resources", "cpu", ["1", "0.5", "1500m"], ["1.5k", "-1", ""]),
     ],
 )
 def test_unit_patterns_match_parser(
     model: str, field: str, good: list[str], bad: list[str]
 ) -> None:
-    _, text = DEFINITIONS[model]["properties"][field]["anyOf"]
-    pattern = re.compile(text["pattern"])
+    _, *texts = DEFINITIONS[model]["properties"][field]["anyOf"]
+    pattern = re.compile("|".join(text["pattern"] for text in texts))
     assert all(pattern.search(value) for value in good)
     assert not any(pattern.search(value) for value in bad)

@@ -90,6 +90,12 @@ def _check_matrix(spec: TaskSpec, violations: Violations) -> Generator[None, Non
 
 def check_dependencies(spec: TaskSpec, violations: Violations) -> None:
     """Check the syntax of `depends_on` and of `task:` inputs."""
+    if spec.allow_failed_members and not any(references(spec)):
+        violations.contradiction(
+            "allow_failed_members",
+            "needs depends_on or a task: input",
+            remedy="Set it in the task that depends on the array.",
+        )
     if not (spec.depends_on or spec.data or spec.model_weights):
         return
     if any(len(item.uri) > limits.MAX_URI_CHARS for _, item in items_of(spec)):

@@ -98,8 +98,12 @@ def _check_accelerators(field: str, requested: Accelerators, violations: Violati
         violations.add(
             f"{field}.count", f"{requested.count} is not between 0 and {limits.MAX_DEVICES}"
         )
-    if not 0 <= requested.memory <= limits.MAX_BYTES:
-        violations.add(f"{field}.memory", f"{requested.memory} bytes is not between 0 and 1 PiB")
+    if requested.memory and not limits.MIN_BYTES <= requested.memory <= limits.MAX_BYTES:
+        violations.add(
+            f"{field}.memory",
+            f"{requested.memory} bytes is not between 1 MiB and 1 PiB",
+            remedy="Add a unit to the size, for example 80GB.",
+        )
     _check_name_list(f"{field}.model", requested.model, violations)
     _check_name_list(f"{field}.vendor", requested.vendor, violations)
     if not 0 <= requested.fraction <= WHOLE:

@@ -72,12 +72,12 @@ def _check_estimate(estimate: Estimate, timeout: int, violations: Violations) ->
 
 def _check_labels(spec: TaskSpec, violations: Violations) -> None:
     for key, value in spec.labels.items():
-        if len(key) > limits.MAX_LABEL_BYTES or not _is_label(key):
+        if len(key) > limits.MAX_LABEL_KEY_CHARS or not _is_label(key):
             violations.add(
                 "labels",
                 (
-                    f"{key[:80]!r} is not a valid label key: use a-z, 0-9 and _.-, starting with a "
-                    "letter"
+                    f"{key[:80]!r} is not a valid label key: use up to 63 letters, digits and _.-, "
+                    "starting with a letter or digit, after an optional prefix such as example.com/"
                 ),
             )
         elif value.isascii() and value.isprintable() and len(value) <= limits.MAX_LABEL_BYTES:

@@ -8,7 +8,14 @@ from itertools import count
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import indexes_of, member_id
-from intertie.model.dependencies import TASK, references, split_task_uri, task_uri, upstreams_of
+from intertie.model.dependencies import (
+    TASK,
+    references,
+    satisfies,
+    split_task_uri,
+    task_uri,
+    upstreams_of,
+)
 from intertie.model.inputs import items_of
 from intertie.model.outputs import OutputPatterns
 from intertie.model.spec import DataItem, TaskSpec
@@ -57,7 +64,7 @@ async def link(
             elif text not in ids:
                 task = await _find_upstream(client, field, text, [s.name for s in specs])
                 if must_be_viable:
-                    _check_viable(field, task)
+                    _check_viable(field, task, spec)
                 assert task.spec is not None, "GetTask returns the spec"
                 upstream[text], ids[text] = task.spec, task.id
         if check_paths:
@@ -84,6 +91,7 @@ def standalone(spec: TaskSpec) -> TaskSpec:
     return changed(
         spec,
         depends_on=(),
+        allow_failed_members=False,
         data=tuple(item for item in spec.data if not item.uri.startswith(TASK)),
         model_weights=tuple(item for item in spec.model_weights if not item.uri.startswith(TASK)),
     )
@@ -127,13 +135,17 @@ async def _find_upstream(client: TaskSource, field: str, text: str, names: Seque
         raise error(exc.reason, f"{field}: {problem}", remedy=exc.remedy) from None
 
 
-def _check_viable(field: str, task: Task) -> None:
-    if task.is_final and task.state is not TaskState.SUCCEEDED:
-        retry = f"Retry it first (intertie task retry {task.id}), or submit it again."
+def _check_viable(field: str, task: Task, spec: TaskSpec) -> None:
+    if task.is_final and not satisfies(task, spec):
+        remedy = "Submit it again first."
+        if task.state is TaskState.FAILED:
+            remedy = f"Retry it first (intertie task retry {task.id}), or submit it again."
+        if task.members is not None and task.members.succeeded:
+            remedy += " To use the members that succeeded, set allow_failed_members: true."
         raise error(
             Reason.WRONG_STATE,
             f"{field}: the upstream task {task.display_name or task.id} is {task.state}.",
-            remedy=retry if task.state is TaskState.FAILED else "Submit it again first.",
+            remedy=remedy,
         )
 
 

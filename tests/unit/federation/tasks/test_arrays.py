@@ -189,3 +189,14 @@ def test_later_members_use_the_image_digest_of_the_first(harness: CoreHarness) -
     harness.restart()
     harness.connect()
     assert list(one(harness.place(), SendAssignment).image_digests.values()) == [digest]
+
+
+@pytest.mark.parametrize("size", [0, 2])
+def test_allow_failed_members_needs_a_member_that_succeeded(
+    harness: CoreHarness, size: int
+) -> None:
+    upstream = harness.submit(make_spec(array=size))
+    task = harness.submit(make_spec(depends_on=(upstream.id,), allow_failed_members=True))
+    for member in place(harness):
+        fail(harness, member)
+    assert harness.task(task).failure_class is FailureClass.UPSTREAM

@@ -128,14 +128,18 @@ class ArrayStatus(_message.Message):
     def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Producer(_message.Message):
-    __slots__ = ("task", "regions", "size_bytes")
+    __slots__ = ("task", "regions", "size_bytes", "succeeded", "end_time")
     TASK_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    END_TIME_FIELD_NUMBER: _ClassVar[int]
     task: str
     regions: _containers.RepeatedScalarFieldContainer[str]
     size_bytes: int
-    def __init__(self, task: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    succeeded: int
+    end_time: _timestamp_pb2.Timestamp
+    def __init__(self, task: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., succeeded: _Optional[int] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class Wait(_message.Message):
     __slots__ = ("reason", "detail", "since_time", "next", "next_time", "position")

@@ -90,7 +90,7 @@ SERVICE_PROTOCOL_HTTP: ServiceProtocol
 SERVICE_PROTOCOL_GRPC: ServiceProtocol
 
 class TaskSpec(_message.Message):
-    __slots__ = ("name", "project", "labels", "array", "indexes", "matrix", "max_parallel", "depends_on", "kind", "run", "resources", "gang", "requires", "placement", "latency", "data", "model_weights", "checkpoint", "outputs", "residency", "tolerance", "objective", "budget", "estimate", "priority", "resume_from", "payload", "service")
+    __slots__ = ("name", "project", "labels", "array", "indexes", "matrix", "max_parallel", "depends_on", "allow_failed_members", "kind", "run", "resources", "gang", "requires", "placement", "latency", "data", "model_weights", "checkpoint", "outputs", "residency", "tolerance", "objective", "budget", "estimate", "priority", "resume_from", "payload", "service")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -106,6 +106,7 @@ class TaskSpec(_message.Message):
     MATRIX_FIELD_NUMBER: _ClassVar[int]
     MAX_PARALLEL_FIELD_NUMBER: _ClassVar[int]
     DEPENDS_ON_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_FAILED_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
@@ -134,6 +135,7 @@ class TaskSpec(_message.Message):
     matrix: _containers.RepeatedCompositeFieldContainer[Parameter]
     max_parallel: int
     depends_on: _containers.RepeatedScalarFieldContainer[str]
+    allow_failed_members: bool
     kind: Kind
     run: RunSpec
     resources: Resources
@@ -154,7 +156,7 @@ class TaskSpec(_message.Message):
     resume_from: str
     payload: PayloadRef
     service: ServiceSpec
-    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., indexes: _Optional[str] = ..., matrix: _Optional[_Iterable[_Union[Parameter, _Mapping]]] = ..., max_parallel: _Optional[int] = ..., depends_on: _Optional[_Iterable[str]] = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ..., payload: _Optional[_Union[PayloadRef, _Mapping]] = ..., service: _Optional[_Union[ServiceSpec, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., indexes: _Optional[str] = ..., matrix: _Optional[_Iterable[_Union[Parameter, _Mapping]]] = ..., max_parallel: _Optional[int] = ..., depends_on: _Optional[_Iterable[str]] = ..., allow_failed_members: bool = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ..., payload: _Optional[_Union[PayloadRef, _Mapping]] = ..., service: _Optional[_Union[ServiceSpec, _Mapping]] = ...) -> None: ...
 
 class Parameter(_message.Message):
     __slots__ = ("name", "values")
