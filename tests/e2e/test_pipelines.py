@@ -129,7 +129,7 @@ async def test_a_task_reads_the_members_that_had_succeeded_when_the_array_ended(
     early = await user.submit("ls data/x", data=data, allow_failed_members=True)
     assert (await user.wait(early)).state is TaskState.SUCCEEDED
     with pytest.raises(CallerError, match="allow_failed_members"):
-        await user.submit("true", data=data)
+        await user.client.create_pipeline([user.spec("true", data=data)])
 
     # This task accepts the failed array now, but reads it only after the retry.
     gate = await user.submit("[ $INTERTIE_ARRAY_INDEX = 0 ] || sleep 600", array=2)

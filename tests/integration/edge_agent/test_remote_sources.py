@@ -36,11 +36,25 @@ def run(job: Job) -> SourceVersion:
 
 @pytest.fixture
 def keys(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
-    """Serve a bucket that lists whichever keys the test adds."""
+    """Serve a bucket that lists whichever keys the test adds.
+
+    HEAD is allowed only for the object `empty`, and listing is denied for it. The bucket `moved` is
+    in another region.
+    """
     keys: list[str] = []
 
     class Handler(BaseHTTPRequestHandler):
+        def do_HEAD(self) -> None:
+            self.send_response(200 if "empty" in self.path else 403)
+            self.send_header("Content-Length", "0")
+            self.end_headers()
+
         def do_GET(self) -> None:
+            if "empty" in self.path or "moved" in self.path:
+                self.send_response(403 if "empty" in self.path else 301)
+                self.end_headers()
+                self.wfile.write(b"<Error><Code>AccessDenied</Code></Error>")
+                return
             rest = "<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>"
             rows = "".join(f"<Contents><Key>{key}</Key>{rest}</Contents>" for key in keys)
             self.send_response(200)
@@ -65,6 +79,20 @@ def test_keys_that_cannot_be_files_are_refused(keys: list[str], listed: list[str
     keys += listed
     with pytest.raises(CallerError, match="a name cannot be used for a file"):
         run(Resolve(uri="s3://bucket/set/"))
+
+
+def test_credentials_may_cover_only_the_prefix_or_only_the_object(keys: list[str]) -> None:
+    with pytest.raises(IntertieError, match="403"):
+        run(Resolve(uri="s3://bucket/set"))
+    keys.append("set/a")
+    assert run(Resolve(uri="s3://bucket/set")).size == 1
+    assert run(Resolve(uri="s3://bucket/empty")).is_file
+
+
+@pytest.mark.usefixtures("keys")
+def test_a_wrong_region_is_the_users_error() -> None:
+    with pytest.raises(CallerError, match="AWS_REGION"):
+        run(Resolve(uri="s3://moved/set/"))
 
 
 @pytest.fixture
