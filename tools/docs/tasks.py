@@ -141,7 +141,7 @@ def _value(field: Mapping[str, Any]) -> str:
     if "anyOf" in field:
         return _choice(field["anyOf"])
     if isinstance(field["type"], list):
-        return "string or number"
+        return "string or number" if "integer" in field["type"] else "string"
     return {"string": "string", "boolean": "true, false", "integer": "number"}[field["type"]]
 
 

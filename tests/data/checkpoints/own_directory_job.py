@@ -3,8 +3,8 @@
 It overwrites out/ckpt.pt in place, handles no signal, and resumes only with --init_from=resume.
 """
 
+import signal
 import sys
-import time
 from pathlib import Path
 
 import torch
@@ -40,4 +40,5 @@ for step in range(first, 100):
         state = {"model": model.state_dict(), "optimizer": optimizer.state_dict(), "step": step}
         torch.save(state, "out/ckpt.pt")
     print(f"step={step} loss={loss.item():.3f}", flush=True)
-    time.sleep(0.1)
+    if step == 20 and not first:
+        signal.pause()  # Wait for the test to interrupt the first run.
