@@ -11,6 +11,7 @@ from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import ImageError, resolve
 from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
+from edge_agent.supervisor.spec import WARNINGS_VARIABLE
 from edge_agent.workspace.directories import INSIDE, RunDirectories
 from edge_agent.workspace.steps import Image, Prepared
 from intertie.base.values import changed
@@ -124,6 +125,7 @@ def task_environment(
             name: value.replace(f"{INSIDE.root}/", f"{directories.root}/")
             for name, value in prepared.env.items()
         },
+        **({WARNINGS_VARIABLE: prepared.warnings} if prepared.warnings else {}),
         **share_variables(command, devices),
         "MASTER_ADDR": master,
         "MASTER_PORT": master_port,

@@ -1,7 +1,10 @@
 """Install packages into a new virtual environment. This script runs inside the build's sandbox.
 
 It runs with the environment's own Python, so it uses only the standard library of Python 3.8. Its
-argument is a JSON object with `commands` (argument lists), `inherit` and `source_dirs`.
+input is the JSON object that `builder.py` describes, and it prints a `BuildReport`.
+
+Packages that are built from the task's directories go into a separate prefix, the project layer.
+After a change of the code, only that layer is built again.
 
 With `inherit`, the packages of the image's Python stay importable and count as installed. uv does
 not look at them by itself, and would download PyTorch again on top of a PyTorch image.
@@ -9,17 +12,27 @@ not look at them by itself, and would download PyTorch again on top of a PyTorch
 
 from __future__ import annotations
 
+import hashlib
 import json
+import os
 import re
 import shutil
 import subprocess
 import sys
 import sysconfig
 from importlib import metadata
+from importlib.util import cache_from_source
 from pathlib import Path
+from typing import Any
+from urllib.parse import unquote, urlsplit
 
 _QUERY = "import json, sys; print(json.dumps([sys.version_info[:2], sys.path]))"
 _PLACEHOLDER = "INTERTIE_PLACEHOLDER"
+_ADD_LAYER = (
+    "import os, site; site.addsitedir("
+    "os.path.dirname(os.environ.get('INTERTIE_WORK_DIR', {work!r})) + {path!r})"
+)
+"""Without a sandbox, each run has its link to the layer at another path."""
 _SCRIPT = """#!{python}
 import sys
 from importlib.metadata import EntryPoint
@@ -63,21 +76,101 @@ def _inherit(directories: list[str], site: Path) -> None:
                 script.chmod(0o755)
 
 
-def main() -> int:
-    """Run the commands and return the exit code of the first that fails."""
-    plan = json.loads(sys.argv[1])
-    site = Path(sysconfig.get_paths()["purelib"])
-    inherited = _image_directories() if plan["inherit"] else []
+def _local_packages(site: Path) -> dict[str, metadata.Distribution]:
+    """Return the packages from the task's directories by requirement. See PEP 610."""
+    found = {}
+    for package in metadata.distributions(path=[str(site)]):
+        origin = json.loads(package.read_text("direct_url.json") or "{}")
+        if "dir_info" in origin:
+            path = os.path.relpath(Path(unquote(urlsplit(origin["url"]).path)).resolve())
+            if path.partition("/")[0] != "..":
+                option = "-e " if origin["dir_info"].get("editable") else ""
+                found[f"{option}./{path}"] = package
+    return found
+
+
+def _move(package: metadata.Distribution, layer: Path) -> None:
+    for file in package.files or ():
+        path = os.path.normpath(file.locate())
+        for each in (path, cache_from_source(path)) if file.suffix == ".py" else (path,):
+            if os.path.lexists(each):
+                os.renames(each, layer / os.path.relpath(each, sys.prefix))
+
+
+def _source_times() -> dict[str, int]:
+    times = {}
+    for directory, children, names in os.walk("."):
+        children[:] = [each for each in children if not each.endswith(("__pycache__", ".egg-info"))]
+        for name in names:
+            path = Path(directory, name)
+            times[str(path)] = path.lstat().st_mtime_ns
+    return times
+
+
+def _keep_generated(before: dict[str, int], target: Path) -> None:
+    """Keep what an editable build wrote beside its sources, such as extension modules."""
+    for name, time in _source_times().items():
+        if before.get(name) != time:
+            copy = target / name
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(name, copy, follow_symlinks=False)
+            if not copy.is_symlink():
+                copy.chmod(copy.stat().st_mode | 0o644)
+
+
+def _run_commands(request: dict[str, Any]) -> None:
+    # uv would reuse the wheel of a directory with other code, if its `cache-keys` are the same.
+    cache = Path(os.environ["UV_CACHE_DIR"])
+    built = [*cache.glob("sdists-*/path"), *cache.glob("sdists-*/editable")]
+    for path in built:
+        shutil.rmtree(path)
+    if built:
+        subprocess.call([request["uv"], "cache", "prune", "--quiet", "--no-config"])
+    for arguments, changes in request["commands"]:
+        env = {name: value for name, value in {**os.environ, **changes}.items() if value}
+        if code := subprocess.call([request["uv"], *arguments], env=env, stdout=subprocess.DEVNULL):
+            sys.exit(code)
+
+
+def _build_environment(request: dict[str, Any], site: Path, layer: Path) -> None:
+    inherited = _image_directories() if request["inherit"] else []
     _inherit(inherited, site)
-    for command in plan["commands"]:
-        if code := subprocess.call(command):
-            return code
+    _run_commands(request)
     for marker in list(site.glob(f"*.dist-info/{_PLACEHOLDER}")):
         shutil.rmtree(marker.parent)
-    lines = plan["source_dirs"] + [f"import site; site.addsitedir({each!r})" for each in inherited]
+    path = f"{request['layer_in_run']}/{site.relative_to(sys.prefix)}"
+    lines = [_ADD_LAYER.format(work=str(Path.cwd()), path=path)]
+    lines += [f"import site; site.addsitedir({each!r})" for each in inherited]
     (site / "intertie.pth").write_text("\n".join(lines), encoding="utf-8")
-    return 0
+    for package in _local_packages(site).values():
+        _move(package, layer)
+
+
+def main() -> None:
+    """Build the environment or only its project layer. Exit as the first command that fails."""
+    request = json.load(sys.stdin)
+    site = Path(sysconfig.get_paths()["purelib"])
+    layer = Path(request["layer"])
+    times = Path.home() / "times.json"
+    if not times.exists():  # A second try finds the files that the first has generated.
+        times.write_text(json.dumps(_source_times()))
+    if request["rebuild"]:
+        lines = [(Path.home() / "sources.txt").read_text("utf-8"), *request["rebuild"]]
+        (Path.home() / "local.txt").write_text("\n".join(lines), "utf-8")
+        _run_commands(request)
+    else:
+        _build_environment(request, site, layer)
+    local = _local_packages(layer / site.relative_to(sys.prefix))
+    if any(each.startswith("-e") for each in local):
+        _keep_generated(json.loads(times.read_text()), layer / "generated")
+    needs = sorted((each.metadata["Name"], sorted(each.requires or ())) for each in local.values())
+    report = {
+        "local": sorted(local),
+        "dependencies": hashlib.sha256(json.dumps(needs).encode()).hexdigest(),
+        "has_generated": (layer / "generated").exists(),
+    }
+    sys.stdout.write(f"\n{json.dumps(report)}")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -2,7 +2,8 @@
 
 import asyncio
 import shutil
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -46,7 +47,7 @@ def error_output(result: HelperResult) -> str:
 
 async def with_size_limit(
     work: Awaitable[T],
-    directory: Path,
+    directory: Path | Callable[[], int],
     run: StagingContext,
     activity: str,
     *,
@@ -60,7 +61,7 @@ async def with_size_limit(
 
     Args:
         work: It is cancelled when a limit is exceeded.
-        directory: The directory to measure.
+        directory: The directory to measure, or a blocking function that returns the bytes.
         run: The run that gets the progress.
         activity: The spec field and what happens, such as `run.image: unpacking`.
         max_bytes: The limit for one image or environment.
@@ -74,13 +75,14 @@ async def with_size_limit(
     """
     task, clock = asyncio.ensure_future(work), asyncio.get_running_loop().time
     interval_s = _MIN_INTERVAL_S
+    measure = directory if callable(directory) else partial(disk_usage, directory, max_bytes)
     last_size = 0
     changed_at = clock()
     try:
         while True:
             is_done, _ = await asyncio.wait([task], timeout=interval_s)
             started = clock()
-            size = await asyncio.to_thread(disk_usage, directory, max_bytes)
+            size = await asyncio.to_thread(measure)
             # Measuring a large tree is slow, so it gets at most a fifth of the time.
             interval_s = max(_MIN_INTERVAL_S, 4 * (clock() - started))
             if size > max_bytes:

@@ -4,18 +4,19 @@ The agent runs this module as a helper under the run's limits, because the task 
 there is to parse and to hash. It reads a `PlanRequest` and prints a `PlanResult`, both as JSON.
 """
 
+import codecs
 import hashlib
 import os
 import shutil
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from functools import partial
 from pathlib import Path
 
 import msgspec
 
-from edge_agent.software.requirements import INLINE, BuildPlan, plan_build
-from intertie.base.values import Value, changed
+from edge_agent.software.build_plan import BuildPlan, plan_build
+from intertie.base.values import Value
 from intertie.errors import IntertieError, invalid
 from intertie.model.spec import PythonSpec
 
@@ -30,22 +31,30 @@ class PlanRequest(Value, frozen=True, kw_only=True):
         python: The task's `run.python`.
         work: The run's work directory.
         excluded: The paths of the task's data in it, which a build does not get.
-        copy_to: If set, the build's new directory. Its `source` receives the files.
-        uid: The owner of that directory, or None for this user.
+        variables: The task's variables that contain no secret.
+        source: If set, a new directory that receives the task's files.
+        home: With `source`, a new directory that receives the files for uv.
+        uid: The owner of these directories, or None for this user.
     """
 
     python: PythonSpec
     work: str
     excluded: tuple[str, ...]
-    copy_to: str = ""
+    variables: Mapping[str, str]
+    source: str = ""
+    home: str = ""
     uid: int | None = None
 
 
 class PlanResult(Value, frozen=True, kw_only=True):
-    """A plan with one digest in place of its files, or the user's error, or an error number."""
+    """A plan, or the user's error, or an error number.
+
+    `digest` covers the files that determine the dependencies, and `code_digest` all of the build's.
+    """
 
     plan: BuildPlan | None = None
     digest: str = ""
+    code_digest: str = ""
     problem: str = ""
     errno: int | None = None
 
@@ -55,17 +64,21 @@ def _plan(request: PlanRequest) -> PlanResult:
     files = _list_files(work, {work / path for path in request.excluded})
     if python.file and python.file not in files:
         raise invalid("run.python.file", f"{python.file} is not in the work directory")
-    plan = plan_build(python, files, partial(_read, work))
-    summary = changed(plan, files=())
-    if len(repr(summary)) > _MAX_PLAN_BYTES:
-        raise invalid("run.python", "names too many indexes, hosts or variables")
-    if request.copy_to:
-        _copy(request, plan.files)
-        return PlanResult(plan=summary)
+    inputs = plan_build(python, files, partial(_read, work), request.variables)
+    plan = inputs.plan
+    if len(repr(plan)) > _MAX_PLAN_BYTES:
+        raise invalid("run.python", "names too many indexes, hosts, options or variables")
+    if request.source:
+        _copy(request, files if plan.is_local else (), inputs.written)
+        return PlanResult(plan=plan)
     digest = hashlib.sha256()
-    for name in plan.files:
-        digest.update(os.fsencode(f"{name}\0{_digest(work / name)}\0"))
-    return PlanResult(plan=summary, digest=digest.hexdigest())
+    code_digest = hashlib.sha256()
+    for name in sorted(files if plan.is_local else inputs.key_files):
+        entry = os.fsencode(f"{name}\0{_digest(work / name)}\0")
+        code_digest.update(entry)
+        if name in inputs.key_files:
+            digest.update(entry)
+    return PlanResult(plan=plan, digest=digest.hexdigest(), code_digest=code_digest.hexdigest())
 
 
 def _list_files(work: Path, excluded: Collection[Path]) -> set[str]:
@@ -86,7 +99,10 @@ def _read(work: Path, name: str) -> str:
     path = work / name
     if path.is_symlink() or path.stat().st_size > _MAX_INPUT_BYTES:
         raise invalid("run.python", f"{name} must be a regular file of at most 32 MiB")
-    return path.read_text(encoding="utf-8", errors="replace")
+    data = path.read_bytes()
+    # `pip freeze > requirements.txt` writes UTF-16 in Windows PowerShell.
+    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return data.decode("utf-16" if is_wide else "utf-8-sig", errors="replace")
 
 
 def _digest(path: Path) -> str:
@@ -96,18 +112,18 @@ def _digest(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _copy(request: PlanRequest, files: Collection[str]) -> None:
-    directory = Path(request.copy_to)
-    source = directory / "source"
-    for path in (source, directory / "home"):
+def _copy(request: PlanRequest, files: Collection[str], written: Mapping[str, str]) -> None:
+    source = Path(request.source)
+    home = Path(request.home)
+    for path in (source, home):
         path.mkdir(parents=True)
     for name in files:
         (source / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(Path(request.work, name), source / name, follow_symlinks=False)
-    (source / INLINE).unlink(missing_ok=True)  # The task's file of that name may be a link.
-    (source / INLINE).write_text("\n".join(request.python.requirements), encoding="utf-8")
+    for name, text in written.items():
+        (home / name).write_text(text, encoding="utf-8")
     if request.uid is not None:
-        for path in (directory, *directory.rglob("*")):
+        for path in (source, home, *source.rglob("*"), *home.iterdir()):
             os.lchown(path, request.uid, request.uid)
 
 

@@ -16,6 +16,8 @@ MAX_MS: Final = 400 * 24 * 3600 * 1000
 MAX_REASON: Final = 200
 MAX_COUNT: Final = 1 << 62
 NOTICE_SIGNALS: Final = ("SIGUSR1", "SIGUSR2", "SIGHUP", "SIGINT", "SIGCONT")
+WARNINGS_VARIABLE: Final = "INTERTIE_STAGING_WARNINGS"
+"""Its value starts the run's standard error. An older supervisor would refuse a new field."""
 
 
 class FencingToken(NamedTuple):

@@ -22,8 +22,17 @@ import secrets
 import shutil
 import stat
 import threading
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Container,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -34,7 +43,7 @@ from edge_agent.supervisor.machine import project_quota
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES, ProjectQuota
 from edge_agent.supervisor.machine.quota import MAX_FAILED_SCANS
 from edge_agent.supervisor.machine.walk import WalkError, walk
-from edge_agent.workspace.directories import LOGS, TRAVERSABLE, Directories
+from edge_agent.workspace.directories import LOGS, TRAVERSABLE, Directories, has_entries
 from edge_agent.workspace.privileges import strip_privileges
 from edge_agent.workspace.steps import StagingContext
 from edge_agent.workspace.tree_pool import remove_tree
@@ -46,6 +55,7 @@ from intertie.model.units import format_size
 _PIN = "pin-"
 _VERSION = "version-2"
 _MAX_TAGS = 4
+_MAX_OWNERS = 2_000
 _NOT_RESUMED = frozenset({Reason.CACHE_FULL, Reason.INVALID_FIELD})
 
 Build = Callable[[Path], Awaitable[None]]
@@ -86,6 +96,8 @@ class DirectoryCache:
         self._entries: dict[str, _Entry] = {}
         """By key, least recently used first."""
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._borrowed: dict[str, set[str]] = {}
+        """The IDs of the tasks that have used each borrowed entry. Empty if one is deleted."""
 
     def load(self) -> None:
         """Index the entries on disk, and remove those that a crash may have damaged. Blocks."""
@@ -163,10 +175,7 @@ class DirectoryCache:
             IntertieError: CACHE_FULL, or the error of `build`.
         """
         task = TaskName.parse(run.command.task)
-        project = "" if shared else task.project
-        # Unlike msgspec, json accepts the names of files that are not UTF-8.
-        text = json.dumps([project, *identity], separators=(",", ":"))
-        key = hashlib.sha256(text.encode()).hexdigest()[:40]
+        key = _key("" if shared else task.project, identity)
         Path(run.directories.root, LOGS, _PIN + key).touch()
         lock = self._locks.setdefault(key, asyncio.Lock())
         if lock.locked():
@@ -183,6 +192,65 @@ class DirectoryCache:
             self._touch(entry, run.command.cache_keys.get(field, ""))
         return entry.path / "content"
 
+    @asynccontextmanager
+    async def borrow(
+        self, run: StagingContext, field: str, identity: Sequence[str], max_bytes: int
+    ) -> AsyncIterator[tuple[Path, int]]:
+        """Yield a writable directory of the run's project and its bytes, and keep it for the next.
+
+        One run has it at a time. Another gets an empty one that is not kept, so that it need not
+        wait. The directory is deleted with any task that has had it, and if it has more than
+        `max_bytes` at the end. The caller limits its growth. For the other arguments, see `get`.
+        """
+        task = TaskName.parse(run.command.task)
+        key = _key(task.project, identity)
+        if key in self._borrowed:
+            key = secrets.token_hex(20)
+            max_bytes = 0
+        owners = self._borrowed[key] = {str(task.id)}
+        try:
+            if key in self._entries and self._entries[key].record is None:  # The agent crashed.
+                await self._evict([key])
+            new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
+            entry = self._entries[key] = self._entries.pop(key, new)
+            owners.update(entry.record.owners if entry.record else ())
+            entry.record = None
+            for marker in ("entry.json", "synced"):
+                (entry.path / marker).unlink(missing_ok=True)
+            self._create(entry)
+            try:
+                yield entry.path / "content", entry.size
+            except IntertieError as exc:
+                if exc.reason in (Reason.TOO_LARGE, Reason.CACHE_FULL):
+                    max_bytes = 0
+                raise
+            finally:
+                with suppress(IntertieError, OSError):  # The entry is then removed below.
+                    await self._keep(field, entry, owners, max_bytes)
+        finally:
+            del self._borrowed[key]
+            if key in self._entries and self._entries[key].record is None:
+                await self._evict([key])
+
+    async def _keep(self, field: str, entry: _Entry, owners: set[str], max_bytes: int) -> None:
+        content = entry.path / "content"
+        entry.size = await asyncio.to_thread(disk_usage, content, max_bytes)
+        if not 0 < entry.size <= max_bytes:
+            return
+        await asyncio.to_thread(strip_privileges, content, field)
+        await self._make_space(field, entry, 0)
+        if 0 < len(owners) <= _MAX_OWNERS:
+            entry.record = _Record(size=entry.size, blob="", owners=tuple(sorted(owners)))
+            _write_record(entry)
+            threading.Thread(target=_sync, args=(entry.path,), daemon=True).start()
+
+    def _create(self, entry: _Entry) -> None:
+        for path, mode in ((entry.path, TRAVERSABLE), (entry.path / "content", 0o755)):
+            path.mkdir(exist_ok=True)
+            path.chmod(mode)
+        for marker in (_VERSION, f"boot-{self._boot_id}"):
+            (entry.path / marker).touch()
+
     async def _build(
         self, field: str, entry: _Entry, build: Build, size: int, *, resume: bool
     ) -> None:
@@ -192,11 +260,7 @@ class DirectoryCache:
                 await asyncio.to_thread(remove_tree, str(entry.path))
             missing, entry.size = max(0, size - entry.size), max(size, entry.size)
             await self._make_space(field, entry, missing)
-            for path, mode in ((entry.path, TRAVERSABLE), (content, 0o755)):
-                path.mkdir(exist_ok=True)
-                path.chmod(mode)
-            for marker in (_VERSION, f"boot-{self._boot_id}"):
-                (entry.path / marker).touch()
+            self._create(entry)
             await build(content)
             await asyncio.to_thread(strip_privileges, content, field)
             entry.size = await asyncio.to_thread(disk_usage, content)
@@ -223,7 +287,7 @@ class DirectoryCache:
         excess = max(used - self.max_bytes, missing - shutil.disk_usage(self._root).free)
         if excess <= 0:
             return
-        pinned, victims = self._pinned(), []
+        pinned, victims = self._pinned().union(self._borrowed), []
         for key, each in self._entries.items():
             if excess > 0 and key not in pinned and key not in self._locks:
                 victims.append(key)
@@ -241,6 +305,9 @@ class DirectoryCache:
         An entry that a run of another task uses stays, and is removed when that task is deleted.
         """
         deleted = {str(TaskName.parse(task).id) for task in tasks}
+        for owners in self._borrowed.values():
+            if not deleted.isdisjoint(owners):
+                owners.clear()
         unused = []
         for key, entry in self._entries.items():
             record = entry.record
@@ -279,6 +346,12 @@ def cache_full_error(field: str, needed: int, available: int) -> IntertieError:
     )
 
 
+def _key(project: str, identity: Sequence[str]) -> str:
+    # Unlike msgspec, json accepts the names of files that are not UTF-8.
+    text = json.dumps([project, *identity], separators=(",", ":"))
+    return hashlib.sha256(text.encode()).hexdigest()[:40]
+
+
 def _write_record(entry: _Entry) -> None:
     (entry.path / "entry.new").write_bytes(msgspec.json.encode(entry.record))
     (entry.path / "entry.new").replace(entry.path / "entry.json")
@@ -293,8 +366,9 @@ def _sync(path: Path) -> None:
 
 @contextmanager
 def kernel_limit(content: Path, max_bytes: int) -> Iterator[None]:
-    """Limit the entry of an empty `content` directory by a project quota, if the node has them."""
-    if not project_quota.why_unavailable(str(content.parents[1])):
+    """Limit the entry of a `content` directory by a project quota, if the node has them."""
+    is_new = not has_entries(str(content))  # Existing files would stay in their project.
+    if is_new and not project_quota.why_unavailable(str(content.parents[1])):
         project_quota.assign((str(content.parent), str(content)))
     quota = ProjectQuota.of(str(content.parent))
     if quota is not None:

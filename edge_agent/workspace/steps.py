@@ -50,6 +50,8 @@ class Prepared(Value, frozen=True, kw_only=True):
     mounts: tuple[Mount, ...] = ()
     env: Mapping[str, str] = field(default_factory=dict)
     path: tuple[str, ...] = ()
+    warnings: str = ""
+    """Lines that start the run's standard error."""
 
     def write(self, directories: RunDirectories) -> None:
         """Save the staging results in the run's directory, in a file only the agent can use."""
@@ -73,7 +75,8 @@ class StagingContext:
     uid: int | None
     progress: Callable[[str], None]
     """Reports the current activity to the user. It is cheap and thread-safe, and only some calls
-    reach the user. The text must not include any of the task's payload."""
+    reach the user. The text must not include a secret. A region that stores the payload withholds
+    all texts that it does not know from the federation."""
     pin_image: Callable[[str], None] = lambda _: None
     """Reports the digest of the run's image, which all other ranks and attempts then use."""
     secrets: Mapping[str, str] = dataclass_field(default_factory=dict, repr=False)

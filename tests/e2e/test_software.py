@@ -13,6 +13,7 @@ from intertie.model.task import Task
 from intertie.sdk.client import Client
 from tests.support.canaries import files_with
 from tests.support.cluster import User, last_run
+from tests.support.python_builds import tiny_project, write_files
 from tests.support.registry import (
     CREDENTIALS,
     SYSTEM_PYTHON,
@@ -171,6 +172,19 @@ async def test_a_python_environment_is_read_only(
       shell: true
       command: python -c 'import alpha; alpha.main()'; ! touch /intertie/python/venv/x"""
     assert await output(user, await submit(user, text, tmp_path)) == "alpha 1.0\n" * 2
+
+
+async def test_a_project_runs_with_its_built_files_and_its_warnings(
+    site: SoftwareCluster, user: User, tmp_path: Path
+) -> None:
+    write_wheel(site.wheels, "alpha")
+    write_files(tmp_path, tiny_project("alpha[typo]"))
+    run = "python: pyproject.toml, workdir: ., setup: touch src/built.py, command: [app]"
+    task = await submit(user, f"run: {{{run}}}", tmp_path)
+    assert await output(user, task) == "first first\n"
+    stderr = (await user.logs(task, "stderr")).decode()
+    assert stderr.startswith("run.python: warning: ")
+    assert "typo" in stderr
 
 
 async def test_a_python_environment_is_deleted_with_its_task(

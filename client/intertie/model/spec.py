@@ -145,6 +145,8 @@ class PythonSpec(Value, frozen=True, kw_only=True):
     requirements: tuple[str, ...] = ()
     file: str = ""
     version: str = ""
+    extras: tuple[str, ...] = ()
+    groups: tuple[str, ...] = ()
 
 
 class RunSpec(Value, frozen=True, kw_only=True):

@@ -39,7 +39,7 @@ from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from edge_agent.supervisor.machine.quota import DiskMeasurement, DiskMeter
 from edge_agent.supervisor.machine.throttle import TURN_NS, OutputThrottle
 from edge_agent.supervisor.report import StartFailure, Usage
-from edge_agent.supervisor.spec import StartSpec
+from edge_agent.supervisor.spec import WARNINGS_VARIABLE, StartSpec
 
 _READ_BYTES: Final = 1 << 16
 _MASKED_READ_BYTES: Final = 1 << 14
@@ -171,6 +171,8 @@ class Children:
             stdout = LogWriter(spec.stdout, spec.log_bytes, spec.masked)
             child_run.logs = (stdout,)
             child_run.logs = (stdout, LogWriter(spec.stderr, spec.log_bytes, spec.masked))
+            if warnings := spec.env.get(WARNINGS_VARIABLE):
+                child_run.logs[1].write(warnings.encode(errors="replace"))
             stage = "disk"
             child_run.meter = self._limit_disk(child_run, spec)
             stage = "fork"

@@ -305,7 +305,7 @@ async def test_a_failed_build_shows_the_resolvers_message(node: Node) -> None:
     write_wheel(node.wheels, "beta")
     with pytest.raises(CallerError, match=r"(?s)No solution found.*depend on beta>1"):
         await node.stage(python=PythonSpec(requirements=("alpha",)))
-    assert not list(node.directories.trees.iterdir())
+    assert not list(node.directories.trees.glob("*/content/venv"))
 
 
 @pytest.fixture
@@ -328,6 +328,7 @@ async def test_a_project_uses_the_operators_index(node: Node, tmp_path: Path, in
     node.python["index_url"] = index
     for file, version in (("uv.lock", "1.0"), ("pyproject.toml", "2.0")):
         prepared = await node.stage(work=work, python=PythonSpec(file=f"app/{file}"))
+        work.pop("app/uv.lock", None)
         assert await node.shell(prepared, "alpha") == f"alpha {version}\n"
 
 
@@ -400,7 +401,7 @@ async def test_the_deleted_files_of_a_build_count_against_its_disk(node: Node) -
 @pytest.mark.heavy
 async def test_parsing_is_under_the_runs_memory_limit(node: Node) -> None:
     node.resources["memory"] = 64 * MIB
-    work = {"uv.lock": f"a = [{'{},' * (8 * MIB)}]"}
+    work = {"pyproject.toml": "", "uv.lock": f"a = [{'{},' * (8 * MIB)}]"}
     with pytest.raises(CallerError, match=r"resources\.memory above 256\.0MiB"):
         await node.stage(work=work, python=PythonSpec(file="uv.lock"))
 

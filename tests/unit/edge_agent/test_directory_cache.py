@@ -141,3 +141,40 @@ def test_removal_does_not_follow_a_link_that_a_build_left(tmp_path: Path) -> Non
     remove_tree(str(tmp_path / "build"))
     assert not (tmp_path / "build").is_symlink()
     assert (tmp_path / "host/key").stat().st_mode & 0o777 == 0o400
+
+
+async def borrow(node: Node, name: str, size: int = 1, task_id: str = TASK_ID) -> list[str]:
+    """Add a file to the borrowed directory, and return the names that it had before."""
+    async with node.cache.borrow(node.run(task_id=task_id), "run.python", [], MIB) as (path, _):
+        found = sorted(each.name for each in path.iterdir())
+        (path / name).write_bytes(bytes(size))
+    return found
+
+
+async def test_a_borrowed_directory_is_kept_within_its_limit_and_the_caches(node: Node) -> None:
+    await borrow(node, "a")
+    node.restart("boot-1")
+    assert await borrow(node, "large", MIB) == ["a"]
+    assert await borrow(node, "b") == []
+    await node.get(node.run(), "x")
+    await node.get(node.run(), "y")
+    assert await borrow(node, "c") == []
+
+
+async def test_a_second_borrower_neither_waits_nor_shares(node: Node) -> None:
+    await borrow(node, "a")
+    async with node.cache.borrow(node.run(), "run.python", [], MIB):
+        assert await borrow(node, "b") == []
+    assert await borrow(node, "c") == ["a"]
+    assert len(list(node.directories.trees.iterdir())) == 1
+
+
+async def test_a_borrowed_directory_is_deleted_with_any_of_its_tasks(node: Node) -> None:
+    await borrow(node, "a")
+    await borrow(node, "b", task_id=OTHER_ID)
+    node.cache.discard((), [TASK])
+    assert await borrow(node, "c") == []
+    async with node.cache.borrow(node.run(task_id=OTHER_ID), "run.python", [], MIB) as (path, _):
+        node.cache.discard((), [TASK])
+        assert path.exists()
+    assert not path.exists()

@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from edge_agent.devices.cdi import apply_edits, edits_for, load_specs
-from edge_agent.software.requirements import plan_build
+from edge_agent.software.build_output import BuildProgress, warnings_in
+from edge_agent.software.build_plan import plan_build
 from intertie.errors import CallerError
 from intertie.formats.specfile import load_spec, parse_spec
 from intertie.model.images import parse_image
@@ -119,15 +120,44 @@ def test_cdi_adds_only_the_assigned_device(tmp_path: Path) -> None:
 )
 def test_a_build_depends_on_the_code_only_for_local_packages(line: str, needs_all: bool) -> None:
     files = {"req/dev.txt": "-r base.txt", "req/base.txt": f"-r dev.txt\n{line}", "train.py": ""}
-    plan = plan_build(PythonSpec(file="req/dev.txt"), files, files.__getitem__)
-    assert plan.files == ("req/base.txt", "req/dev.txt", *(["train.py"] if needs_all else []))
+    inputs = plan_build(PythonSpec(file="req/dev.txt"), files, files.__getitem__, {})
+    assert inputs.plan.is_local == needs_all
+    assert inputs.key_files == {"req/base.txt", "req/dev.txt"}
 
 
-def test_hostile_requirements_do_not_stall_the_agent() -> None:
+@pytest.mark.parametrize("part", [" ", "a", "[", "${", "a\\\n"])
+def test_hostile_requirements_do_not_stall_the_agent(part: str) -> None:
     # With quadratic patterns, each of these takes many minutes.
-    files = {"requirements.txt": " " * 2**21 + "x", "pyproject.toml": "dynamic=" * 2**18}
-    for name in files:
-        assert plan_build(PythonSpec(file=name), files, files.__getitem__).files == (name,)
+    files = {"r.txt": f"x{part * 2**18}x"}
+    assert plan_build(PythonSpec(file="r.txt"), files, files.__getitem__, {}).plan.commands
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("--prefer-binary", "use --only-binary"),
+        ("--no-deps", "not recognized"),
+        ("-r other.txt", "other.txt was not uploaded"),
+    ],
+)
+def test_a_refused_requirement_names_its_line(line: str, message: str) -> None:
+    with pytest.raises(CallerError, match=f"line 2: .*{message}"):
+        plan_build(PythonSpec(requirements=("a", line)), (), str, {})
+
+
+def test_extras_need_a_project() -> None:
+    with pytest.raises(CallerError, match=r"run\.python\.extras: needs pyproject"):
+        parse_spec(b"run: {command: [x], python: {file: r.txt, extras: [gpu]}}")
+
+
+def test_the_output_of_a_build_is_shown_without_secrets() -> None:
+    progress = BuildProgress(["hunter22"])
+    progress.on_line("Downloading torch (176.2MiB)")
+    progress.on_line("   Building hunter22==1.0")
+    assert progress.text() == "downloading torch (176.2MiB) and 1 more"
+    progress.on_line(" Downloaded torch")
+    assert progress.text() == "building ***"
+    assert warnings_in("warning: a hunter22\n + b==1\n" * 2, ["hunter22"]) == ("a ***",)
 
 
 @pytest.mark.parametrize("system", ["skypilot", "dstack", "kubernetes", "slurm"])

@@ -62,6 +62,8 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     yield "tolerance.retry_on_exit_codes", spec.tolerance.retry_on_exit_codes, limits.MAX_EXIT_CODE
     if run.python is not None:
         yield "run.python.requirements", run.python.requirements, limits.MAX_REQUIREMENTS
+        yield "run.python.extras", run.python.extras, MAX_LIST
+        yield "run.python.groups", run.python.groups, MAX_LIST
     if spec.checkpoint is not None:
         yield "checkpoint.shards", spec.checkpoint.shards, MAX_LIST
     if spec.latency is not None:

@@ -8,6 +8,7 @@ from intertie.model.texts import relative_path_error, text_error
 from intertie.model.validate.violations import Violations
 
 MAX_SETUP_BYTES = 64 << 10
+_EXTRA_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 PYTHON_VERSION = re.compile(r"3\.[0-9]{1,2}(\.[0-9]{1,2})?")
 
 
@@ -63,6 +64,15 @@ def _check_python(python: PythonSpec, violations: Violations) -> None:
             "run.python.file",
             "must be a requirements file, pyproject.toml or uv.lock; for Conda, use run.image",
         )
+    is_project = python.file.rpartition("/")[2] in ("pyproject.toml", "uv.lock")
+    for field, names in (
+        ("run.python.extras", python.extras),
+        ("run.python.groups", python.groups),
+    ):
+        if names and not is_project:
+            violations.contradiction(field, "needs pyproject.toml or uv.lock as run.python.file")
+        elif not all(map(_EXTRA_NAME.fullmatch, names)):
+            violations.add(field, "must be a list of names, such as [train, gpu]")
     for i, line in enumerate(python.requirements):
         if problem := text_error(line) or ("" if line.strip() else "must not be empty"):
             violations.add(f"run.python.requirements[{i}]", problem)

@@ -1,0 +1,436 @@
+"""Run one build of a Python environment, or of its project layer, with uv.
+
+Installing a package can run the task's code. The build therefore runs in the sandbox, and only the
+same project uses its result and its downloads. The agent neither opens nor mounts a path inside
+them. A node without a sandbox builds only if its tasks have the agent's user anyway.
+"""
+
+import asyncio
+import errno
+import json
+import os
+import re
+import ssl
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import msgspec
+import uv
+
+from edge_agent.domain.settings import PythonSettings
+from edge_agent.sandbox.egress import EgressPolicy
+from edge_agent.sandbox.limits import DEFAULT_BUILD_MEMORY_BYTES, MIN_BUILD_BYTES, HelperLimits
+from edge_agent.sandbox.runtime import NO_NETWORK, HelperResult, Sandbox
+from edge_agent.software import outage, probe
+from edge_agent.software.build_output import BuildProgress, warnings_in
+from edge_agent.software.build_plan import BUILD_HOME, BuildPlan
+from edge_agent.software.index import PYPI_SERVERS, index_servers, server_of
+from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
+from edge_agent.software.planner import PlanRequest, PlanResult
+from edge_agent.workspace.directories import INSIDE
+from edge_agent.workspace.directory_cache import DirectoryCache, disk_usage, kernel_limit
+from edge_agent.workspace.steps import Image, Mount, StagingContext
+from edge_agent.workspace.tree_pool import remove_tree
+from intertie.base.values import Value, changed
+from intertie.errors import Reason, error, invalid
+from intertie.model.egress import EgressRule
+from intertie.model.spec import Resources
+from intertie.model.units import format_size
+
+ROOT = "/intertie/python"
+VENV = f"{ROOT}/venv"
+LOCAL = "/intertie/local"
+"""Where a run has the cache entry with its project layer."""
+LAYER = f"{LOCAL}/project"
+TOOLS = "/intertie/tools"
+_DOWNLOADS = "/intertie/downloads"
+_MAX_REPORT_BYTES = 64 << 10
+_PIP_VARIABLES = {
+    "PIP_INDEX_URL": "UV_DEFAULT_INDEX",
+    "UV_INDEX_URL": "UV_DEFAULT_INDEX",
+    "PIP_EXTRA_INDEX_URL": "UV_EXTRA_INDEX_URL",
+    "PIP_TRUSTED_HOST": "UV_INSECURE_HOST",
+    "PIP_DEFAULT_TIMEOUT": "UV_HTTP_TIMEOUT",
+}
+_NO_PROJECT = ("--no-project", "--no-config")
+_MAX_MESSAGE_CHARS = 1_500
+_INDEX_VARIABLES = frozenset({"UV_INDEX_URL", "UV_DEFAULT_INDEX"})
+_INTERPRETER_SOURCES = ("https://github.com", "https://releases.astral.sh")
+_WORKER_VARIABLES = (
+    "CMAKE_BUILD_PARALLEL_LEVEL",
+    "MAX_JOBS",  # For PyTorch's extensions.
+    "UV_CONCURRENT_BUILDS",
+    "UV_CONCURRENT_INSTALLS",
+)
+_PLANNER = (sys.executable, "-P", "-m", "edge_agent.software.planner")
+_PROBE = (sys.executable, "-P", "-m", probe.__name__)
+
+
+class BuildReport(Value, frozen=True, kw_only=True):
+    """What a build has made. The task's code can forge it, so the agent opens none of its paths.
+
+    Attributes:
+        local: The requirements that were built from the task's directories, as in `-e ./lib`.
+        dependencies: A digest of what these packages require.
+        has_generated: Whether the layer has files that belong into the work directory.
+        code_digest: The digest of the files that the build saw.
+        warnings: uv's warnings.
+    """
+
+    local: tuple[str, ...]
+    dependencies: str
+    has_generated: bool
+    code_digest: str = ""
+    warnings: tuple[str, ...] = ()
+
+    @classmethod
+    def read(cls, entry: Path) -> "BuildReport":
+        """Return the report of a cache entry."""
+        return msgspec.json.decode(entry.with_name("report.json").read_bytes(), type=cls)
+
+    def write(self, entry: Path) -> None:
+        """Store the report beside the entry's content, where the build cannot write."""
+        entry.with_name("report.json").write_bytes(msgspec.json.encode(self))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PythonBuild:
+    """What to build. `platform` identifies the image or the host's Python."""
+
+    run: StagingContext
+    request: PlanRequest
+    plan: BuildPlan
+    code_digest: str
+    image: Image | None
+    platform: str
+    variables: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Job:
+    """A build in progress. With `rebuild`, it installs only these local requirements."""
+
+    build: PythonBuild
+    entry: Path
+    mounts: Sequence[Mount]
+    rebuild: Sequence[str]
+    progress: BuildProgress
+
+
+class PythonBuilder:
+    """Fills cache entries. `host_path` is the PATH of tasks without an image."""
+
+    def __init__(
+        self, settings: PythonSettings, sandbox: Sandbox, cache: DirectoryCache, host_path: str
+    ) -> None:
+        self._settings = settings
+        self._sandbox = sandbox
+        self._cache = cache
+        self._host_path = host_path
+
+    async def plan(self, run: StagingContext, request: PlanRequest) -> tuple[BuildPlan, PlanResult]:
+        """Plan a build, or copy its files. See `planner.py`."""
+        ended = await self._sandbox.run_process(
+            _PLANNER, limits=build_limits(run), stdin=msgspec.json.encode(request)
+        )
+        if ended.code:
+            detail = error_output(ended)[-300:]
+            raise error(Reason.INTERNAL, f"run.python: planning the build failed: {detail}")
+        result: PlanResult = msgspec.json.decode(ended.stdout, type=PlanResult)
+        if result.problem:
+            raise error(Reason.INVALID_FIELD, result.problem)
+        if result.plan is None:
+            raise OSError(result.errno, os.strerror(result.errno or errno.EIO))
+        return result.plan, result
+
+    async def fill(self, build: PythonBuild, entry: Path, base: Path | None = None) -> None:
+        """Build an environment into `entry`, or only the project layer for the one in `base`."""
+        run = build.run
+        home = entry.with_name("home")
+        # Without mounts, an editable package keeps the path of this copy, so the copy must stay.
+        source = entry / "source" if self._sandbox.unavailable else entry.with_name("source")
+        max_bytes, _ = build_size_limit(run.command.disk, self._settings.max_bytes)
+        # Wheels that uv has compiled suit only one platform. What a build without a network has
+        # written must not reach a build with one.
+        identity = ["downloads", build.platform, str(self._offline_servers(build) is None)]
+        kept_bytes = min(self._settings.max_bytes, self._cache.max_bytes // 4)
+        async with self._cache.borrow(run, "run.python", identity, kept_bytes) as (downloads, used):
+            writable = {
+                LOCAL if base else ROOT: entry,
+                INSIDE.work: source,
+                BUILD_HOME: home,
+                _DOWNLOADS: downloads,
+            }
+            mounts = [
+                Mount(source=str(at), target=to, writable=True) for to, at in writable.items()
+            ]
+            job = _Job(
+                build=build,
+                entry=entry,
+                mounts=[*mounts, *([Mount(source=str(base), target=ROOT)] if base else [])],
+                rebuild=BuildReport.read(base).local if base else (),
+                progress=BuildProgress(run.secrets.values()),
+            )
+            with kernel_limit(entry, max_bytes), kernel_limit(downloads, used + max_bytes):
+                await self.plan(run, changed(build.request, source=str(source), home=str(home)))
+                report = await self._install_within_limits(job, downloads, used)
+        changed(report, code_digest=build.code_digest).write(entry)
+        for path in (home, entry.with_name("source")):
+            await asyncio.to_thread(remove_tree, str(path))
+
+    async def _install_within_limits(self, job: _Job, downloads: Path, used: int) -> BuildReport:
+        run = job.build.run
+        max_bytes, limit_text = build_size_limit(run.command.disk, self._settings.max_bytes)
+
+        def measure() -> int:
+            # The entry's parent also has the build's /tmp and its changes to the image. A package
+            # is in both directories, so each may reach the limit.
+            added = disk_usage(downloads, used + max_bytes) - used
+            size = disk_usage(job.entry.parent, max_bytes)
+            written = format_size(size + max(0, added))
+            run.progress(f"run.python: {job.progress.text()}, {written} written")
+            return max(size, added)
+
+        return await with_size_limit(
+            self._install(job),
+            measure,
+            run,
+            "run.python: building the environment",
+            max_bytes=max_bytes,
+            cache_bytes=self._cache.max_bytes,
+            limit_text=limit_text,
+            is_silent=True,
+        )
+
+    async def _install(self, job: _Job) -> BuildReport:
+        """Run uv. Only an outage that the node itself has seen gives the run another attempt."""
+        build = job.build
+        for _ in range(2):  # A short outage is over before it can be seen, so uv gets a second try.
+            result = await self._try_install(job)
+            if not result.code:
+                return await asyncio.to_thread(_report_of, result, build.run)
+            message = _uv_message(error_output(result))
+            if not outage.is_network_error(message):
+                break
+            if await self._is_source_down(build, message):
+                text = f"run.python: uv failed: {_shortened(message)}"
+                raise error(Reason.UNREACHABLE, text, remedy=self._sandbox.settings.egress_remedy)
+        text = f"run.python: uv failed: {_shortened(message)}"
+        if outage.is_network_error(message) and self._offline_servers(build) is not None:
+            text += "\nThe task has no network, so its build reaches only the node's package index."
+        raise error(Reason.INVALID_FIELD, text)
+
+    async def _is_source_down(self, build: PythonBuild, message: str) -> bool:
+        """Request the URL that uv's message names, if it is one of the build's sources."""
+        sandbox = self._sandbox
+        options, variables = self.sources(build)
+        sources = [*options, *variables.values(), *build.variables.values()]
+        sources += sandbox.settings.env.values()
+        has_index = build.plan.has_index or "--no-index" in options
+        if not has_index and _INDEX_VARIABLES.isdisjoint({*variables, *sandbox.settings.env}):
+            sources += PYPI_SERVERS
+        if build.request.python.version or build.plan.project:
+            sources += _INTERPRETER_SOURCES
+        origins = outage.origins_in(" ".join(sources)).union(build.plan.origins)
+        if not (url := outage.failed_url(message, origins)):
+            return False
+        servers = self._offline_servers(build)
+        if servers is not None and server_of(url) not in servers:
+            return False  # The request itself could carry the task's data out.
+        argv, limits = (*_PROBE, url), build_limits(build.run)
+        if sandbox.unavailable:
+            result = await sandbox.run_process(argv, limits=limits, env=sandbox.settings.env)
+        else:
+            ca = ssl.get_default_verify_paths().cafile
+            mounts = [Mount(source=ca, target=f"{TOOLS}/ca.pem")] if ca else []
+            env = {"SSL_CERT_FILE": f"{TOOLS}/ca.pem"} | dict(sandbox.settings.env)
+            result = await sandbox.run_helper(argv, limits=limits, mounts=mounts, env=env)
+        return result.code == probe.DOWN
+
+    async def _try_install(self, job: _Job) -> HelperResult:
+        plan = job.build.plan
+        program = f"{TOOLS}/uv"
+        output = b""
+        if not job.rebuild:
+            version = job.build.request.python.version
+            options = ["--python", version] if version else []
+            options += ["--directory", plan.project] if plan.project else _NO_PROJECT
+            created = await self._run(job, (program, "venv", "--clear", *options, VENV), {})
+            if created.code:
+                return created
+            output = created.stderr
+        request = {
+            "uv": program,
+            "commands": self._commands(job),
+            "inherit": job.build.image is not None,
+            "rebuild": job.rebuild,
+            "layer": LAYER if job.rebuild else LAYER.replace(LOCAL, ROOT),
+            "layer_in_run": LAYER.removeprefix(INSIDE.root),
+        }
+        python = f"{VENV}/bin/python"
+        install = (python, "-I", f"{TOOLS}/install_packages.py")
+        result = await self._run(job, install, {"UV_PYTHON": python}, json.dumps(request))
+        return HelperResult(result.code, result.stdout, output + result.stderr)
+
+    def _commands(self, job: _Job) -> list[tuple[list[str], dict[str, str]]]:
+        """Return the arguments and the variables of each call of uv. An empty variable is unset."""
+        plan = job.build.plan
+        options, variables = self.sources(job.build)
+        env = dict.fromkeys(_INDEX_VARIABLES, "") | variables
+        if job.rebuild:
+            local = ("--prefix", LAYER, "-r", f"{BUILD_HOME}/local.txt")
+            return [([*plan.rebuild, *local, *options], env)]
+        commands = [([*arguments, *options], env) for arguments in plan.commands]
+        if plan.export:
+            # uv calls a lock outdated if one of its indexes is not configured. So the operator's
+            # index goes before PyPI here, and does not replace it.
+            indexes = [env.get("UV_EXTRA_INDEX_URL", ""), env["UV_DEFAULT_INDEX"]]
+            extra = " ".join(filter(None, [*indexes, *plan.lock_indexes]))
+            env = env | {"UV_DEFAULT_INDEX": "", "UV_EXTRA_INDEX_URL": extra}
+            options = ["--offline" if each == "--no-index" else each for each in options]
+            commands.insert(0, ([*plan.export, *options], env))
+        return commands
+
+    async def _run(
+        self, job: _Job, argv: Sequence[str], env: Mapping[str, str], stdin: str = ""
+    ) -> HelperResult:
+        build = job.build
+        image = build.image
+        tools = {
+            "uv": uv.find_uv_bin(),
+            "install_packages.py": str(Path(__file__).with_name("install_packages.py")),
+            # An image may have no certificates, or lack the CA of the operator's index.
+            "ca.pem": ssl.get_default_verify_paths().cafile,
+            "wheels": self._settings.wheel_dir,
+        }
+        mounts = [Mount(source=at, target=f"{TOOLS}/{name}") for name, at in tools.items() if at]
+        mounts += job.mounts
+        env = {**self._environment(build, has_ca=bool(tools["ca.pem"])), **env}
+        max_bytes, _ = build_size_limit(build.run.command.disk, self._settings.max_bytes)
+        limits = changed(build_limits(build.run), disk_bytes=max_bytes)
+        policy = await self._egress_policy(build)
+        try:
+            if self._sandbox.unavailable and self._sandbox.helper_uid is None:
+                on_host = _host_paths(mounts)
+                return await self._sandbox.run_process(
+                    [on_host(each) for each in argv],
+                    limits=limits,
+                    env={name: on_host(value) for name, value in env.items()},
+                    cwd=on_host(INSIDE.work),
+                    stdin=on_host(stdin).encode(),
+                    on_line=job.progress.on_line,
+                )
+            return await self._sandbox.run_helper(
+                argv,
+                limits=limits,
+                mounts=mounts,
+                env=env,
+                cwd=INSIDE.work,
+                stdin=stdin.encode(),
+                rootfs=image.rootfs if image else None,
+                policy=policy,
+                on_line=job.progress.on_line,
+                parent=job.entry.parent,
+            )
+        except OSError as exc:
+            if image is None:
+                raise
+            # The image may be the cause, so this must not count against the node.
+            message = f"run.python: the build did not start: {exc.strerror}"
+            raise error(Reason.UNREACHABLE, message) from None
+
+    def _offline_servers(self, build: PythonBuild) -> list[EgressRule] | None:
+        """Return the servers that a build may reach if its task has no network, or else None."""
+        settings = self._sandbox.settings
+        if NO_NETWORK not in (build.run.command.execution.network, settings.network):
+            return None
+        return index_servers(self._settings.index_url, settings.env)
+
+    async def _egress_policy(self, build: PythonBuild) -> EgressPolicy | None:
+        servers = self._offline_servers(build)
+        return None if servers is None else await self._sandbox.policy_for(servers)
+
+    def sources(self, build: PythonBuild) -> tuple[list[str], dict[str, str]]:
+        """Return uv's options and variables for the operator's index and wheel directory.
+
+        uv ignores pip's variables, so they are translated. The task's replace the operator's. URLs
+        are passed as variables, because they may have passwords.
+        """
+        settings, env = self._settings, self._sandbox.settings.env
+        links = [f"{TOOLS}/wheels"] if settings.wheel_dir else env.get("PIP_FIND_LINKS", "").split()
+        options = [f"--find-links={each}" for each in links]
+        options += [
+            f"--find-links={each}" for each in build.variables.get("PIP_FIND_LINKS", "").split()
+        ]
+        own = _uv_variables(build.variables)
+        variables = _uv_variables(env) | own
+        if build.plan.has_index:
+            variables.pop("UV_DEFAULT_INDEX", None)
+        elif "UV_DEFAULT_INDEX" not in own:
+            if settings.index_url == "none" or (env.get("PIP_NO_INDEX") and not settings.index_url):
+                options.append("--no-index")
+            elif settings.index_url:
+                variables["UV_DEFAULT_INDEX"] = settings.index_url
+        return options, variables
+
+    def _environment(self, build: PythonBuild, *, has_ca: bool) -> dict[str, str]:
+        base = build.image.env if build.image else {"PATH": self._host_path}
+        return {
+            **{name: value for name, value in base.items() if not name.startswith("UV_")},
+            **({"SSL_CERT_FILE": f"{TOOLS}/ca.pem"} if has_ca else {}),
+            **dict.fromkeys(_WORKER_VARIABLES, str(build_limits(build.run).workers)),
+            **self._sandbox.settings.env,
+            **self.sources(build)[1],
+            **build.variables,
+            "HOME": BUILD_HOME,
+            "TMPDIR": BUILD_HOME,
+            "NO_COLOR": "1",
+            "UV_CACHE_DIR": _DOWNLOADS,
+            # Through a hard link, a later build could change an environment that is in use.
+            "UV_LINK_MODE": "copy",
+            "UV_NO_WRAP": "1",
+            "UV_PYTHON_INSTALL_DIR": f"{ROOT}/interpreters",
+        }
+
+
+def _uv_variables(env: Mapping[str, str]) -> dict[str, str]:
+    variables = {new: env[old] for old, new in _PIP_VARIABLES.items() if old in env}
+    return variables | {name: env[name] for name in _PIP_VARIABLES.values() if name in env}
+
+
+def _host_paths(mounts: Sequence[Mount]) -> Callable[[str], str]:
+    """Return a function that puts the host's path in place of each mount in a text."""
+    sources = {mount.target: mount.source for mount in mounts}
+    return partial(re.compile("|".join(map(re.escape, sources))).sub, lambda m: sources[m[0]])
+
+
+def _report_of(result: HelperResult, run: StagingContext) -> BuildReport:
+    line = result.stdout[-_MAX_REPORT_BYTES:].rpartition(b"\n")[2]
+    try:
+        report: BuildReport = msgspec.json.decode(line, type=BuildReport)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        raise invalid("run.python", "the build ended without a valid list of packages") from None
+    output = result.stderr.decode(errors="replace")
+    return changed(report, warnings=warnings_in(output, run.secrets.values()))
+
+
+def build_limits(run: StagingContext) -> HelperLimits:
+    """Return the limits of the helpers that prepare a run's environment."""
+    is_small = run.command.memory < Resources().memory
+    min_bytes = MIN_BUILD_BYTES if is_small else DEFAULT_BUILD_MEMORY_BYTES
+    return HelperLimits.of(run.command, "run.python", min_bytes)
+
+
+def _uv_message(output: str) -> str:
+    """Return uv's message, which starts at its first error marker."""
+    start = re.search("^(error:| *\u00d7)", output, re.MULTILINE)
+    return _shortened(output[start.start() if start else 0 :].strip(), 16 << 10)
+
+
+def _shortened(text: str, max_chars: int = _MAX_MESSAGE_CHARS) -> str:
+    if len(text) <= max_chars:
+        return text
+    return f"{text[: max_chars // 3]}\n[...]\n{text[-2 * max_chars // 3 :]}"

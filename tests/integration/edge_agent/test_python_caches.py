@@ -1,0 +1,85 @@
+"""What a node builds and downloads again after a change of a task's code or requirements."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from intertie.model.spec import PythonSpec
+from tests.support.python_builds import BuildNode, build_node, tiny_project
+from tests.support.registry import package_index, write_wheel
+
+EDITABLE = PythonSpec(requirements=("-e .",))
+heavy = pytest.mark.heavy
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[BuildNode]:
+    for name in ("alpha", "beta"):
+        (tmp_path / name).mkdir()
+        write_wheel(tmp_path / name, name)
+    with package_index(tmp_path) as url, build_node(url) as node:
+        yield node
+
+
+@pytest.mark.parametrize("has_sandbox", [True, pytest.param(False, marks=heavy)])
+async def test_a_change_of_the_code_keeps_the_dependencies(
+    node: BuildNode, *, has_sandbox: bool
+) -> None:
+    if not has_sandbox:
+        node.sandbox.unavailable = "switched off"
+        node.sandbox.helper_uid = None
+    first = await node.build(EDITABLE, tiny_project("alpha"))
+    second = await node.build(EDITABLE, tiny_project("alpha", "second"))
+    assert second.prepared.mounts[0] == first.prepared.mounts[0]
+    assert await second.shell("app; alpha") == "second second\nalpha 1.0\n"
+    assert await first.shell("app") == "first first\n"
+
+
+@heavy
+async def test_dependencies_that_the_code_computes_are_followed(node: BuildNode) -> None:
+    await node.build(EDITABLE, tiny_project("alpha"))
+    second = await node.build(EDITABLE, tiny_project("beta"))
+    third = await node.build(EDITABLE, tiny_project("beta", "third"))
+    assert third.prepared.mounts[0] == second.prepared.mounts[0]
+    assert await third.shell("app; beta; ! command -v alpha") == "third third\nbeta 1.0\n"
+
+
+@heavy
+async def test_uv_does_not_reuse_the_build_of_other_code(node: BuildNode) -> None:
+    for word in ("first", "second", "third"):
+        files = tiny_project("", word)
+        files["pyproject.toml"] += '\ntool.uv.cache-keys = [{env = "UNSET"}]'
+        assert await (await node.build(EDITABLE, files)).shell("app") == f"{word} {word}\n"
+
+
+@heavy
+async def test_the_build_of_a_layer_cannot_change_the_environment(node: BuildNode) -> None:
+    files = tiny_project("alpha")
+    first = await node.build(EDITABLE, files)
+    files["backend.py"] += "os.system('find /intertie -name alpha.py | xargs truncate -s 0')"
+    await node.build(EDITABLE, files)
+    assert await first.shell("alpha") == "alpha 1.0\n"
+
+
+@heavy
+async def test_only_the_same_project_reuses_downloads(
+    node: BuildNode, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def downloads_alpha(project: str, *requirements: str) -> bool:
+        await node.build(PythonSpec(requirements=requirements), {}, project=project)
+        requests = capsys.readouterr().err
+        return 'GET /alpha/alpha-1.0-py3-none-any.whl HTTP/1.1" 200' in requests
+
+    assert await downloads_alpha("vision", "alpha")
+    assert not await downloads_alpha("vision", "alpha", "beta")
+    assert await downloads_alpha("speech", "alpha")
+
+
+@heavy
+async def test_progress_names_the_package(node: BuildNode) -> None:
+    files = tiny_project("")
+    files["pyproject.toml"] += '\nproject = {name = "app", version = "1"}'
+    files["backend.py"] += "import time; time.sleep(2)"
+    await node.build(EDITABLE, files)
+    assert any(text.startswith("run.python: building app, ") for text in node.progress)
