@@ -76,6 +76,7 @@ nav:
           - Pass secrets: tasks/secrets.md
           - Request accelerators: tasks/accelerators.md
           - Request TFLOPS instead of a model: tasks/compute-units.md
+          - Run on several nodes: tasks/gangs.md
           - Resume from checkpoints: tasks/checkpoints.md
           - Run sweeps and pipelines: tasks/pipelines.md
           - Serve a model: tasks/services.md

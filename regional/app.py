@@ -429,6 +429,7 @@ class Application(BaseApplication):
         agents = AgentSessionServicer(
             commit_loop,
             self.nodes,
+            tokens=Tokens(keys.tokens),
             jurisdiction=config.jurisdiction,
             hello_timeout_s=config.timing.hello_timeout / 1000,
             idle_timeout_s=config.timing.session_timeout / 1000,

@@ -129,6 +129,15 @@ class CommandHandler:
             self._lifecycle.update(run)
             self._processes.try_start(run)
 
+    def on_launch(self, key: RunKey) -> None:
+        """Start a rank that has waited for the other ranks of its gang."""
+        run = self._store.runs.get(key)
+        if run is not None and run.awaits_launch:
+            run = changed(run, needs_launch=False)
+            self._store.put(run)
+            self._outbox.flush(run, resend=True)
+            self._processes.try_start(run)
+
     def on_staging_failed(self, event: StagingFailed) -> None:
         """End a run whose files or checkpoint could not be staged."""
         run = self._lifecycle.finish_staging(event.key)

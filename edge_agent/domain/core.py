@@ -56,6 +56,7 @@ from intertie.model.agent_session import (
     AgentWelcome,
     CheckpointVerdict,
     FromRegionToAgent,
+    LaunchRun,
     PurgeCache,
     StartRun,
     StopRun,
@@ -211,7 +212,7 @@ class AgentCore:
             self.outbox.on_session_closed()
             self.lease.on_session_closed()
 
-    def _on_message(self, message: FromRegionToAgent) -> None:
+    def _on_message(self, message: FromRegionToAgent) -> None:  # noqa: C901 - one case per message
         match message:
             case AgentLease():
                 sent_ns = self.lease.sent_ns(message.seq)
@@ -225,6 +226,8 @@ class AgentCore:
                     self._processes.try_start(run)
             case StartRun():
                 self._commands.on_start(message)
+            case LaunchRun():
+                self._commands.on_launch(RunKey(message.task, message.token))
             case StopRun():
                 self._commands.on_stop(message)
             case AckRun():

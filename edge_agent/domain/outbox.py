@@ -220,7 +220,7 @@ class AgentOutbox:
         expects_reply = (
             run.phase is Phase.ENDED or key in self._awaiting_verdict or key in self._samples
         )
-        if not expects_reply:
+        if not expects_reply and not run.awaits_launch:
             self._awaiting_reply.discard(key)
             return
         self._awaiting_reply.add(key)

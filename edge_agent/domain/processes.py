@@ -129,6 +129,8 @@ class ProcessReconciler:
 
     def try_start(self, run: NodeRun) -> None:
         """Start a staged run if that is safe now. Each heartbeat acknowledgement retries this."""
+        if run.needs_launch:
+            return
         now_ns = self._step.now.boot_ns
         if not self._lease.has_recent_ack(now_ns):
             # An operator may have seen no process and force-fenced the run in the meantime.

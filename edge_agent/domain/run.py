@@ -10,7 +10,7 @@ from enum import StrEnum
 from edge_agent.domain.events import RunKey
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed, field
-from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, StartRun
+from intertie.model.agent_session import AWAITS_LAUNCH, AgentRunUpdate, CheckpointOffer, StartRun
 from intertie.model.failure import Diagnosis
 from intertie.model.secrets import secret_names
 from intertie.model.states import Outcome, RunState
@@ -26,7 +26,8 @@ class Phase(StrEnum):
     """The phase of a run on its node.
 
     - STAGING: accepted; its files and checkpoint are being downloaded.
-    - STARTING: sent to the supervisor, or waiting for a heartbeat acknowledgement or a lease.
+    - STARTING: sent to the supervisor, or waiting for the other ranks of its gang, a heartbeat
+      acknowledgement or a lease.
     - RUNNING: the supervisor has executed the program.
     - STOPPING: a stop was requested.
     - COLLECTING: all processes are verified dead; outputs and logs are being uploaded.
@@ -139,6 +140,13 @@ class NodeRun(Value, frozen=True, kw_only=True):
     """Whether `stall` has lasted for the task's hang timeout."""
     snapshot_error: str = ""
     """Why the newest snapshot cannot be uploaded."""
+    needs_launch: bool = False
+    """Whether the region has yet to confirm that all ranks of the gang have staged."""
+
+    @property
+    def awaits_launch(self) -> bool:
+        """Whether the run has staged, and waits for the other ranks."""
+        return self.needs_launch and self.phase is Phase.STARTING
 
     @property
     def is_live(self) -> bool:
@@ -194,6 +202,7 @@ def new_run(command: StartRun, slot: int, supervisor: str) -> NodeRun:
         supervisor=supervisor,
         is_move=command.is_move,
         checkpoint_interval_ms=command.checkpoint_interval_ms,
+        needs_launch=command.awaits_launch,
         phase=Phase.STARTING if nothing_to_stage else Phase.STAGING,
     )
 
@@ -212,7 +221,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
         return AgentRunUpdate(
             task=run.key.task,
             token=run.key.token,
-            state=REPORTED_STATE[run.phase],
+            state=RunState.STAGING if run.awaits_launch else REPORTED_STATE[run.phase],
             pid=run.pid,
             started_ms=run.started_ms,
             resumed_step=run.resumed_step,
@@ -247,6 +256,8 @@ def _live_evidence(run: NodeRun) -> Mapping[str, str]:
     """`exited` lets the region use the run's devices while its files are uploaded."""
     if run.end is not None and "unkillable" not in run.end.evidence:
         return {"exited": "1"}
+    if run.awaits_launch:
+        return {AWAITS_LAUNCH: "1"}
     evidence = {"hang_timeout": "1"} if run.is_overdue else {}
     if run.snapshot_error:
         evidence["snapshot_error"] = run.snapshot_error

@@ -8,15 +8,14 @@ from dataclasses import replace
 from pathlib import Path
 
 from edge_agent.drivers.environment import entrypoint_of
+from edge_agent.drivers.peers import gang_of
 from edge_agent.sandbox import image, oci
 from edge_agent.sandbox.image import SandboxUser
-from edge_agent.sandbox.nat import MixedGang
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.sandbox.runtime import (
     FILTERED,
     HOST_NETWORK,
     NO_NETWORK,
-    GangNetwork,
     Sandbox,
     bind,
 )
@@ -36,7 +35,6 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
-from intertie.model.egress import has_overlay, parse_rank_endpoint
 
 SHM_BYTES = 1 << 30
 """Size of /dev/shm for a run without a memory limit."""
@@ -110,16 +108,6 @@ def results_directory(
         return None
     tree = run_tree(root, uid, cwd)
     return WorkDirectory(directories=directories, tree=tree, original=original)
-
-
-def gang_of(command: StartRun) -> GangNetwork | None:
-    """Return the gang of a rank that the region has given ports in a filtered network."""
-    endpoints = tuple(parse_rank_endpoint(text) for text in command.endpoints)
-    if not endpoints or not endpoints[command.rank].has_range:
-        return None
-    if has_overlay(endpoints):
-        return Overlay(endpoints, command.rank, int(command.master.rpartition(":")[2]))
-    return MixedGang(endpoints, command.rank)
 
 
 def with_private_master(command: StartRun) -> StartRun:

@@ -7,6 +7,7 @@ that `run.env` overrides, or is rejected at submission (`intertie.model.validate
 from collections.abc import Callable, Mapping, Sequence
 
 from edge_agent.drivers.devices import share_variables
+from edge_agent.drivers.peers import peer_variables, processes_per_node
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import ImageError, resolve
 from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV
@@ -110,7 +111,7 @@ def task_environment(
     # torchrun reads the PET_ names and other launchers read the plain ones, so keep both equal.
     master = env.get("MASTER_ADDR", env.get("PET_MASTER_ADDR", master.strip("[]")))
     master_port = env.get("MASTER_PORT", env.get("PET_MASTER_PORT", master_port))
-    workers = max(1, len(command.devices))
+    workers = processes_per_node(command)
     return {
         **defaults,
         "LANG": "C.UTF-8",
@@ -137,6 +138,7 @@ def task_environment(
         "PET_MASTER_PORT": master_port,
         **env,
         **_data_variables(env, directories.work),
+        **peer_variables(command, directories),
         "INTERTIE_WORK_DIR": directories.work,
         "INTERTIE_OUTPUT_DIR": directories.out,
         "INTERTIE_CHECKPOINT_DIR": directories.checkpoint,

@@ -15,6 +15,7 @@ from edge_agent.domain.events import (
 )
 from edge_agent.drivers import translate
 from edge_agent.drivers.base import TaskDriver
+from edge_agent.drivers.peers import write_peer_files
 from edge_agent.drivers.start_spec import StartSpecBuilder
 from edge_agent.drivers.supervisor_client import SupervisorClient, TooLargeError
 from edge_agent.drivers.supervisor_session import Request, SupervisorSession, run_request
@@ -51,7 +52,9 @@ class ProcessDriver(TaskDriver):
     def start(self, request: StartProcess) -> None:
         """Create the run's directories and start it, unless the supervisor has been replaced."""
         try:
-            spec = self._specs.build(request, self._trees.create(request.key, request.slot))
+            directories = self._trees.create(request.key, request.slot)
+            write_peer_files(request.command, directories)
+            spec = self._specs.build(request, directories)
         except ImageError as error:
             evidence = {"staging_user": f"run.image: {error}"}
             self._post(StartRejected(key=request.key, retry=False, evidence=evidence))

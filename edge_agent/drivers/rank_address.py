@@ -6,7 +6,7 @@ are often wrong (`edge_agent.sandbox.addresses`). See docs/tasks/runtime-environ
 
 from collections.abc import Mapping
 
-from edge_agent.drivers.container import gang_of
+from edge_agent.drivers.peers import gang_of
 from edge_agent.sandbox.addresses import interface_of, source_address
 from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.overlay import Overlay

@@ -30,6 +30,11 @@ class Overlay:
         return _address(self.rank)
 
     @property
+    def addresses(self) -> tuple[str, ...]:
+        """The addresses of all ranks."""
+        return tuple(_address(rank) for rank in range(len(self.endpoints)))
+
+    @property
     def master(self) -> str:
         """The rendezvous `host:port`."""
         return f"{_address(0)}:{self.master_port}"

@@ -12,6 +12,7 @@
       selftest/       0711   a state directory for trial tasks, while the self-test runs
       runs/NAME/      0750   owned by the agent, so a task cannot replace its entries
         work out checkpoint scratch control     0700, owned by the run's user
+        hostfile gang-key     0644, only for the ranks of a gang
         logs          0700   the task's output, written by the supervisor
           sandbox     0700   the container's configuration and its changes to the image
 
@@ -27,6 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.domain.events import RunKey
+from edge_agent.workspace.task_commands import install_task_commands
 from intertie.errors import Reason, error, older_state_error
 from intertie.model.names import TaskName
 
@@ -68,6 +70,16 @@ class RunDirectories:
     def control(self) -> str:
         """The directory that receives the stop notice."""
         return f"{self.root}/control"
+
+    @property
+    def hostfile(self) -> str:
+        """The nodes of the gang, in the format of Open MPI and DeepSpeed."""
+        return f"{self.root}/hostfile"
+
+    @property
+    def gang_key(self) -> str:
+        """The secret that the ranks of the gang share."""
+        return f"{self.root}/gang-key"
 
     @property
     def restored(self) -> str:
@@ -150,15 +162,7 @@ class Directories:
             directory.mkdir(mode=mode, parents=True, exist_ok=True)
             directory.chmod(mode)
         self.runs.mkdir(TRAVERSABLE, exist_ok=True)  # `image_users` may have closed it.
-        if not (self.bin / "python").exists():
-            self._install_python_fallback()
-
-    def _install_python_fallback(self) -> None:
-        """Debian and Ubuntu have `python3` but no `python`, which most task files name."""
-        script = self.bin / ".python.new"
-        script.write_text('#!/bin/sh\nexec python3 "$@"\n', encoding="ascii")
-        script.chmod(0o755)
-        script.replace(self.bin / "python")
+        install_task_commands(self.bin)
 
     def check_traversable(self) -> None:
         """Raise CONFIG_INVALID if tasks without a sandbox could not reach their directories."""

@@ -111,6 +111,7 @@ from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.restore.status import AwaitedNode, RestoreMarker, RestoreStatus
 from regional.domain.rows import RUN, UNFENCED
+from regional.domain.runs.barrier import StartBarrier
 from regional.domain.runs.budgets import BudgetTimers
 from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.controller import RunController
@@ -240,8 +241,9 @@ class RegionCore:
             site.region, effects, pool, completion, on_removed=self._on_node_removed
         )
         first_cause = FirstCause(effects, runs, pool, controller)
+        barrier = StartBarrier(runs, pool, self.session, restore)
         self._reconciler = RunReconciler(
-            effects, runs, pool, restore, controller, completion, fencing, first_cause
+            effects, runs, pool, restore, controller, completion, fencing, first_cause, barrier
         )
         self._node_controller = NodeController(
             site, timing, effects, pool, leases, fencing, self.health, removal, controller

@@ -15,6 +15,7 @@ from intertie.model.agent_session import (
     FromAgent,
     FromRegionToAgent,
     Heartbeat,
+    LaunchRun,
     PurgeCache,
     StartRun,
     StopRun,
@@ -52,6 +53,7 @@ FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
         "dial_back": DialBack,
         "purge_cache": PurgeCache,
         "check_devices": CheckDevices,
+        "launch_run": LaunchRun,
     },
 )
 

@@ -1,8 +1,10 @@
 """The ranks of a gang on two real agents connect to each other and fail together."""
 
+from pathlib import Path
+
 from intertie.model.spec import Gang
 from intertie.model.states import FailureClass, Outcome, TaskState
-from tests.support.cluster import User, last_run
+from tests.support.cluster import RealCluster, User, last_run
 
 ALL_REDUCE = """
 import os, socket, struct
@@ -51,3 +53,30 @@ async def test_failed_rank_stops_the_other_and_is_reported_as_the_cause(user: Us
     assert (last_run(ended).outcome, ended.exit_code) == (Outcome.FAILED, 7)
     assert ended.message == f"rank 1 on {last_run(ended).nodes[1]}: it exited with code 7"
     assert not user.processes(task)
+
+
+ON_RANK_0 = """
+peer=$(sed -n '2s/ .*//p' "$INTERTIE_HOSTFILE")
+grep -c 'slots=1$' "$INTERTIE_HOSTFILE"
+head -c 3000000 /dev/zero | ssh -x -o BatchMode=yes "$peer" cat | wc -c
+yes | ssh rank-1 'echo "remote $INTERTIE_NODE_RANK"; exit 3' || echo "code $?"
+INTERTIE_GANG_KEY_FILE=/dev/null ssh rank-1 echo intruder || echo "code $?"
+"""
+
+
+def test_rank_0_runs_commands_on_its_peer_and_follow_shows_both(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    (tmp_path / "lead.sh").write_text(ON_RANK_0)
+    script = "intertie-launch sh lead.sh; printf $INTERTIE_PROCESSES/$INTERTIE_ACCELERATORS"
+    script += "; exit; mpiexec unused"
+    options = ("--nodes=2", "--memory=256MiB", "--name=peers", "--workdir=.", "--follow")
+    done = cluster.cli("submit", *options, "--", "sh", "-ec", script, cwd=tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    first = ["2", "3000000", "remote 1", "code 3", "code 255", "2/0"]
+    expected = {*(f"rank 0 | {line}" for line in first), "rank 1 | 2/0"}
+    assert set(done.stdout.splitlines()) == expected, done.stderr
+    assert done.stderr.count("warning: run.command: `mpiexec` will not span the 2 nodes") == 1
+    tails = cluster.cli("task", "logs", "peers", "--follow", "--tail=1").stdout
+    assert sorted(tails.splitlines()) == ["rank 0 | 2/0", "rank 1 | 2/0"]
+    assert cluster.cli("task", "logs", "peers", "--follow", "--rank=1").stdout == "2/0"

@@ -61,6 +61,8 @@ the limits and the grace period.
 together or none starts. `resources` apply to each node. The ranks rendezvous at `MASTER_ADDR` and
 `MASTER_PORT`, a port that the region chooses on the first rank's node. The `PET_*` variables pass
 the same settings to torchrun, so `[torchrun, train.py]` needs no options.
+[gangs.md](../tasks/gangs.md) has recipes for other launchers, and describes
+`INTERTIE_NODE_ADDRESSES`, `INTERTIE_HOSTFILE`, `INTERTIE_ACCELERATORS_PER_NODE` and the totals.
 
 The outputs of all ranks are kept ([files.md](../tasks/files.md)). On the next attempt, each rank
 finds the checkpoint files of all ranks ([checkpoints.md](../tasks/checkpoints.md)). When one rank

@@ -35,13 +35,18 @@ RETRY_S = 3.0
 
 
 class _Notices(logging.Handler):
-    """Prints the SDK's warnings about files that were left out."""
+    """Prints the SDK's warnings after a label."""
+
+    def __init__(self, label: str) -> None:
+        super().__init__()
+        self._label = label
 
     def emit(self, record: logging.LogRecord) -> None:
-        print_notice(f"notice: {record.getMessage()}")
+        print_notice(f"{self._label}: {record.getMessage()}")
 
 
-logging.getLogger("intertie.files").addHandler(_Notices())
+logging.getLogger("intertie.files").addHandler(_Notices("notice"))
+logging.getLogger("intertie.launchers").addHandler(_Notices("warning"))
 
 
 def open_client(ctx: typer.Context, project: str = "") -> "Client":

@@ -19,6 +19,8 @@ from intertie.model.token import Token
 
 MAX_OUTPUT_FILES = 10_000
 MAX_OUTPUT_PATH_BYTES = 1_000_000
+AWAITS_LAUNCH = "awaits_launch"
+"""The evidence of a rank that has staged, and waits for `LaunchRun`."""
 OUT_OF_STEP = "OUT_OF_STEP"
 """The verdict on snapshots between which the ranks of a gang have saved again."""
 
@@ -234,6 +236,9 @@ class StartRun(Value, frozen=True, kw_only=True):
     master: str = ""
     endpoints: tuple[str, ...] = ()
     """A `RankEndpoint` for each rank, or empty if all ranks use the host's network."""
+    addresses: tuple[str, ...] = ()
+    gang_key: str = ""
+    awaits_launch: bool = False
     shm: int = 0
     data: tuple[DataItem, ...] = ()
     model_weights: tuple[DataItem, ...] = ()
@@ -246,6 +251,13 @@ class StartRun(Value, frozen=True, kw_only=True):
     may_idle: bool = False
     restores_own: bool = False
     checkpoint_shards: tuple[str, ...] = ()
+
+
+class LaunchRun(Value, frozen=True, kw_only=True):
+    """Lets a rank start its process, because all ranks of its gang have staged."""
+
+    task: str
+    token: Token
 
 
 class StopRun(Value, frozen=True, kw_only=True):
@@ -316,6 +328,7 @@ FromRegionToAgent = (
     AgentWelcome
     | AgentLease
     | StartRun
+    | LaunchRun
     | StopRun
     | AckRun
     | AckUsage

@@ -71,6 +71,7 @@ from intertie.sdk.calls.watch import OnTask, wait_all, watch
 from intertie.sdk.connection import Connection, Endpoint, OnRetry, Timeouts
 from intertie.sdk.contexts import Context
 from intertie.sdk.current_context import select_context
+from intertie.sdk.launchers import launcher_warnings, log_launcher_warnings
 from intertie.sdk.resources import (
     REGION,
     RTT,
@@ -326,6 +327,7 @@ class Client(ServiceCalls):
                 gateway nor the federation may store the task's payload.
         """
         packed = pack(await self._resolve(spec), base or Path(), files)
+        log_launcher_warnings(spec, base)
         request = pb.CreateTaskRequest(
             parent=self._parent,
             request_id=request_id or self._ids.uuid7(),
@@ -593,7 +595,8 @@ class Client(ServiceCalls):
         request = pb.PlanTaskRequest(
             parent=self._parent, spec=spec_to_pb(without_payload(packed.spec)), what_if=what_if
         )
-        return plan_from_pb(await self.connection.unary(TaskServiceStub, "PlanTask", request))
+        plan = plan_from_pb(await self.connection.unary(TaskServiceStub, "PlanTask", request))
+        return changed(plan, warnings=(*plan.warnings, *launcher_warnings(spec, base)))
 
     async def explain_task(self, name: str, *, decision: int = 0) -> Plan:
         """Explain, for each region, why a task runs there, waits or cannot run there.
@@ -752,10 +755,13 @@ class Client(ServiceCalls):
                 yield chunk
 
     def follow_logs(
-        self, name: str, streams: Sequence[str] = STREAMS
+        self, name: str, streams: Sequence[str] = STREAMS, *, ranks: Sequence[int] = (0,)
     ) -> AsyncGenerator[LogChunk, None]:
-        """Stream the logs of all runs as they are written, until the task is final or held."""
-        return follow(self.connection, TaskName.parse(name), streams)
+        """Stream the logs of all runs as they are written, until the task is final or held.
+
+        `ranks` selects the ranks of a gang. Each chunk names its run, stream and rank.
+        """
+        return follow(self.connection, TaskName.parse(name), streams, ranks)
 
     async def list_outputs(self, name: str) -> AsyncIterator[TaskOutput]:
         """Yield the declared outputs of a task, of all its runs and ranks, sorted by path.

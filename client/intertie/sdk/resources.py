@@ -170,6 +170,7 @@ class LogChunk(Value, frozen=True):
     offset: int
     data: bytes
     omitted: int = 0
+    rank: int = 0
 
     @property
     def end(self) -> int:

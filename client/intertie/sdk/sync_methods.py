@@ -289,10 +289,10 @@ class SyncMethods:
         )
 
     def follow_logs(
-        self, name: str, streams: Sequence[str] = STREAMS
+        self, name: str, streams: Sequence[str] = STREAMS, *, ranks: Sequence[int] = (0,)
     ) -> Generator[LogChunk, None, None]:
         """Stream the logs of all runs as they are written, until the task is final or held."""
-        return self._loop.iterate(self._client.follow_logs(name, streams))
+        return self._loop.iterate(self._client.follow_logs(name, streams, ranks=ranks))
 
     def list_outputs(self, name: str) -> Iterator[TaskOutput]:
         """Yield the declared outputs of a task, of all its runs and ranks, sorted by path."""

@@ -3,7 +3,14 @@
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AckRun, AgentHello, AgentRun, AgentRunUpdate, StopRun
+from intertie.model.agent_session import (
+    AWAITS_LAUNCH,
+    AckRun,
+    AgentHello,
+    AgentRun,
+    AgentRunUpdate,
+    StopRun,
+)
 from intertie.model.states import RUN_TRANSITIONS, FailureClass, Outcome, RunState
 from intertie.model.token import Token
 from regional.domain.bulkhead import REPORT_FAILED
@@ -12,6 +19,7 @@ from regional.domain.events import ReportFailed
 from regional.domain.nodes.fencing import Fencing, incarnation_of, is_dead
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
+from regional.domain.runs.barrier import StartBarrier
 from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.first_cause import FirstCause
@@ -35,6 +43,7 @@ class RunReconciler:
     completion: RunCompletion
     fencing: Fencing
     first_cause: FirstCause
+    barrier: StartBarrier
 
     def reconcile(self, node: PoolNode) -> None:
         """Adopt the runs of a node that has just connected, resend commands, and stop orphans."""
@@ -74,6 +83,10 @@ class RunReconciler:
 
     def _handle_missing(self, run: RegionRun, hello: AgentHello) -> None:
         if not run.has_started and run.stop is None:
+            if run.placement.awaits_launch:  # The node has lost what it staged.
+                before = run
+                run = run.with_placement(awaits_launch=False).revised()
+                self.controller.update(before, run)
             self.controller.resend_start(run)
         elif not run.has_started:
             self.controller.send_stop(run)  # The start command may still wait for the node's disk.
@@ -111,6 +124,8 @@ class RunReconciler:
                 self.first_cause.on_ended(run)
             return
         self._apply_state(run, update)
+        if AWAITS_LAUNCH in update.evidence:
+            self.barrier.on_report(run)
         if update.state is RunState.RUNNING and run.stop is None:
             self.first_cause.on_running(self.runs.by_key[run.key], update)
             self._show_snapshot_error(self.runs.by_key[run.key], update)
@@ -142,11 +157,13 @@ class RunReconciler:
             state = run.state
         just_started = bool(update.started_ms) and not placement.started_ms
         unkillable = placement.unkillable or bool(update.evidence.get("unkillable"))
+        awaits_launch = AWAITS_LAUNCH in update.evidence
         message = run.message
         if run.state is RunState.STAGING:
-            is_staging = update.state is RunState.STAGING
+            is_staging = update.state is RunState.STAGING and not awaits_launch
             message = (update.message[:MAX_PROGRESS_CHARS] or message) if is_staging else ""
         is_same = (state, unkillable, message) == (run.state, placement.unkillable, run.message)
+        is_same &= awaits_launch == placement.awaits_launch
         just_exited = bool(update.evidence.get("exited")) and not placement.exited
         if is_same and not just_started and not just_exited:
             return
@@ -156,6 +173,7 @@ class RunReconciler:
             started_ms=placement.started_ms or update.started_ms,
             resumed_step=update.resumed_step or placement.resumed_step,
             unkillable=unkillable,
+            awaits_launch=awaits_launch,
             exited=placement.exited or just_exited,
             staging_ms=unbilled_ms if just_started else placement.staging_ms,
         )

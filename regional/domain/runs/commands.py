@@ -1,6 +1,6 @@
 """Build the start and stop commands that the region sends to agents."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun, StopRun
@@ -23,7 +23,7 @@ ZonePaths = Callable[[tuple[str, ...]], tuple[str, ...]]
 
 
 def start_command(
-    run: RegionRun, lease_ms: int, paths: ZonePaths, ranks: Iterable[RegionRun]
+    run: RegionRun, lease_ms: int, paths: ZonePaths, ranks: Sequence[RegionRun]
 ) -> StartRun:
     """Return the start command for the current placement.
 
@@ -39,6 +39,7 @@ def start_command(
     spec = run.spec
     checkpoint = spec.checkpoint or CheckpointSpec()
     interval_ms = checkpoint.interval or CHECKPOINT_INTERVAL_MS
+    addresses = tuple(rank.placement.address for rank in ranks)
     return StartRun(
         task=run.task,
         run=run.token.epoch.n,
@@ -69,6 +70,8 @@ def start_command(
         not_within=paths(spec.residency.not_within),
         master=run.placement.rendezvous,
         endpoints=tuple(r.placement.endpoint for r in ranks) if run.placement.endpoint else (),
+        addresses=addresses if all(addresses) else (),
+        awaits_launch=run.resources.nodes > 1 and not run.has_started,
         started_ms=run.placement.started_ms,
         hang_timeout_ms=spec.tolerance.hang_timeout,
         may_idle=spec.kind is Kind.SERVICE,

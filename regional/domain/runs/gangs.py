@@ -143,4 +143,8 @@ def excluded_nodes(ranks: Sequence[RegionRun]) -> tuple[str, ...]:
 def _message(ranks: Sequence[RegionRun], first: RegionRun) -> str:
     """Return the status message of a gang, prefixed with the rank that it comes from."""
     source = first if first.message else next((run for run in ranks if run.message), first)
+    staging = [run for run in ranks if run.state is RunState.STAGING]
+    late = [run for run in staging if not run.placement.awaits_launch]
+    if not source.message and 0 < len(late) < len(staging):
+        return f"waiting for rank {late[0].rank} on {late[0].node} to finish staging"
     return f"rank {source.rank} on {source.node}: {source.message}" if source.message else ""

@@ -100,6 +100,10 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     """The host:port at which the ranks of a gang connect to each other."""
     endpoint: str = ""
     """The rank's `RankEndpoint`, if any rank of its gang is in a filtered network."""
+    address: str = ""
+    """The address of the node, if the run is a gang."""
+    awaits_launch: bool = False
+    """Whether the node last reported that the rank has staged, and waits for the others."""
     created_ms: int = 0
     created_boot_time: str = ""
     """`created_ms` by the region's boot clock, as "boot ID/boot_ns". See `placement_age_ms`."""

@@ -81,6 +81,7 @@ class PlanApplier:
                 device_uuids=tuple(uuids[index] for index in targets[i].devices),
                 share=targets[i].share,
                 endpoint=str(endpoints[i]) if endpoints else "",
+                address=node.hello.address if len(nodes) > 1 else "",
                 model=usage.device_model(node.hello.capability, targets[i].devices),
                 reason=targets[i].reason,
                 backfill_for=placement.backfill_for,

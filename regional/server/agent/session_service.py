@@ -28,6 +28,7 @@ from serverlib.rpc.call import Context, caller
 from serverlib.rpc.session_stream import SessionSink, read_first_batch, receiving
 from serverlib.wire.agent import agent_message_from_pb
 from serverlib.wire.counts import check_value_count
+from serverlib.wire.tokens import Tokens
 
 _log = logger(__name__)
 
@@ -38,6 +39,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     Args:
         core: Receives events for the core.
         sessions: The registry of open sessions.
+        tokens: Derives the keys of gangs.
         jurisdiction: Location of the region. A node's site must be within it.
         hello_timeout_s: Timeout for the first message.
         idle_timeout_s: Time without messages after which a session is closed.
@@ -50,6 +52,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         core: SessionSink,
         sessions: AgentSessions,
         *,
+        tokens: Tokens,
         jurisdiction: str,
         hello_timeout_s: float,
         idle_timeout_s: float,
@@ -58,6 +61,7 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
     ) -> None:
         self._on_offer = on_offer
         self._core = core
+        self._tokens = tokens
         self._has_service_gateway = has_service_gateway
         self._sessions = sessions
         self._jurisdiction = jurisdiction
@@ -95,11 +99,19 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
                 idle_timeout_s=self._idle_timeout_s,
             ):
                 async for batch in session.outbox.batches():
+                    self._add_gang_keys(batch)
                     yield pb.AttachResponse(messages=batch)
         finally:
             self._sessions.remove(session)
             self._core.post(NodeDisconnected(session_id=session.number, node=hello.node))
             _log.info("node detached", node=hello.node, reason=str(session.outbox.error or "ended"))
+
+    def _add_gang_keys(self, batch: Sequence[session_pb2.SchedulerMessage]) -> None:
+        """Derive the keys here, so that neither the core nor its store holds a secret."""
+        for envelope in batch:
+            start = envelope.start_run
+            if start.nodes > 1:
+                start.gang_key = self._tokens.seal("gang", (start.task, str(start.run)), b"")
 
     def _handle_batch(
         self, session: AgentSession, envelopes: Sequence[session_pb2.AgentMessage]

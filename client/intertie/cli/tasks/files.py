@@ -1,8 +1,9 @@
 """`intertie task logs` and `intertie task outputs`."""
 
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Annotated
 
@@ -11,9 +12,9 @@ import typer
 from intertie.base.values import changed
 from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project, TaskId, reject_options
-from intertie.cli.printing import print_lines, print_notice, write_log
+from intertie.cli.printing import print_lines, print_notice
 from intertie.cli.tasks.log_tail import Chunks, last_lines
-from intertie.cli.tasks.merged_logs import print_logs
+from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
 from intertie.cli.tasks.resolve import resolve_newest
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.cli.tasks.views import OUTPUTS
@@ -25,11 +26,6 @@ from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.log_read import STREAMS
 from intertie.sdk.client import Client
 from intertie.sdk.resources import LogChunk, TaskOutput
-
-
-def write_chunk(chunk: LogChunk) -> None:
-    """Write a log chunk to the stream that the task wrote it to."""
-    write_log(chunk.data, err=chunk.stream == "stderr")
 
 
 def logs(
@@ -48,8 +44,9 @@ def logs(
     ] = False,
     number: Annotated[int, typer.Option("--run", min=0, help="Run number; 0 is the newest.")] = 0,
     rank: Annotated[
-        int, typer.Option("--rank", min=0, help="Rank within a gang; 0 is the first.")
-    ] = 0,
+        int | None,
+        typer.Option("--rank", min=0, help="Rank of a gang. Default: 0, or all with --follow."),
+    ] = None,
     project: Project = "",
 ) -> None:
     """Print the logs of a task: its stdout to stdout, and its stderr to stderr.
@@ -61,33 +58,37 @@ def logs(
     """
     streams = STREAMS if stdout == stderr else ["stderr" if stderr else "stdout"]
 
-    def write(chunk: LogChunk) -> None:
-        write_chunk(chunk if len(streams) > 1 else changed(chunk, stream="stdout"))
-
-    async def copy(client: Client, name: str, stream: str) -> None:
+    async def read_stream(
+        client: Client, name: str, stream: str, rank: int
+    ) -> AsyncGenerator[LogChunk, None]:
         read_chunks = partial(client.log_chunks, name, run=number, stream=stream, rank=rank)
         offset = 0
         if tail:
             data, offset = await _tail(read_chunks, tail, may_wait=follow)
-            write(LogChunk(number, stream, 0, data))
+            yield LogChunk(number, stream, 0, data, rank=rank)
         if follow or not tail:
-            await _copy(read_chunks(offset=offset, follow=follow), write)
+            async with aclosing(read_chunks(offset=offset, follow=follow)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
 
     async def read() -> None:
         async with open_client(ctx, project) as client:
             task = await resolve_newest(client, task_id)
             name = str(task.name)
+            ranks = all_ranks(task) if follow and rank is None else [rank or 0]
+            copy = partial(_copy, to_stdout=len(streams) == 1, with_rank=len(ranks) > 1)
             if task.members is not None:
                 reject_options(ctx, "--run", *["--tail", "--rank"] * follow, why="for an array")
-                read_log = partial(member_log, client, streams, rank, tail, follow)
+                read_log = partial(member_log, client, streams, rank or 0, tail, follow)
                 await print_logs(client, [task], read_log, follow=follow)
-            elif follow and not number and not tail and not rank:
-                await _copy(client.follow_logs(name, streams), write)
+            elif follow and not number and not tail and ranks[0] in all_ranks(task):
+                await copy(client.follow_logs(name, streams, ranks=ranks))
             elif follow:
-                await run_concurrently(copy(client, name, stream) for stream in streams)
+                sources = product(streams, ranks)
+                await run_concurrently(copy(read_stream(client, name, *each)) for each in sources)
             else:
                 for stream in streams:
-                    await copy(client, name, stream)
+                    await copy(read_stream(client, name, stream, ranks[0]))
 
     run(read(), lambda: "interrupted; the task continues")
 
@@ -98,7 +99,7 @@ async def member_log(
     """Yield the logs of an array member or a replica, for `print_logs`."""
     name, has_logs = str(member.name), member.run is not None and bool(member.run.node)
     if follow:
-        async for chunk in client.follow_logs(name, streams):
+        async for chunk in client.follow_logs(name, streams, ranks=all_ranks(member)):
             yield chunk if len(streams) > 1 else changed(chunk, stream="stdout")
     for stream in streams if has_logs and not follow else ():
         read_chunks = partial(client.log_chunks, name, stream=stream, rank=rank)
@@ -110,10 +111,12 @@ async def member_log(
                 yield changed(chunk, stream=target)
 
 
-async def _copy(chunks: AsyncGenerator[LogChunk, None], write: Callable[[LogChunk], None]) -> None:
+async def _copy(
+    chunks: AsyncGenerator[LogChunk, None], *, to_stdout: bool, with_rank: bool
+) -> None:
     async with aclosing(chunks):
-        async for chunk in chunks:
-            write(chunk)
+        shown = (changed(chunk, stream="stdout") if to_stdout else chunk async for chunk in chunks)
+        await print_lines_of(shown, with_rank=with_rank)
 
 
 async def _tail(read_chunks: Chunks, count: int, *, may_wait: bool) -> tuple[bytes, int]:

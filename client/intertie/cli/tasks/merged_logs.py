@@ -1,4 +1,4 @@
-"""Print the logs of an array or a pipeline, with the task's name before each line."""
+"""Print the logs of a gang, an array or a pipeline, with the rank or task name before each line."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
@@ -11,7 +11,7 @@ from intertie.sdk.client import Client
 from intertie.sdk.resources import LogChunk
 
 MAX_FOLLOWED = 32
-"""Tasks that are followed at once. Each needs three streams, and a client may open 200."""
+"""Ranks that are followed at once. Each needs up to three streams, and a client may open 200."""
 _MAX_LINE_BYTES = 64 << 10
 
 
@@ -31,9 +31,12 @@ async def print_logs(
                 task = await anext(runnable, None)
             if task is None:
                 return
-            await _print_lines(task, read(task))
+            with_rank = follow and len(all_ranks(task)) > 1
+            await print_lines_of(read(task), name=task.display_name or task.id, with_rank=with_rank)
 
-    await run_concurrently(work() for _ in range(MAX_FOLLOWED if follow else 1))
+    max_ranks = max((len(all_ranks(task)) for task in tasks), default=1)
+    workers = max(1, MAX_FOLLOWED // max_ranks) if follow else 1
+    await run_concurrently(work() for _ in range(workers))
 
 
 async def _runnable(client: Client, tasks: Sequence[Task], follow: bool) -> AsyncIterator[Task]:
@@ -48,19 +51,35 @@ async def _runnable(client: Client, tasks: Sequence[Task], follow: bool) -> Asyn
                 yield member
 
 
-async def _print_lines(task: Task, chunks: AsyncGenerator[LogChunk, None]) -> None:
-    prefix = f"{task.display_name or task.id} | ".encode()
-    partial = {"stdout": b"", "stderr": b""}
+def all_ranks(task: Task) -> range:
+    """Return the ranks of a task. Only a gang has more than one."""
+    return range(task.spec.gang.nodes if task.spec and task.spec.gang else 1)
 
-    def write(stream: str, lines: Sequence[bytes]) -> None:
-        write_log(b"".join(prefix + line + b"\n" for line in lines), err=stream == "stderr")
+
+async def print_lines_of(
+    chunks: AsyncGenerator[LogChunk, None], *, name: str = "", with_rank: bool
+) -> None:
+    """Print chunks as whole lines, each after its name and rank. Without either, copy the bytes."""
+    unfinished: dict[tuple[int, str], bytes] = {}
+
+    def write(rank: int, stream: str, lines: Sequence[bytes]) -> None:
+        label = f"{name} rank {rank}".lstrip() if with_rank else name
+        prefix = f"{label} | ".encode()
+        write_log(b"".join(prefix + line for line in lines), err=stream == "stderr")
 
     async with aclosing(chunks):
         async for chunk in chunks:
-            *lines, rest = (partial[chunk.stream] + chunk.data).split(b"\n")
-            if len(rest) > _MAX_LINE_BYTES:  # A progress bar may never end its line.
-                lines, rest = [*lines, rest], b""
-            partial[chunk.stream] = rest
-            write(chunk.stream, lines)
-    for stream, rest in partial.items():
-        write(stream, [rest] if rest else [])
+            if not name and not with_rank:
+                write_log(chunk.data, err=chunk.stream == "stderr")
+                continue
+            source = (chunk.rank, chunk.stream)
+            # Progress bars end their lines with a carriage return, or never.
+            lines = (unfinished.pop(source, b"") + chunk.data).splitlines(keepends=True)
+            if lines and not lines[-1].endswith((b"\n", b"\r")):
+                if len(lines[-1]) > _MAX_LINE_BYTES:
+                    lines[-1] += b"\n"
+                else:
+                    unfinished[source] = lines.pop()
+            write(*source, lines)
+    for source, rest in unfinished.items():
+        write(*source, [rest + b"\n"])

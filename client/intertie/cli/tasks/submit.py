@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, aclosing, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated
@@ -30,9 +30,7 @@ from intertie.cli.printing import (
     progress_to_stderr,
 )
 from intertie.cli.tasks import inline
-from intertie.cli.tasks.files import write_chunk
-from intertie.cli.tasks.log_tail import failed_rank, show_stderr_tail
-from intertie.cli.tasks.merged_logs import print_logs
+from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
 from intertie.cli.tasks.plan_view import warn_about
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
 from intertie.cli.tasks.resolve import resolve
@@ -41,7 +39,6 @@ from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.cli.tasks.views import TASK, TASKS
 from intertie.cli.tasks.waiting import (
     combined_exit_code,
-    has_failed,
     interrupted_message,
     state_line,
     wait_for,
@@ -270,8 +267,10 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
     with progress_to_stderr(output):
         if submission.follow and not is_single:
             ended = await _follow_all(client, submission, created)
+        elif submission.follow:
+            ended = await _follow(client, submission, all_ranks(created[0]))
         else:
-            ended = await (_follow if submission.follow else _wait)(client, submission)
+            ended = await _wait(client, submission)
     if not submission.follow or output is not Format.TABLE:
         _print_ended(ended, submission, output)
     return ended
@@ -283,13 +282,12 @@ async def _wait(client: Client, submission: Submission) -> list[Task]:
     )
 
 
-async def _follow(client: Client, submission: Submission) -> list[Task]:
+async def _follow(client: Client, submission: Submission, ranks: range) -> list[Task]:
     """Stream logs and state changes. Print the final state after the last log output."""
 
     async def copy() -> list[Task]:
-        async with aclosing(client.follow_logs(submission.names[0])) as chunks:
-            async for chunk in chunks:
-                write_chunk(chunk)
+        chunks = client.follow_logs(submission.names[0], ranks=ranks)
+        await print_lines_of(chunks, with_rank=len(ranks) > 1)
         return []
 
     waiting = wait_for(
@@ -302,15 +300,18 @@ async def _follow(client: Client, submission: Submission) -> list[Task]:
     _, ended = await run_concurrently([copy(), waiting])
     if not submission.quiet:
         print_notice(state_line(ended[0]))
-        if has_failed(ended[0]) and ended[0].run and failed_rank(ended[0].run):
-            await show_stderr_tail(client, ended[0])  # only rank 0 was followed
     return ended
 
 
 async def _follow_all(client: Client, submission: Submission, tasks: Sequence[Task]) -> list[Task]:
     """Stream the logs of an array or a pipeline while waiting for it."""
     logs = asyncio.create_task(
-        print_logs(client, tasks, lambda task: client.follow_logs(str(task.name)), follow=True)
+        print_logs(
+            client,
+            tasks,
+            lambda task: client.follow_logs(str(task.name), ranks=all_ranks(task)),
+            follow=True,
+        )
     )
     try:
         ended = await _wait(client, submission)

@@ -24,7 +24,10 @@ _log = logging.getLogger("intertie.files")
 
 
 async def follow(
-    connection: Connection, name: TaskName, streams: Sequence[str] = STREAMS
+    connection: Connection,
+    name: TaskName,
+    streams: Sequence[str] = STREAMS,
+    ranks: Sequence[int] = (0,),
 ) -> AsyncGenerator[LogChunk, None]:
     """Stream the logs of all runs until the task is final or held and all output is read."""
     last_run = 0
@@ -37,7 +40,7 @@ async def follow(
                     if run.n <= last_run:
                         continue
                     last_run = run.n
-                    async for chunk in _follow_run(connection, task, run.n, streams):
+                    async for chunk in _follow_run(connection, task, run.n, streams, ranks):
                         yield chunk
                 newest = await _get_task(connection, name) if task.runs else task
                 if is_settled(newest) and (newest.run is None or newest.run.n <= last_run):
@@ -45,10 +48,11 @@ async def follow(
 
 
 async def _follow_run(
-    connection: Connection, task: Task, run: int, streams: Sequence[str]
+    connection: Connection, task: Task, run: int, streams: Sequence[str], ranks: Sequence[int]
 ) -> AsyncIterator[LogChunk]:
     sources = [
-        mark_gaps(_follow_stream(connection, task, run, stream), 0, follow=True)
+        mark_gaps(_follow_stream(connection, task, run, stream, rank), 0, follow=True)
+        for rank in ranks
         for stream in streams
     ]
     async for chunk in merge_streams(sources):
@@ -56,7 +60,7 @@ async def _follow_run(
 
 
 async def _follow_stream(
-    connection: Connection, task: Task, run: int, stream: str
+    connection: Connection, task: Task, run: int, stream: str, rank: int
 ) -> AsyncGenerator[LogChunk, None]:
     """Stream one log of one run to its end, waiting for it if it does not exist yet.
 
@@ -76,6 +80,7 @@ async def _follow_stream(
             task,
             run=run,
             stream=stream,
+            rank=rank,
             offset=offset,
             follow=True,
             reconnect_timeout_s=0,

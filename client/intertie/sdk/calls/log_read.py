@@ -89,7 +89,7 @@ async def read_log(
                     raise _too_long(region)
                 received, may_grow = 0, await _is_live(connection, task, run)
             next_offset, tail = response.offset + len(response.data), 0
-            yield LogChunk(run, stream, response.offset, response.data)
+            yield LogChunk(run, stream, response.offset, response.data, rank=rank)
 
 
 async def _is_live(connection: Connection, task: Task, run: int) -> bool:

@@ -16,6 +16,7 @@ from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
 from serverlib.rpc.call import set_caller
 from serverlib.wire.agent import agent_message_to_pb
+from serverlib.wire.tokens import Tokens
 from tests.support.waiting import eventually
 
 HELLO = AgentHello(
@@ -62,7 +63,12 @@ async def test_node_is_disconnected_even_if_its_stream_is_cancelled_twice() -> N
         SystemClock(), takeover_after_ms=1_000, max_nodes=10, alarm=lambda _: None
     )
     servicer: Any = AgentSessionServicer(
-        sink, sessions, jurisdiction="DE", hello_timeout_s=5, idle_timeout_s=60
+        sink,
+        sessions,
+        jurisdiction="DE",
+        tokens=Tokens(bytes(32)),
+        hello_timeout_s=5,
+        idle_timeout_s=60,
     )
 
     async def serve() -> None:

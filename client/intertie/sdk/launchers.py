@@ -1,0 +1,137 @@
+"""Warn about a launcher that would run a separate job on each node of a gang.
+
+Such a task succeeds, so nothing else reveals the mistake. The client checks, because the federation
+sees neither the task's scripts nor the command of a restricted task. See docs/tasks/gangs.md.
+"""
+
+import logging
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+
+from intertie.model.spec import TaskSpec
+
+_LAUNCHERS = {
+    "torchrun": "torchrun",
+    "torch.distributed.run": "torchrun",
+    "torch.distributed.launch": "torchrun",
+    "accelerate": "accelerate launch",
+    "accelerate-launch": "accelerate launch",
+    "accelerate.commands.launch": "accelerate launch",
+    "deepspeed": "deepspeed",
+    "deepspeed.launcher.runner": "deepspeed",
+}
+_MPI = re.compile(r"(mpiexec|mpirun|orterun|prterun)(\.(hydra|mpich|openmpi))?")
+_SHELLS = frozenset({"sh", "bash", "dash", "zsh", "source"})
+_PREFIX = re.compile(
+    r"\w+=.*|-.*|\d+[smhd]?|[{!]|if|then|else|do|exec|env|time|timeout|nice|nohup|stdbuf"
+    r"|(.*/)?python[\d.]*|uv|poetry|pixi|hatch|run"
+)
+"""Words that can precede the name of the program that a command runs."""
+_OPERATORS = ";&|\n"
+_MAX_SCRIPT_BYTES = 64 << 10
+_MAX_DEPTH = 3
+
+_log = logging.getLogger("intertie.launchers")
+
+
+def log_launcher_warnings(spec: TaskSpec, base: Path | None) -> None:
+    """Log the result of `launcher_warnings`."""
+    for warning in launcher_warnings(spec, base):
+        _log.warning("%s", warning)
+
+
+def launcher_warnings(spec: TaskSpec, base: Path | None) -> tuple[str, ...]:
+    """Return a warning for each such launcher in the commands and the local scripts of a task.
+
+    `base` is the directory that `run.workdir` is relative to.
+    """
+    if spec.gang is None or spec.gang.nodes < 2:
+        return ()
+    run = spec.run
+    # The console submits from the federation's host, and names neither.
+    directory = (base or Path()) / run.workdir if base or run.workdir else None
+    warnings = []
+    for command in (run.command, *(variant.command for variant in run.variants)):
+        script = " ".join(command) if run.shell else shlex.join([*run.entrypoint, *command])
+        for name, *arguments in _commands(script, directory, _MAX_DEPTH):
+            if remedy := _remedy(name, arguments):
+                warnings.append(
+                    f"run.command: `{_LAUNCHERS.get(name, name)}` will not span the "
+                    f"{spec.gang.nodes} nodes of the gang. {remedy} (docs/tasks/gangs.md)."
+                )
+    return tuple(dict.fromkeys(warnings))
+
+
+def _remedy(name: str, arguments: Sequence[str]) -> str:
+    """Return how to make a command span the gang, or "" if it does or is not a launcher."""
+    text = " ".join(arguments).replace("_", "-")
+
+    def has(option: str) -> bool:
+        return re.search(rf"(^| )--({option})([ =]|$)", text) is not None
+
+    if has("version|help") or (name == "accelerate" and "launch" not in arguments):
+        return ""
+    if _MPI.fullmatch(name):
+        return f"Write `intertie-launch {name} ...`"
+    launcher = _LAUNCHERS.get(name)
+    if launcher == "torchrun" and has("standalone|nnodes[ =]1(:1)?"):
+        return "Remove --standalone and --nnodes"
+    # A configuration file is the same on all nodes, so it cannot supply the rank.
+    if launcher == "accelerate launch" and not (
+        has("machine-rank|rdzv-backend[ =]c10d")
+        and has("config-file|multi-gpu|use-(fsdp|deepspeed|megatron-lm)")
+        and has("config-file|num-machines")
+        and not has("num-machines[ =]1")
+    ):
+        return "Use `torchrun`, or pass --multi_gpu, --num_machines, --machine_rank and the address"
+    if launcher == "deepspeed" and not has("no-ssh"):
+        return "Use `torchrun`, or pass --hostfile, --no_ssh, --node_rank and the address"
+    return ""
+
+
+def _commands(script: str, directory: Path | None, depth: int) -> Iterator[list[str]]:
+    """Yield the program name and arguments of each command, also those of scripts that it runs."""
+    for words in _split(script):
+        while words and (not words[0] or _PREFIX.fullmatch(words[0])):
+            del words[0]
+        if not words:
+            continue
+        name = PurePosixPath(words[0]).name
+        yield [name, *words[1:]]
+        if depth and (name in _SHELLS or name.endswith(".sh")):
+            for word in words:
+                inner = word if re.search(r"\s", word) else _read_script(directory, word)
+                yield from _commands(inner, directory, depth - 1)
+
+
+def _split(script: str) -> list[list[str]]:
+    """Split a shell script into the words of its commands, up to the first unbalanced quote."""
+    # shlex would drop the end of the line together with a comment.
+    text = re.sub(r"(?m)(^|[ \t])#.*", "", script.replace("\\\n", " "))
+    lexer = shlex.shlex(text, posix=True, punctuation_chars=_OPERATORS)
+    lexer.whitespace = " \t\r()"
+    lexer.whitespace_split = True
+    lexer.commenters = ""
+    commands: list[list[str]] = [[]]
+    with suppress(ValueError):
+        for word in lexer:
+            if word and not word.strip(_OPERATORS):
+                commands.append([])
+            else:
+                commands[-1].append(word)
+    return commands
+
+
+def _read_script(directory: Path | None, name: str) -> str:
+    """Return the text of a small file below `directory`, or "" if there is none."""
+    if directory is None:
+        return ""
+    with suppress(OSError, ValueError, RuntimeError):
+        path = (directory / name).resolve()
+        is_local = path.is_relative_to(directory.resolve()) and path.is_file()
+        if is_local and path.stat().st_size <= _MAX_SCRIPT_BYTES:
+            return path.read_text(encoding="utf-8")
+    return ""

@@ -1,0 +1,42 @@
+"""Start the ranks of a gang together, after all have staged.
+
+A staged rank repeats its report until it gets `LaunchRun`, so a lost message or a restart needs no
+repair. It stays STAGING meanwhile. The allowance, budgets and deadlines therefore apply to its wait
+as they do to a download (`overhead`). An older agent starts its rank at once, and is never sent
+`LaunchRun`.
+"""
+
+from dataclasses import dataclass
+
+from intertie.model.agent_session import LaunchRun
+from intertie.model.states import RunState
+from regional.domain.nodes.pool import NodePool
+from regional.domain.restore.status import RestoreStatus
+from regional.domain.runs.run import RegionRun
+from regional.domain.runs.store import RunStore
+from regional.domain.session import FederationSession
+
+
+@dataclass(eq=False)
+class StartBarrier:
+    """Decides when the staged ranks of a gang may start their processes."""
+
+    runs: RunStore
+    pool: NodePool
+    session: FederationSession
+    restore: RestoreStatus
+
+    def on_report(self, run: RegionRun) -> None:
+        """Launch the waiting ranks of a run if all of its ranks are ready."""
+        ranks = [rank for rank in self.runs.ranks(run) if rank.is_live]
+        waiting = [rank for rank in ranks if rank.placement.awaits_launch]
+        if waiting and self.session.may_start(run) and all(map(self._is_ready, ranks)):
+            for rank in waiting:
+                self.pool.send(rank.node, LaunchRun(task=rank.task, token=rank.token))
+
+    def _is_ready(self, rank: RegionRun) -> bool:
+        if self.restore.is_held(rank) or rank.stop is not None or not rank.node:
+            return False
+        if rank.placement.awaits_launch:
+            return self.pool.connected(rank.node) is not None
+        return rank.state is not RunState.STAGING or rank.has_started

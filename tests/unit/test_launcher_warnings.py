@@ -1,0 +1,44 @@
+"""Submission warns about the launchers that would not span a gang, and only about those."""
+
+from pathlib import Path
+
+import pytest
+
+from intertie.model.spec import Gang, RunSpec, TaskSpec
+from intertie.sdk.launchers import launcher_warnings
+
+SEPARATE = [
+    "accelerate launch x.py",
+    "accelerate launch --config_file two_nodes.yaml x.py",
+    "accelerate launch --num_machines 2 --machine_rank $NODE_RANK x.py",
+    "python3 -m accelerate.commands.launch x.py",
+    "mpiexec -n 2 python x.py",
+    "cd src && A=1 /usr/bin/mpirun.openmpi ./a | tee log",
+    "echo hi # it's a comment\nuv run deepspeed x.py",
+    "torchrun \\\n --standalone x.py",
+    "python -m torch.distributed.run --nnodes=1 x.py",
+]
+HARMLESS = [
+    "torchrun --nnodes 16 x.py",
+    "intertie-launch mpiexec -n 2 python x.py",
+    "intertie-launch sh -c 'mpiexec ./a'",
+    "pip install accelerate deepspeed; mpirun --version; accelerate env",
+    "python x.py --strategy deepspeed",
+    "accelerate launch --multi-gpu --num-machines=2 --machine-rank=$NODE_RANK x.py",
+    "deepspeed --hostfile $INTERTIE_HOSTFILE --no_ssh --node_rank $NODE_RANK x.py",
+    "# mpirun ./a\necho 'unbalanced",
+    "sh run.sh",
+]
+
+
+@pytest.mark.parametrize("script", SEPARATE + HARMLESS)
+def test_commands_and_their_scripts_are_checked(tmp_path: Path, script: str) -> None:
+    (tmp_path / "run.sh").write_text(script)
+    for run in (
+        RunSpec(command=(script,), shell=True),
+        RunSpec(command=("bash", "-c", script)),
+        RunSpec(command=("./run.sh",), workdir="."),
+    ):
+        warnings = launcher_warnings(TaskSpec(run=run, gang=Gang(nodes=2)), tmp_path)
+        assert len(warnings) == (script in SEPARATE)
+        assert not launcher_warnings(TaskSpec(run=run), tmp_path)
