@@ -3,7 +3,8 @@
 A task writes one file and exits; the save lasts from then until the client sees the task end. A
 second task resumes from it; the restore lasts from its submission to its first instruction. It then
 changes 1% of the file. The baseline copies the same chunks over parallel gRPC streams with TLS,
-SHA-256 at each receiver and at the uploader, and fsync at the server.
+SHA-256 at each receiver and at the uploader, and fsync at the server. Both restores read from the
+disk, because a large checkpoint does not stay in the page cache.
 
 Then a gang of four resumes with `restore: own`. If SeaweedFS is installed (`make test-all`), the
 first two tasks run again in a region whose blob root is in S3.
@@ -20,6 +21,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -76,6 +78,17 @@ def counters(cluster: Cluster) -> list[float]:
     return [count_metric(port, "in"), count_metric(port, "out"), read, written]
 
 
+def evict_from_page_cache(root: Path) -> None:
+    """Drop the cached content of the stored chunks below a directory."""
+    os.sync()
+    for directory, _, names in os.walk(root):
+        for path in (Path(directory, name) for name in names):
+            with suppress(FileNotFoundError):  # An agent is deleting an ended run.
+                if path.is_file():
+                    with path.open("rb") as file:
+                        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 async def run_task(
     cluster: Cluster, script: str, size: int, shards: tuple[str, ...] = (), **fields: Any
 ) -> Step:
@@ -101,6 +114,7 @@ async def run_task(
 async def save_and_restore(cluster: Cluster, size: int) -> tuple[Step, Step]:
     """Save a file, then restore it and change 1% of it."""
     saved = await run_task(cluster, f"head -c {size} /dev/urandom > model", size)
+    evict_from_page_cache(cluster.layout.root)
     overwrite = f"dd of=model bs=1M seek={size // 3} oflag=seek_bytes conv=notrunc status=none"
     script = f"test $(stat -c %s model) = {size}; head -c {size // 100} /dev/urandom | {overwrite}"
     return saved, await run_task(cluster, script, size, resume_from=saved.task_id)
@@ -125,7 +139,9 @@ def serve_bare(root: Path, pipe: Connection) -> None:
     pipe.recv()
 
 
-def copy_bare(channel: grpc.Channel, source: int, target: int, size: int) -> tuple[float, float]:
+def copy_bare(
+    channel: grpc.Channel, root: Path, source: int, target: int, size: int
+) -> tuple[float, float]:
     """Return the seconds to upload a file's chunks, and to download them into another file."""
     up: Any = channel.stream_unary("/B/Up")
     down: Any = channel.unary_stream("/B/Down")
@@ -150,9 +166,11 @@ def copy_bare(channel: grpc.Channel, source: int, target: int, size: int) -> tup
     with ThreadPoolExecutor(WINDOW) as pool:
         start = time.perf_counter()
         uploaded = list(pool.map(upload, chunk_ranges(size)))
-        middle = time.perf_counter()
+        upload_s = time.perf_counter() - start
+        evict_from_page_cache(root)
+        start = time.perf_counter()
         list(pool.map(download, uploaded))
-        return middle - start, time.perf_counter() - middle
+        return upload_s, time.perf_counter() - start
 
 
 def measure_bare(root: Path, size: int) -> tuple[float, float]:
@@ -171,7 +189,7 @@ def measure_bare(root: Path, size: int) -> tuple[float, float]:
             (root / "model").open("rb") as source,
             (root / "copy").open("wb") as target,
         ):
-            return copy_bare(channel, source.fileno(), target.fileno(), size)
+            return copy_bare(channel, root, source.fileno(), target.fileno(), size)
     finally:
         server.kill()
         server.join()
