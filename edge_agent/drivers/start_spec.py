@@ -98,11 +98,9 @@ class StartSpecBuilder:
             cwd = working_directory(command, None, paths.work)
             container = None
             user = SandboxUser(register_account(uid, paths.work), 0, 0, paths.work)
-            fallback = str(self._directories.bin)
         else:
             paths = INSIDE
             cwd = working_directory(command, prepared.image)
-            fallback = FALLBACK_BIN
             user = container_user(prepared, uid, user_name(uid))
             container = self._container(command, directories, prepared, uid, user, device_files)
             command = with_private_master(command)
@@ -111,11 +109,7 @@ class StartSpecBuilder:
             task_environment,
             directories=paths,
             prepared=prepared,
-            defaults={
-                "PATH": search_path(prepared, settings.task_path, fallback),
-                **_login_variables(user, cwd, container),
-                **({"TMPDIR": paths.scratch} if container else {}),
-            },
+            defaults=self._default_variables(prepared, user, cwd, container),
             operator=self._operator_variables(command, container),
             devices=settings.devices,
             device_variables=exposure.variables(command.devices, sandboxed=bool(container)),
@@ -147,6 +141,16 @@ class StartSpecBuilder:
             container=container,
             tmp_link=None if container else directories.scratch,
         )
+
+    def _default_variables(
+        self, prepared: Prepared, user: SandboxUser, cwd: str, container: ContainerSpec | None
+    ) -> dict[str, str]:
+        fallback = FALLBACK_BIN if container else str(self._directories.bin)
+        return {
+            "PATH": search_path(prepared, self._settings.task_path, fallback),
+            **_login_variables(user, cwd, container),
+            **({"TMPDIR": INSIDE.scratch} if container else {}),
+        }
 
     def _check_runs_without_sandbox(self, command: StartRun, prepared: Prepared) -> None:
         """Raise OSError for a run that the region placed before the node lost its sandbox."""

@@ -354,10 +354,7 @@ class Sandbox:
         user = SandboxUser("intertie", uid or os.geteuid(), uid or os.getegid(), TMP)
         directory = tempfile.mkdtemp(prefix="helper-", dir=parent or self._directory)
         try:
-            Path(directory, "home").mkdir()
-            mounts = [Mount(source=f"{directory}/home", target=TMP, writable=True), *mounts]
-            for path in (directory, *(each.source for each in mounts if each.writable)):
-                os.chown(path, uid or -1, uid or -1)
+            mounts = _prepare_helper_mounts(directory, mounts, uid)
             own = [] if rootfs else self._agent_files
             spec = self.describe(
                 state_dir=f"{directory}/state",
@@ -528,3 +525,12 @@ async def _read(
             for line in lines:
                 on_line(line.decode(errors="replace"))
     return bytes(kept)
+
+
+def _prepare_helper_mounts(directory: str, mounts: Sequence[Mount], uid: int | None) -> list[Mount]:
+    """Add a home in `directory` to the mounts, and give the writable ones to `uid`."""
+    Path(directory, "home").mkdir()
+    with_home = [Mount(source=f"{directory}/home", target=TMP, writable=True), *mounts]
+    for path in (directory, *(each.source for each in with_home if each.writable)):
+        os.chown(path, uid or -1, uid or -1)
+    return with_home

@@ -95,6 +95,7 @@ async def output(user: User, task: Task, rank: int = 0) -> str:
 async def test_the_entrypoint_environment_and_user_of_an_image(
     site: SoftwareCluster, user: User
 ) -> None:
+    home = "/home/app"
     script = 'echo "$0 $(id -un) $OWN $JOINED $(pwd)"; cat ~/own ~/made-by-setup'
     digest = site.registry.push(
         "app",
@@ -103,7 +104,7 @@ async def test_the_entrypoint_environment_and_user_of_an_image(
         Cmd=["default"],
         Env=["PATH=/bin", "OWN=image"],
         User="app",
-        WorkingDir="/home/app/work",
+        WorkingDir=f"{home}/work",
     )
     task = await submit(
         user,
@@ -112,7 +113,7 @@ async def test_the_entrypoint_environment_and_user_of_an_image(
           setup: echo setup | tee ~/made-by-setup > result
           env: {{JOINED: "${{OWN}}:${{INTERTIE_SCRATCH}}"}}""",
     )
-    expected = "default app image image:/intertie/scratch /home/app/work\nprivate\nsetup\n"
+    expected = f"default app image image:/intertie/scratch {home}/work\nprivate\nsetup\n"
     assert await output(user, task) == expected
     assert last_run(await user.wait(task)).image_digest == digest
     assert [each.path async for each in user.client.list_outputs(str(task.name))] == ["result"]
