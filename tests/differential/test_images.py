@@ -174,7 +174,7 @@ async def test_second_user_is_private_to_its_run_and_is_accounted_for(
     owners = {path.stat().st_uid for path in results}
     assert len(owners) == 2
     assert min(owners) >= 2**31
-    listing = await asyncio.to_thread(subprocess.run, ["ls", results[0].parent], user=65534)
+    listing = await asyncio.to_thread(subprocess.run, ["ls", str(results[0].parent)], user=65534)
     assert listing.returncode != 0
     for task, size in ((modest, 0), (greedy, 3 << 20)):
         await execute(user, task, "sh", "-c", f"echo {size} > /tmp/new; mv /tmp/new /tmp/go")
