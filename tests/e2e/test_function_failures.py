@@ -113,6 +113,41 @@ assert failure(small(lambda x: int(x)).spawn("x").result).startswith("ValueError
     assert (await run(cluster, source))[0] == "loading\n" * 2
 
 
+async def test_a_generator_streams_and_never_ends_in_silence(cluster: RealCluster) -> None:
+    source = """
+def items(end):
+    yield "first"
+    time.sleep(1)
+    while True:
+        yield end()
+
+unread = small(items, idle_timeout=1, timeout=20, memory="256MiB").remote(lambda: bytes(1 << 20))
+next(unread)
+stopped_at = time.monotonic() + 40
+
+stream = small(items, timeout=4, max_workers=1)
+for end, text in [
+    (lambda: time.sleep(600), "exceeded its timeout"),
+    (lambda: time.sleep(0.001), "exceeded its timeout"),
+    (lambda: os._exit(3), "exit code 3"),
+    (object, "cannot be returned"),
+    (lambda: stream.remote(1), "cannot make remote calls"),
+    (lambda: (os.kill(os.getppid(), 9), time.sleep(600)), "worker was lost"),
+]:
+    rest = stream.remote(end)
+    assert next(rest) == "first"
+    assert text in (message := failure(lambda: "first" in rest)), message
+
+spawned = stream.spawn(lambda: 1 / 0).result()
+assert next(spawned) == "first"
+assert failure(next, spawned).startswith("ZeroDivisionError")
+
+time.sleep(max(0, stopped_at - time.monotonic()))
+assert "no item was read" in (message := failure(list, unread)), message
+"""
+    await run(cluster, source)
+
+
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL])
 async def test_busy_workers_stop_when_their_client_is_interrupted_or_killed(
     cluster: RealCluster, user: User, how: signal.Signals
@@ -215,6 +250,12 @@ results = list(batched.map(range(100), return_exceptions=True))
 assert "exit code 3" in str(results.pop(7))
 assert results == [n * n for n in range(100) if n != 7]
 assert batched.remote(3) == 9
+
+@small(placement={"only": ["china"]})
+def letters():
+    yield from "ab"
+
+assert list(letters.remote()) == ["a", "b"]
 """
     assert (await run(cluster, source))[0] == "seven\n"
     assert len(await ended(user, "batched")) < 25

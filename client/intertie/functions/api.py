@@ -3,6 +3,7 @@
 import asyncio
 import concurrent.futures
 import functools
+import inspect
 import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator, Sized
@@ -10,17 +11,18 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from time import perf_counter
-from typing import Any, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Generic, ParamSpec, TypeVar, cast, overload
 
-from intertie.errors import IntertieError
-from intertie.functions import tasks
-from intertie.functions.calls import CallGroup, QueuedCall, encode_batch
+from intertie.errors import IntertieError, invalid
+from intertie.functions import preflight, tasks
+from intertie.functions.calls import CallGroup, QueuedCall, decode, encode_batch
 from intertie.functions.exceptions import WorkerError
 from intertie.functions.options import FunctionOptions, whole_number
 from intertie.functions.pool import WorkerPool, background
 from intertie.functions.protocol import MAX_VALUE_BYTES
+from intertie.functions.script import NESTED_CALL, local_only
 from intertie.functions.shipping import Shipment
-from intertie.functions.worker import local_only
+from intertie.functions.streams import ItemBuffer, RemoteGenerator
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -28,6 +30,15 @@ R = TypeVar("R")
 MAX_BATCH = 1_000
 _BATCHES_AHEAD = 4
 _PROGRESS_S = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class _Method:
+    """A method of a remote class. `define` pickles the class with its constructor's arguments."""
+
+    name: str
+    function: object
+    define: Callable[[], bytes]
 
 
 class Function(Generic[P, R]):
@@ -38,10 +49,13 @@ class Function(Generic[P, R]):
     """
 
     def __init__(
-        self, local: Callable[P, R], pool: WorkerPool, method: tuple[str, bytes] = ("", b"")
+        self, local: Callable[P, R], pool: WorkerPool, method: _Method | None = None
     ) -> None:
         self.local, self._pool = local, pool
-        self._method, self._definition = method
+        self._method = method.name if method else ""
+        self._function = method.function if method else local
+        self._define = method.define if method else self._define_function
+        self._is_checked = False
         self._name = f"{pool.options.name}.{self._method}".removesuffix(".")
         functools.update_wrapper(self, local, updated=())
 
@@ -52,14 +66,29 @@ class Function(Generic[P, R]):
         return local_only, (self.local,)
 
     def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run the function on a warm worker and return its result."""
+        """Run the function on a warm worker and return its result.
+
+        The items of a generator arrive as it yields them. Read them with `for` or `async for`.
+        """
         with self._group(1) as group:
-            return self._submit(self._call(group, args, kwargs)).result()
+            call = self._start(group, args, kwargs)
+            return self._result(call, None if self._is_generator else call.future.result())
 
     async def remote_async(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Like `remote`, for asyncio. Cancelling it stops the call."""
         with self._group(1) as group:
-            return await asyncio.wrap_future(self._submit(self._call(group, args, kwargs)))
+            call = self._start(group, args, kwargs)
+            value = None if self._is_generator else await asyncio.wrap_future(call.future)
+            return self._result(call, value)
+
+    def files(self) -> list[str]:
+        """Return the local files that a call would send now. This contacts no server.
+
+        Paths are relative to the directory that was current when the function was decorated.
+        The arguments of a call add the local modules that define their classes.
+        """
+        self._define()
+        return self._pool.shipment.files()
 
     def map(
         self,
@@ -105,7 +134,7 @@ class Function(Generic[P, R]):
 
         async def submit() -> str:
             client = background().client(options.context)
-            batch = encode_batch(shipment.modules, group.definition, calls)
+            batch = encode_batch(shipment.sources, group.definition, calls)
             return (await tasks.submit(client, options, batch, spawned=True)).id
 
         id_ = background().run(submit()).result()
@@ -122,8 +151,10 @@ class Function(Generic[P, R]):
     @contextmanager
     def _group(self, batch_size: int) -> Iterator[CallGroup]:
         """Pickle the function with its current globals. Abandon unfinished calls at the end."""
-        what = f"{self._name} or a variable that it uses"
-        definition = self._definition or self._pool.shipment.dumps((self.local, None), what)
+        if not self._is_checked:
+            _check(self._name, self._function, self._pool.options)
+            self._is_checked = True
+        definition = self._define()
         group = CallGroup(self._name, definition, whole_number("batch_size", batch_size, 1))
         try:
             yield group
@@ -133,13 +164,41 @@ class Function(Generic[P, R]):
         finally:
             group.is_abandoned = True
 
-    def _call(self, group: CallGroup, args: tuple[Any, ...], kwargs: dict[str, Any]) -> QueuedCall:
-        data = self._pool.shipment.dumps((self._method, args, kwargs), f"arguments of {self._name}")
-        return QueuedCall(group, data, args)
+    def _define_function(self) -> bytes:
+        return self._pool.shipment.define(self.local, f"{self._name} or a variable that it uses")
 
-    def _submit(self, call: QueuedCall) -> Future[R]:
-        self._pool.submit(call)
-        return call.future
+    def _call(
+        self,
+        group: CallGroup,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        *,
+        may_stream: bool = False,
+    ) -> QueuedCall:
+        request = (self._method, args, kwargs, may_stream)
+        data = self._pool.shipment.dumps(request, f"arguments of {self._name}")
+        return QueuedCall(group, data, args, may_stream=may_stream)
+
+    @property
+    def _is_generator(self) -> bool:
+        function = self._function
+        return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+    def _start(self, group: CallGroup, args: tuple[Any, ...], kwargs: dict[str, Any]) -> QueuedCall:
+        """Submit a single call. A generator function waits for its reader, as it does locally."""
+        call = self._call(group, args, kwargs, may_stream=True)
+        if self._is_generator:
+            call.stream = ItemBuffer()
+        else:
+            self._pool.submit(call)
+        return call
+
+    def _result(self, call: QueuedCall, value: object) -> R:
+        if call.stream:
+            read = functools.partial(decode, self._pool.shipment, self._pool.options.results)
+            start = functools.partial(self._pool.submit, call) if self._is_generator else None
+            value = RemoteGenerator(call.stream, read, start)
+        return cast("R", value)
 
     def _window(
         self, group: CallGroup, iterables: tuple[Iterable[Any], ...]
@@ -153,7 +212,7 @@ class Function(Generic[P, R]):
             calls.append(call := QueuedCall(group, args=args, index=index))
             try:
                 call.data = self._call(group, args, {}).data
-                self._submit(call)
+                self._pool.submit(call)
             except IntertieError as exc:
                 call.fail(exc)
             size_bytes += len(call.data)
@@ -166,6 +225,12 @@ class Function(Generic[P, R]):
                 yield calls.popleft().future
         while calls:
             yield calls.popleft().future
+
+
+def _check(name: str, function: object, options: FunctionOptions) -> None:
+    preflight.check_nested_calls(name, function, Function)
+    if options.results == "safe":
+        preflight.check_result_type(name, function)
 
 
 def _outcome(future: Future[Any], return_exceptions: bool) -> Any:
@@ -231,10 +296,30 @@ class FunctionCall(Generic[R]):
 class Instance:
     """An object that each worker constructs once. Its public methods are `Function` objects."""
 
-    def __init__(self, create: Callable[[], object], pool: WorkerPool, definition: bytes) -> None:
-        self._create = functools.cache(create)
+    def __init__(
+        self, cls: Any, args: tuple[Any, ...], kwargs: dict[str, Any], pool: WorkerPool
+    ) -> None:
+        self._cls = cls
+        self._init = (args, kwargs)
+        self._create = functools.cache(lambda: cls(*args, **kwargs))
         self._pool = pool
-        self._definition = definition
+        self._code = b""
+        self._definition = b""
+        self._define()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        remedy = "Construct it inside the function, or call it from your own process."
+        problem = f"its instance cannot be sent. {NESTED_CALL}"
+        raise invalid(self._pool.options.name, problem, remedy=remedy)
+
+    def _define(self) -> bytes:
+        """Pickle the arguments, which may be large, again only if the class has changed."""
+        shipment = self._pool.shipment
+        name = self._pool.options.name
+        if (code := shipment.define(self._cls, name)) != self._code:
+            self._definition = shipment.define(self._cls, name, self._init)
+            self._code = code
+        return self._definition
 
     def __getattr__(self, name: str) -> Function[..., Any]:
         if name.startswith("_"):
@@ -243,7 +328,9 @@ class Instance:
         def local(*args: object, **kwargs: object) -> object:
             return getattr(self._create(), name)(*args, **kwargs)
 
-        return Function(local, self._pool, (name, self._definition))
+        method = _Method(name, getattr(self._cls, name, None), self._define)
+        vars(self)[name] = function = Function(local, self._pool, method)
+        return function
 
 
 class RemoteClass(Generic[P]):
@@ -252,17 +339,22 @@ class RemoteClass(Generic[P]):
     def __init__(self, cls: Callable[P, object], options: FunctionOptions) -> None:
         self._cls, self._options = cls, options
         self._instances: dict[bytes, Instance] = {}
+        self._shipment = Shipment(options.base, options.include)
 
     def __reduce__(self) -> tuple[object, ...]:
         return local_only, (self._cls,)
 
+    def files(self) -> list[str]:
+        """Return the local files that workers get, as `Function.files` does."""
+        self._shipment.define(self._cls, self._options.name)
+        return self._shipment.files()
+
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Instance:
         """Return an instance. Its constructor runs on each worker, before the first call."""
-        pool, name = WorkerPool(self._options), self._options.name
-        key = pool.shipment.dumps((args, kwargs), f"arguments of {name}")
+        key = self._shipment.dumps((args, kwargs), f"arguments of {self._options.name}")
         if key not in self._instances:
-            definition = pool.shipment.dumps((self._cls, (args, kwargs)), name)
-            self._instances[key] = Instance(lambda: self._cls(*args, **kwargs), pool, definition)
+            pool = WorkerPool(self._options, self._shipment)
+            self._instances[key] = Instance(self._cls, args, kwargs, pool)
         return self._instances[key]
 
 
@@ -278,6 +370,7 @@ def function(target: Any = None, /, **options: Any) -> Any:
     Options:
         accelerators, cpu, memory, disk: The resources of one worker. Memory defaults to "1GiB".
         requirements: Python packages, or the path of a requirements file.
+        include: Files, directories or glob patterns to send, besides the imported local code.
         image, env, secrets: As in the `run` section of a task file.
         within: Zones or jurisdictions that code, arguments and results must stay in.
         timeout: Limit for one call, in seconds or as a duration such as "5m". Default: none.
@@ -318,10 +411,14 @@ class Executor(concurrent.futures.Executor):
         """Queue a call. Waiting calls of the same function are batched as in `Function.map`."""
         if (group := self._group) is None:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        name, dumps = getattr(fn, "__name__", "function"), self._pool.shipment.dumps
-        if (definition := dumps((fn, None), name)) != group.definition or not self._futures:
+        name = getattr(fn, "__name__", "function")
+        shipment = self._pool.shipment
+        if (definition := shipment.define(fn, name)) != group.definition:
+            _check(name, fn, self._pool.options)
+        if definition != group.definition or not self._futures:
             group = self._group = CallGroup(name, definition, MAX_BATCH)
-        call = QueuedCall(group, dumps(("", args, kwargs), f"arguments of {name}"), args)
+        data = shipment.dumps(("", args, kwargs, False), f"arguments of {name}")
+        call = QueuedCall(group, data, args)
         self._futures.add(call.future)
         call.future.add_done_callback(self._futures.discard)
         self._pool.submit(call)

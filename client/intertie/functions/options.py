@@ -1,5 +1,6 @@
 """The options of a remote function. docs/tasks/functions.md describes them."""
 
+import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -17,7 +18,17 @@ _SHORT_FORMS = {
     "requirements": ("run", "python"),
     "within": ("residency", "within"),
 }
-_TASKS_ONLY = {"array", "indexes", "matrix", "gang", "service", "outputs", "command", "shell"}
+_TASKS_ONLY = {
+    "array",
+    "indexes",
+    "matrix",
+    "gang",
+    "service",
+    "outputs",
+    "command",
+    "shell",
+    "cwd",
+}
 
 
 class FunctionOptions:
@@ -26,6 +37,9 @@ class FunctionOptions:
     def __init__(self, name: str, given: Mapping[str, Any]) -> None:
         fields = {key: value for key, value in given.items() if value is not None}
         self.name, self.base = name, Path.cwd()
+        for key in sorted(fields.keys() & {"gpu", "gpus", "num_gpus"}):  # as in Modal and Ray
+            raise invalid(key, "is not an option.", remedy=_accelerators_hint(fields[key]))
+        self.include = _patterns(fields.pop("include", ()))
         self.context: str = fields.pop("context", "")
         self.max_workers = whole_number("max_workers", fields.pop("max_workers", 4), 1)
         self.retries = whole_number("retries", fields.pop("retries", 2), 0)
@@ -53,6 +67,20 @@ class FunctionOptions:
         if (run := self.spec.run).python and not (run.image or run.python.version):
             python = changed(run.python, version=PYTHON_VERSION)
             self.spec = changed(self.spec, run=changed(run, python=python))
+
+
+def _accelerators_hint(value: object) -> str:
+    if type(value) is int:
+        return f'Use accelerators={{"count": {value}}}, or name a model, as in "H100:{value}".'
+    model, _, count = (value if isinstance(value, str) else "H100").partition(":")
+    return f'Use accelerators="{model}:{count or 1}".'
+
+
+def _patterns(value: object) -> tuple[str, ...]:
+    patterns = value if isinstance(value, list | tuple) else [value]
+    if not all(each and isinstance(each, str | os.PathLike) for each in patterns):
+        raise invalid("include", 'must be a list of paths or patterns, as in ["conf/*.yaml"]')
+    return tuple(map(os.fspath, patterns))
 
 
 def whole_number(field: str, value: object, minimum: int) -> int:

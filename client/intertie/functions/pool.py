@@ -13,7 +13,8 @@ from typing import Any, TypeVar
 from intertie.functions.calls import QueuedCall
 from intertie.functions.exceptions import WorkerError
 from intertie.functions.options import FunctionOptions
-from intertie.functions.shipping import Shipment, log
+from intertie.functions.shipping import Shipment
+from intertie.functions.sources import log
 from intertie.functions.tasks import Output
 from intertie.functions.workers import LostError, Worker
 from intertie.sdk.client import Client
@@ -65,9 +66,9 @@ class WorkerPool:
     Any thread may call `submit`. All other methods run on the background loop.
     """
 
-    def __init__(self, options: FunctionOptions) -> None:
+    def __init__(self, options: FunctionOptions, shipment: Shipment | None = None) -> None:
         self.options = options
-        self.shipment = Shipment()
+        self.shipment = shipment or Shipment(options.base, options.include)
         self._output = Output()
         self._queue: deque[QueuedCall] = deque()
         self._jobs: dict[Worker, asyncio.Task[None]] = {}
@@ -111,7 +112,7 @@ class WorkerPool:
                 size_bytes += len(queue[0].data)
                 if batch and (is_last or size_bytes > MAX_BATCH_BYTES):
                     break
-                if (call := queue.popleft()).start() and not group.is_abandoned:
+                if (call := queue.popleft()).start() and not call.is_abandoned:
                     batch.append(call)
                     count = 1 if is_last else count
         worker.needed_at = perf_counter()
@@ -121,14 +122,14 @@ class WorkerPool:
         self._is_notified = False
         queue = self._queue
         now = perf_counter()
-        while queue and (queue[0].group.is_abandoned or queue[0].future.cancelled()):
+        while queue and (queue[0].is_abandoned or queue[0].future.cancelled()):
             queue.popleft().start()
         self._has_calls.set()
         # Idle workers may hold the very resources that another function of this process needs.
         must_yield = any(pool.is_starved for pool in background().pools)
         for worker in self._jobs:
             limit_s = _GRACE_S if worker.batch or must_yield else self.options.idle_s
-            is_needed = not worker.batch[0].group.is_abandoned if worker.batch else bool(queue)
+            is_needed = not worker.batch[0].is_abandoned if worker.batch else bool(queue)
             if is_needed:
                 worker.needed_at = now
             elif now - worker.needed_at > limit_s:
@@ -162,10 +163,12 @@ class WorkerPool:
         except LostError as exc:
             if worker.batch:
                 log.warning("%s lost a worker: %s", self.options.name, exc)
-            retried = [call for call in worker.batch if call.attempts <= self.options.retries]
-            worker.batch = deque(c for c in worker.batch if c.attempts > self.options.retries)
+            retried = [call for call in worker.batch if call.may_retry(self.options.retries)]
+            worker.batch = deque(c for c in worker.batch if not c.may_retry(self.options.retries))
             self._queue.extendleft(reversed(retried))
-            _fail_all(worker.batch, WorkerError(f"Its worker was lost, with no retry left: {exc}"))
+            _fail_all(
+                worker.batch, WorkerError(f"Its worker was lost, and it is not retried: {exc}")
+            )
         except Exception as exc:  # noqa: BLE001 - the callers get it
             # The worker did not start. Continue with the others, if there are any.
             self._limit = sum(not other.is_stopping for other in self._jobs) - 1

@@ -1,7 +1,10 @@
 """The frames that a client and a function worker exchange, on a connection or in two files.
 
-A frame is a kind (1 byte), a length (4 bytes) and a body. The client sends a batch: the MODULE and
+A frame is a kind (1 byte), a length (4 bytes) and a body. The client sends a batch: the FILES and
 DEFINE frames that the worker lacks, the CALLs, and RUN. The worker answers each CALL in order.
+
+A generator that streams sends STREAM and its ITEMs before its answer. Meanwhile, the client sends
+CREDIT for the items that the caller has read, or CLOSE. Any other generator is answered by ITEMS.
 """
 
 import struct
@@ -11,6 +14,8 @@ MAX_VALUE_BYTES = 256 << 20
 """Limit on a serialized function, on the arguments of one call, and on one result."""
 MAX_EXCEPTION_BYTES, MAX_OUTPUT_BYTES = 16 << 20, 1 << 20
 """Limits on the frames that the client formats as text, which takes much more memory."""
+STREAM_WINDOW_BYTES = 16 << 20
+"""A generator pauses when the caller has this much to read, as counted by `item_bytes`."""
 CALLS_FILE, RESULTS_FILE = "intertie-calls", "results"
 _HEADER = struct.Struct(">BI")
 MAX_FRAME_BYTES = _HEADER.size + MAX_VALUE_BYTES
@@ -19,15 +24,21 @@ MAX_FRAME_BYTES = _HEADER.size + MAX_VALUE_BYTES
 class Frame(IntEnum):
     """The kinds of frames."""
 
-    MODULE = 1  # a zip file with a local module or package
+    FILES = 1  # a pickle of (import path, {path: (content, mode), or None to delete it})
     DEFINE = 2  # a pickle of (function or class, constructor arguments or None)
-    CALL = 3  # a pickle of (method name or "", args, kwargs)
+    CALL = 3  # a pickle of (method name or "", args, kwargs, whether a generator may stream)
     RUN = 4
     STDOUT = 5  # An empty one shows that the worker is ready.
     STDERR = 6
     VALUE = 7  # a result, encoded by `codec`
     PICKLE = 8  # a pickled result
     RAISED = 9  # an exception, encoded by `exceptions`
+    STREAM = 10
+    ITEM = 11  # encoded like a result
+    CREDIT = 12  # a number of bytes
+    CLOSE = 13
+    ITEMS = 14  # ITEM frames, and then the frame of the returned value
+    ITEMS_RAISED = 15  # ITEM frames, and then a RAISED frame
 
 
 _MAX_BYTES: dict[int, int] = {
@@ -40,6 +51,11 @@ _MAX_BYTES: dict[int, int] = {
 def frame(kind: int, body: bytes = b"") -> bytes:
     """Return one encoded frame."""
     return _HEADER.pack(kind, len(body)) + body
+
+
+def item_bytes(body: bytes) -> int:
+    """Return how much of the window an item takes, with the client's memory for queueing it."""
+    return len(body) + 2_048
 
 
 def take_frames(buffer: bytearray, limit: int | None = None) -> list[tuple[int, bytes]]:

@@ -1,17 +1,14 @@
 """Pickle functions and arguments, and find the local modules that they need on a worker."""
 
-import dis
 import functools
 import io
 import linecache
-import logging
+import os
 import re
 import sys
-import sysconfig
 import threading
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
-from importlib.util import find_spec
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from json import JSONDecodeError
 from pathlib import Path
 from subprocess import CalledProcessError, TimeoutExpired
@@ -21,15 +18,26 @@ from zipfile import ZipFile, ZipInfo
 
 import cloudpickle
 
-from intertie.errors import Reason, error, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.functions.exceptions import WorkerError
 from intertie.functions.protocol import MAX_VALUE_BYTES
+from intertie.functions.script import in_work_directory, module_globals
+from intertie.functions.sources import (
+    SourceSnapshot,
+    constants,
+    imports,
+    is_local,
+    log,
+    worker_path,
+)
+from intertie.model.texts import abbreviated
 
 PYTHON_VERSION = "{}.{}".format(*sys.version_info)
 RUNTIME = ["__init__", "errors", "terminal", "functions/__init__", "functions/codec"]
+RUNTIME += ["functions/codec_arrow", "functions/codec_pandas", "functions/codec_pillow"]
 RUNTIME += ["functions/exceptions", "functions/protocol", "functions/worker"]
+RUNTIME += ["functions/child", "functions/script"]
 """The modules of this library that a worker gets."""
-_MAX_DATA_FILE_BYTES = 1 << 20
 _MAIN = f"""\
 import sys
 if not sys.version.startswith("{PYTHON_VERSION}."):  # Bytecode is specific to a minor version.
@@ -42,14 +50,13 @@ sys.exit(main())
 """
 _AFTER_INIT = b"""
 __path__ = import_module("pkgutil").extend_path(__path__, __name__)  # if Intertie is installed
-from intertie.functions.worker import local_only
-function = cls = Function = FunctionCall = Executor = local_only
+from intertie.functions.script import local_only, refuse_remote_call
+function = cls = Function = FunctionCall = local_only
+Executor = refuse_remote_call
 """
 _KNOWN_ERRORS = (WorkerError, CalledProcessError, TimeoutExpired, JSONDecodeError)
 _CACHED_FUNCTION = type(functools.cache(len))
 _FRAME_WITHOUT_SOURCE = re.compile(r'(?m)^  File "(.{1,999})", line (\d{1,9}), in .*\n(?!    )')
-
-log = logging.getLogger("intertie.functions")
 
 
 @functools.cache
@@ -65,21 +72,52 @@ def worker_program() -> bytes:
 class Shipment:
     """Records what the pickles of one function refer to. Several threads may use it.
 
-    `modules` has a zip file for each local top-level module or package. The list only grows.
+    `sources` has the local files that the pickles need, and those that `include` selects in `base`.
     """
 
-    def __init__(self) -> None:
-        self.modules: list[bytes] = []
-        self._sources: set[str] = set()
+    def __init__(self, base: Path | None = None, include: Sequence[str] = ()) -> None:
+        self.base = base or Path.cwd()
+        self.sources = SourceSnapshot(self.base)
+        self._include = include
+        self._filenames: set[str] = set()
         self._classes: dict[object, type] = {(c.__module__, c.__name__): c for c in _KNOWN_ERRORS}
-        self._imported = {"__main__", "intertie", "cloudpickle"}
-        self._lock = threading.RLock()
+        self._imported = {"__main__"}
+        self._scanned: set[str] = set()
+        self._specs: dict[str, object] = {}
+        self._modules: list[tuple[ModuleType, dict[str, object]]] = []
+        self._reported: set[str] = set()
+        self._lock = threading.Lock()
+
+    def define(self, target: object, what: str, init: object = None) -> bytes:
+        """Pickle a function, or a class with its arguments, and read files that have changed."""
+        data, pickler = self._pickle((target, init), what)
+        # A decorated function is pickled by value. If the worker imports its module anyway, it
+        # must share its global variables with the other functions there.
+        if shared := pickler.copied_from & pickler.imported:
+            data, _ = self._pickle((target, init), what, shared)
+        self._update_sources(check_files=True)
+        self._report_assignments(pickler.copied_from)
+        return data
 
     def dumps(self, value: object, what: str) -> bytes:
         """Pickle a value. Raises TOO_LARGE or INVALID_FIELD, with `what` as the field."""
+        data, _ = self._pickle(value, what)
+        self._update_sources(check_files=False)
+        return data
+
+    def files(self) -> list[str]:
+        """Return the local paths of `sources`, relative to `base`."""
+        return sorted({os.path.relpath(path, self.base) for path in self.sources.origins.values()})
+
+    def _pickle(
+        self, value: object, what: str, shared: Collection[str] = ()
+    ) -> tuple[bytes, "_Pickler"]:
         file = _LimitedFile()
+        pickler = _Pickler(file, self, shared)
         try:
-            _Pickler(file, self).dump(value)
+            pickler.dump((value, pickler.script_names))  # Pickling the value collects the names.
+        except IntertieError:
+            raise
         except BufferError:
             message = f"{what}: the size limit is {MAX_VALUE_BYTES >> 20} MiB."
             remedy = (
@@ -88,19 +126,23 @@ class Shipment:
             raise error(Reason.TOO_LARGE, message, remedy=remedy) from None
         except Exception as exc:
             raise invalid(what, f"{exc}.", remedy="Create it inside the function.") from exc
-        return file.getvalue()
+        return file.getvalue(), pickler
 
     def record(self, value: Any, *, by_value: bool) -> None:
         """Record a module, class or function that a pickle contains or refers to."""
         if isinstance(value, type):
+            is_reloadable = not by_value and _is_local_module(value.__module__)
             for name in (value.__name__, value.__qualname__):  # cloudpickle may keep only the first
-                self._classes[value.__module__, name] = value
+                if is_reloadable:
+                    self._classes.pop((value.__module__, name), None)
+                else:
+                    self._classes[value.__module__, name] = value
         if not by_value:
-            self._add_module(value.__name__ if isinstance(value, ModuleType) else value.__module__)
+            self._add_module(_module_name(value))
         elif isinstance(value, FunctionType):
-            self._sources.add(value.__code__.co_filename)
-            for name in _imports(value.__code__):
-                self._add_module(name or value.__module__)
+            self._filenames.add(value.__code__.co_filename)
+            for name in imports(value.__code__):
+                self._add_module(name or value.__globals__.get("__package__"))
 
     def find_class(self, module: str, name: str) -> type:
         """Return a class that was pickled, or that the caller's own code has already defined.
@@ -108,7 +150,7 @@ class Shipment:
         Other classes are excluded, so a region cannot search libraries for one that does harm.
         """
         found: Any = sys.modules.get(module)
-        is_own = module == "__main__" or _is_local(getattr(found, "__file__", None))
+        is_own = module == "__main__" or _is_local_module(module)
         for part in name.split("."):
             found = getattr(found, "__dict__", {}).get(part) if is_own else None
         found = self._classes.get((module, name), found)
@@ -121,22 +163,83 @@ class Shipment:
         """Add lines of pickled functions to a traceback. The worker lacks their source files."""
 
         def add(at: re.Match[str]) -> str:
-            line = linecache.getline(at[1], int(at[2])).strip() if at[1] in self._sources else ""
+            line = linecache.getline(at[1], int(at[2])).strip() if at[1] in self._filenames else ""
             return f"{at[0]}    {line}\n" if line else at[0]
 
         return _FRAME_WITHOUT_SOURCE.sub(add, traceback)
 
     def _add_module(self, name: str | None) -> None:
+        self._imported.add((name or "__main__").partition(".")[0])
+
+    def _update_sources(self, *, check_files: bool) -> None:
         with self._lock:
-            if (top := (name or "__main__").partition(".")[0]) in self._imported:
+            if self._imported == self._scanned and (not check_files or self.sources.is_current()):
                 return
-            self._imported.add(top)
-            if files := {name: path.read_bytes() for name, path in _local_files(top)}:
-                self.modules.append(_zip(files))
-            for path in (path for path in files if path.endswith(".py")):
-                with suppress(SyntaxError, ValueError):
-                    for imported in _imports(compile(files[path], path, "exec")):
-                        self._add_module(imported)
+            old = self.sources
+            names = set(self._imported)
+            self.sources = SourceSnapshot(self.base, names, self._include)
+            self._scanned = names
+            self._report_changes(old)
+
+    def _report_changes(self, old: SourceSnapshot) -> None:
+        """Warn once about each file for which workers differ from this process."""
+        for reason, paths in self.sources.omitted.items():
+            if names := sorted(os.path.relpath(p, self.base) for p in paths - old.omitted[reason]):
+                text = "Not sent to workers (%s): %s. To send a file, name it in include=[...]."
+                log.warning(text, reason, abbreviated(names, 10))
+        loaded = _loaded_modules() if self.sources.files else {}
+        specs = {path: vars(module).get("__spec__") for path, module in loaded.items()}
+        self._modules = [
+            (loaded[str(path)], constants(self.sources.files[name][0]))
+            for name, path in self.sources.origins.items()
+            if str(path) in loaded
+        ]
+        for name in old.files.keys() & self.sources.files.keys():
+            path = str(self.sources.origins[name])
+            # A reload gives a module a new spec.
+            is_loaded = path in specs and self._specs.get(path, specs[path]) is specs[path]
+            if is_loaded and old.files[name] != self.sources.files[name]:
+                text = "%s has changed. Workers run the new code, even if you do not reload it."
+                log.warning(text, path)
+        self._specs = specs
+
+    def _report_assignments(self, copied_from: Collection[str]) -> None:
+        """Warn once about each `config.RATE = 2`, which a worker's own import does not see."""
+        for module, values in self._modules:
+            if module.__name__ in copied_from:  # The function brings the values that it uses.
+                continue
+            for name, value in values.items():
+                current = vars(module).get(name, value)
+                is_changed = type(current) is not type(value) or current != value
+                if is_changed and (variable := f"{module.__name__}.{name}") not in self._reported:
+                    self._reported.add(variable)
+                    text = "%s differs from the value in its file, which workers use. %s"
+                    log.warning(text, variable, "Pass it as an argument.")
+
+
+def _loaded_modules() -> dict[str, ModuleType]:
+    """Return the imported modules by their files. Touching a lazy module would load it."""
+    modules = [module for module in list(sys.modules.values()) if type(module) is ModuleType]
+    return {os.path.normpath(vars(module).get("__file__") or ""): module for module in modules}
+
+
+def _module_name(value: Any) -> str:
+    return value.__name__ if isinstance(value, ModuleType) else value.__module__
+
+
+def _is_local_module(name: str) -> bool:
+    return is_local(getattr(sys.modules.get(name), "__file__", None))
+
+
+@dataclass(frozen=True)
+class _OnWorker:
+    """Is unpickled as the result of a call."""
+
+    function: Callable[[str], object]
+    argument: str
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return self.function, (self.argument,)
 
 
 class _LimitedFile(io.BytesIO):
@@ -147,13 +250,23 @@ class _LimitedFile(io.BytesIO):
 
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc] # cloudpickle has no types
-    def __init__(self, file: io.BytesIO, shipment: Shipment) -> None:
+    """Collects the script's names, and the modules that it refers to or copies functions from."""
+
+    def __init__(self, file: io.BytesIO, shipment: Shipment, shared: Collection[str]) -> None:
         super().__init__(file)
+        self.script_names: dict[str, object] = {}
+        self.imported: set[str] = set()
+        self.copied_from: set[str] = set()
         self._shipment = shipment
+        self._shared = shared
 
     def reducer_override(self, obj: Any) -> Any:
+        if isinstance(obj, (type, FunctionType, _CACHED_FUNCTION)) and obj.__module__ == "__main__":
+            name = getattr(obj, "__qualname__", "")
+            if name.isidentifier():  # A wrapper comes before the function whose name it has.
+                self.script_names.setdefault(name, obj)
         if type(obj) is _CACHED_FUNCTION and obj.__module__ == "__main__":
-            # pickle would refer to it by name, but the worker has another `__main__`.
+            # pickle would refer to it by name, before the worker has defined that name.
             return functools.lru_cache(**obj.cache_parameters()), (obj.__wrapped__,)
         if type(obj) is CodeType:  # cloudpickle drops the file name, which tracebacks need.
             create, args = self.dispatch_table[CodeType](obj)
@@ -161,40 +274,29 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc] # cloudpickle has no 
         reduced = super().reducer_override(obj)
         if isinstance(obj, (ModuleType, type, FunctionType, _CACHED_FUNCTION)):
             self._shipment.record(obj, by_value=reduced is not NotImplemented)
+            if reduced is NotImplemented:
+                self.imported.add(_module_name(obj))
+            elif isinstance(obj, FunctionType):
+                return self._with_worker_globals(obj, *reduced)
+            elif len(reduced) > 2:
+                # pickle caches this in a class, which would then look like changed code.
+                reduced[2][0].pop("__slotnames__", None)
         return reduced
 
-
-def _local_files(top: str) -> Iterator[tuple[str, Path]]:
-    """Yield the import path and the location of each file of a module that is not installed."""
-    spec = getattr(sys.modules[top], "__spec__", None) if top in sys.modules else find_spec(top)
-    if spec and spec.submodule_search_locations is None and _is_local(spec.origin):
-        yield Path(str(spec.origin)).name, Path(str(spec.origin))
-    for root in map(Path, filter(_is_local, (spec and spec.submodule_search_locations) or ())):
-        for path in filter(Path.is_file, root.rglob("*")):
-            name = f"{top}/{path.relative_to(root)}"
-            if "/." in name or "/__pycache__/" in name:
-                continue
-            if path.suffix == ".py" or path.stat().st_size <= _MAX_DATA_FILE_BYTES:
-                yield name, path
-            else:
-                log.warning("%s is not sent to workers, because it is larger than 1 MiB", path)
-
-
-def _is_local(path: object) -> bool:
-    """Return whether a module's file or directory is outside Python, its packages and Intertie."""
-    installed = (f"{sysconfig.get_path('stdlib')}/", f"{Path(__file__).parents[1]}/")
-    is_path = isinstance(path, str) and not path.startswith(installed) and Path(path).exists()
-    return is_path and not re.search("/(site|dist)-packages/", str(path))
-
-
-@functools.lru_cache(maxsize=1_024)
-def _imports(code: CodeType) -> list[str]:
-    """Return the modules that code imports when it runs. "" stands for its own package."""
-    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
-    found = [name for c in code.co_consts if isinstance(c, CodeType) for name in _imports(c)]
-    # Two steps before an import, its level is loaded. The level is 0 unless it is relative.
-    pairs = zip(steps, steps[2:], strict=False)
-    return found + ["" if a.argval else b.argval for a, b in pairs if b.opname == "IMPORT_NAME"]
+    def _with_worker_globals(
+        self, function: FunctionType, create: object, args: Any, state: Any, *rest: object
+    ) -> tuple[object, ...]:
+        """Adjust the parts that cloudpickle has made of a function."""
+        module = function.__globals__.get("__name__", "__main__")
+        if module != "__main__" and _is_local_module(module):
+            self.copied_from.add(module)
+        if module in self._shared:
+            args = (args[0], _OnWorker(module_globals, module), *args[2:])
+        used = state[1]["__globals__"]
+        if is_local(used.get("__file__")):
+            path = worker_path(used["__file__"], self._shipment.base)
+            used["__file__"] = _OnWorker(in_work_directory, path)
+        return (create, args, state, *rest)
 
 
 def _zip(files: Mapping[str, bytes]) -> bytes:

@@ -13,7 +13,8 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.functions.options import FunctionOptions
 from intertie.functions.protocol import CALLS_FILE, MAX_FRAME_BYTES, RESULTS_FILE, take_frames
-from intertie.functions.shipping import log, worker_program
+from intertie.functions.shipping import worker_program
+from intertie.functions.sources import log
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task
 from intertie.sdk.client import Client

@@ -4,33 +4,27 @@ The main process speaks `protocol` and runs none of the user's code. A child pro
 calls. If the child crashes or times out, only that call fails, and a new child makes the others.
 """
 
-import asyncio
-import faulthandler
-import inspect
-import io
 import json
+import math
 import os
 import pickle
+import shutil
 import signal
 import socket
 import subprocess
 import sys
-import traceback
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from io import TextIOWrapper
 from pathlib import Path
 from select import select
 from time import perf_counter
-from typing import Any, cast
-from zipfile import ZipFile
+from typing import Any
 
-import cloudpickle
-
-from intertie.functions import codec, protocol
+from intertie.functions import protocol
+from intertie.functions.child import CallRunner
 from intertie.functions.exceptions import WorkerError, encode_exception
-from intertie.functions.protocol import MAX_VALUE_BYTES, Frame, frame, take_frames
+from intertie.functions.protocol import Frame, frame, take_frames
 
 CONNECT_TIMEOUT_S = 30.0
 """How long a new worker waits for its client, which may have died while the task was queued."""
@@ -41,78 +35,110 @@ _READ_BYTES = 1 << 20
 def main() -> int:
     """Run the role that the JSON settings in the first argument select. Return the exit code."""
     settings, scratch = json.loads(sys.argv[1]), os.environ["INTERTIE_SCRATCH"]
-    modules = f"{scratch}/intertie-modules"
     if len(sys.argv) > 2:
-        _make_calls(socket.socket(fileno=int(sys.argv.pop())), modules, settings)
-    worker = _Worker(modules, settings["timeout_s"])
+        CallRunner(socket.socket(fileno=int(sys.argv.pop())), Path(scratch), settings).run()
+    worker = _Worker(settings["timeout_s"], settings.get("idle_s", 0))
     if "socket" not in settings:
         results = Path(os.environ["INTERTIE_OUTPUT_DIR"], protocol.RESULTS_FILE)
         with Path(protocol.CALLS_FILE).open("rb") as calls, results.open("wb") as output:
-            worker.run_batch(calls.read, output.write)
-        return int(settings["spawned"] and worker.last_answer == Frame.RAISED)
+            while data := calls.read(_READ_BYTES):
+                worker.receive(data, output.write)
+        return int(settings["spawned"] and worker.last_answer in (Frame.RAISED, Frame.ITEMS_RAISED))
     with suppress(ConnectionError, TimeoutError), socket.socket(socket.AF_UNIX) as listener:
         # The directory's own path may be too long for a socket address (unix(7)).
         listener.bind(f"/proc/self/fd/{os.open(scratch, os.O_RDONLY)}/{settings['socket']}")
         listener.listen()
         listener.settimeout(CONNECT_TIMEOUT_S)
-        worker.serve(listener.accept()[0], settings["idle_s"])
+        worker.serve(listener.accept()[0])
     return 0  # The client has left, or never came.
-
-
-def local_only(target: Any = None, /, **_: object) -> Any:
-    """Replace the decorators on a worker, where a function can only be called locally."""
-    if target is not None:
-        target.local = target
-    return local_only if target is None else target
 
 
 class _Worker:
     """The main process. It passes batches to the child, and results and output to the client."""
 
-    def __init__(self, modules: str, timeout_s: float) -> None:
+    def __init__(self, timeout_s: float, idle_s: float) -> None:
         self.last_answer = 0
-        self._modules = modules
+        self._idle_s = idle_s
+        self._input = bytearray()
+        self._calls = deque[bytes]()
+        self._import_path: list[str] = []
+        self._has_new_files = False
+        self._is_child_used = False
+        self._credit_bytes: float = 0
+        self._read_at = 0.0
         self._timeout_s = timeout_s
         self._definition = b""
         self._client: list[socket.socket] = []
         self._outputs, self._child_outputs = zip(os.pipe(), os.pipe(), strict=True)
         self._start_child()
 
-    def serve(self, client: socket.socket, idle_s: float) -> None:
-        """Run batches until the client closes the connection or is idle for `idle_s`."""
+    def serve(self, client: socket.socket) -> None:
+        """Run batches until the client closes the connection or is idle for too long."""
         self._client, idle_since = [client], perf_counter()
         client.sendall(frame(Frame.STDOUT))
-        while (remaining_s := idle_since + idle_s - perf_counter()) > 0:
+        while (remaining_s := idle_since + self._idle_s - perf_counter()) > 0:
             if client in select([client, *self._outputs], [], [], remaining_s)[0]:
-                self.run_batch(client.recv, client.sendall)
+                self.receive(client.recv(_READ_BYTES), client.sendall)
                 idle_since = perf_counter()
             elif output := self._read_output():
                 client.sendall(output)
 
-    def run_batch(self, read: Callable[[int], bytes], write: Callable[[Any], object]) -> None:
-        """Read one batch, and write one answer for each of its calls."""
-        buffer = bytearray()
-        calls = deque[bytes]()
-        kind = 0
-        while kind != Frame.RUN:
-            if not (data := read(_READ_BYTES)):
-                raise ConnectionError
-            buffer += data
-            for kind, body in take_frames(buffer):
-                if kind == Frame.MODULE:
-                    ZipFile(io.BytesIO(body)).extractall(self._modules)
-                elif kind == Frame.DEFINE:
-                    self._definition = body
-                elif kind == Frame.CALL:
-                    calls.append(body)
-        while calls:
+    def receive(self, data: bytes, write: Callable[[Any], object]) -> None:
+        """Handle bytes from the client. If they complete a batch, write its answers."""
+        if not data:
+            raise ConnectionError
+        self._input += data
+        for kind, body in take_frames(self._input):
+            if kind == Frame.FILES:
+                self._update_files(*pickle.loads(body))
+            elif kind == Frame.DEFINE:
+                self._definition = body
+            elif kind == Frame.CALL:
+                self._calls.append(body)
+            elif kind == Frame.RUN:
+                self._run_batch(write)
+            elif kind == Frame.CREDIT:
+                self._credit_bytes += int.from_bytes(body)
+                self._read_at = perf_counter()
+            elif kind == Frame.CLOSE:
+                self._credit_bytes = math.inf
+                self._send_to_child(None)
+
+    def _update_files(self, roots: list[str], files: dict[str, tuple[bytes, int] | None]) -> None:
+        # Only a new process is sure to keep nothing of an old file or an old directory listing.
+        directories = {str(Path(name).parent) for name in files} - {*roots}
+        if self._is_child_used and any(Path(name).exists() for name in (*files, *directories)):
+            self._kill_child()
+        self._import_path = [str(Path(root).absolute()) for root in roots]
+        self._has_new_files = True
+        for name, file in files.items():
+            path = Path(name)
+            path.unlink(missing_ok=True)
+            # Cached bytecode is validated only by the size, and the time in whole seconds.
+            shutil.rmtree(path.with_name("__pycache__"), ignore_errors=True)
+            if file is not None:
+                content, mode = file
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(content)
+                path.chmod(mode)
+
+    def _run_batch(self, write: Callable[[Any], object]) -> None:
+        self._credit_bytes = protocol.STREAM_WINDOW_BYTES
+        while self._calls:
             if self._child.poll() is not None:
                 self._start_child()
-            with suppress(ConnectionError), self._socket.makefile("wb") as child:
-                pickle.dump((self._definition, calls), child)
-            self._collect(calls, write)
+            import_path = self._import_path if self._has_new_files else None
+            self._send_to_child((import_path, self._definition, self._calls))
+            self._has_new_files = False
+            self._is_child_used = True
+            self._collect(write)
+
+    def _send_to_child(self, message: object) -> None:
+        with suppress(ConnectionError), self._socket.makefile("wb") as child:
+            pickle.dump(message, child)
 
     def _start_child(self) -> None:
+        self._has_new_files = True
         self._socket, theirs = socket.socketpair()
         argv, (out, err) = [sys.executable, *sys.argv, str(theirs.fileno())], self._child_outputs
         with theirs:
@@ -120,47 +146,90 @@ class _Worker:
                 argv, pass_fds=[theirs.fileno()], stdout=out, stderr=err, process_group=0
             )
 
-    def _collect(self, calls: deque[bytes], write: Callable[[Any], object]) -> None:
+    def _collect(self, write: Callable[[Any], object]) -> None:
         """Forward answers and remove their calls, until none is left or the child has ended."""
         received = bytearray()
         unsent = bytearray()
         has_ended = False
-        started = flushed = perf_counter()
-        while calls and not has_ended:
-            # A process that the function started may keep the socket open after a crash.
-            was_dead, data = self._child.poll() is not None, b""
-            ready = select([self._socket, *self._client, *self._outputs], [], [], _FLUSH_S)[0]
-            if any(client in ready for client in self._client):
-                raise ConnectionError  # During a batch, a client sends nothing but its end.
-            with suppress(ConnectionError):
-                data = self._socket.recv(_READ_BYTES) if self._socket in ready else b""
-            received += data
+        started = flushed = now = perf_counter()
+        while self._calls and not has_ended:
+            is_paused = self._credit_bytes <= 0
+            data = self._poll(write, is_paused=is_paused)
+            received += data or b""
+            if is_paused:  # Waiting for the caller does not count towards the timeout.
+                started += perf_counter() - now
             now = perf_counter()
-            is_late = 0 < self._timeout_s < now - started
-            has_ended = not data and (was_dead or is_late or self._socket in ready)
-            answers = [self._end_child(is_late=is_late)] if has_ended else take_frames(received)
             unsent += self._read_output()  # A call's output precedes its result.
-            for kind, body in answers:
-                calls.popleft()
-                unsent += frame(kind, body)
-                started, self.last_answer = now, kind
-            if unsent and (not calls or has_ended or now - flushed > _FLUSH_S):
+            waiting = len(self._calls)
+            unsent += self._forward(received)
+            if len(self._calls) < waiting:
+                started = now
+            # A result that is arriving is in time, but a generator may never stop sending.
+            is_returning = bool(data and received and received[0] != Frame.ITEM)
+            timeout = None if is_returning else self._timeout(now - started)
+            if self._calls and (timeout or data is None):
+                has_ended = True
+                unsent += frame(Frame.RAISED, encode_exception(self._end_child(timeout)))
+                self._calls.popleft()
+                self.last_answer = Frame.RAISED
+            is_due = now - flushed > _FLUSH_S or len(unsent) > _READ_BYTES
+            if unsent and (not self._calls or has_ended or is_due):
                 write(unsent)
                 unsent, flushed = bytearray(), now
 
-    def _end_child(self, *, is_late: bool) -> tuple[int, bytes]:
-        """Kill the child and its processes. Return the answer to the call that it was making."""
+    def _poll(self, write: Callable[[Any], object], *, is_paused: bool) -> bytes | None:
+        """Wait briefly for any input. Return what the child has sent, or None if it has ended."""
+        # A process that the function started may keep the socket open after a crash.
+        was_dead = self._child.poll() is not None
+        child = [] if is_paused else [self._socket]
+        ready = select([*child, *self._client, *self._outputs], [], [], _FLUSH_S)[0]
+        for client in self._client:
+            if client in ready:
+                self.receive(client.recv(_READ_BYTES), write)
+        if self._socket not in ready:
+            return None if was_dead and not is_paused else b""
+        with suppress(ConnectionError):
+            return self._socket.recv(_READ_BYTES) or None
+        return None
+
+    def _forward(self, received: bytearray) -> bytes:
+        """Remove and return the child's complete frames, as far as the client's credit allows."""
+        frames = []
+        while self._credit_bytes > 0 and (taken := take_frames(received, 1)):
+            [(kind, body)] = taken
+            frames.append(frame(kind, body))
+            if kind == Frame.ITEM:
+                self._credit_bytes -= protocol.item_bytes(body)
+                self._read_at = perf_counter()
+            elif kind != Frame.STREAM:
+                self._calls.popleft()
+                self.last_answer = kind
+        return b"".join(frames)
+
+    def _timeout(self, running_s: float) -> TimeoutError | None:
+        if 0 < self._timeout_s < running_s:
+            return TimeoutError(f"The call exceeded its timeout of {self._timeout_s:g} s.")
+        if self._credit_bytes <= 0 and perf_counter() - self._read_at > self._idle_s:
+            return TimeoutError(
+                f"The generator was stopped, because no item was read for {self._idle_s:g} s. "
+                "Raise idle_timeout, or max_workers if you read several generators together."
+            )
+        return None
+
+    def _kill_child(self) -> int:
+        """Kill the child and its processes, and return its exit code."""
         with suppress(ProcessLookupError):
             os.killpg(self._child.pid, signal.SIGKILL)
-        code = self._child.wait()
+        return self._child.wait()
+
+    def _end_child(self, timeout: TimeoutError | None) -> Exception:
+        """Kill the child, and return the error of the call that it was making."""
+        code = self._kill_child()
         if code == -signal.SIGTERM:  # The node is stopping the task. The input is not the cause.
             signal.raise_signal(signal.SIGTERM)
         how = f"exit code {code}" if code >= 0 else f"signal {-code}, {signal.strsignal(-code)}"
         how += "; it may need more memory" if code == -signal.SIGKILL else ""
-        if is_late:
-            late = TimeoutError(f"The call exceeded its timeout of {self._timeout_s:g} s.")
-            return Frame.RAISED, encode_exception(late)
-        return Frame.RAISED, encode_exception(WorkerError(f"The call crashed its process ({how})."))
+        return timeout or WorkerError(f"The call crashed its process ({how}).")
 
     def _read_output(self) -> bytes:
         """Copy the child's output to the task's log, and return it as frames for a client."""
@@ -170,48 +239,3 @@ class _Worker:
             os.write(1 if is_stdout else 2, data)
             frames += frame(Frame.STDOUT if is_stdout else Frame.STDERR, data)
         return frames if self._client else b""
-
-
-def _make_calls(parent: socket.socket, modules: str, settings: dict[str, Any]) -> None:
-    """The child process: answer each call as soon as it ends, so that a crash loses no other."""
-    faulthandler.enable()
-    # Whole lines, so that the prints of several workers do not mix within a line.
-    stdout = cast("TextIOWrapper", sys.stdout)
-    stdout.reconfigure(line_buffering=True, write_through=False)
-    parent.set_inheritable(False)
-    sys.path[1:1] = [modules, str(Path.cwd())]
-    stream = parent.makefile("rb")
-    runner = asyncio.Runner()
-    loaded = b""
-    while stream.peek(1):
-        definition, calls = pickle.load(stream)
-        sys.path_importer_cache.pop(modules, None)  # The batch may have added modules.
-        while calls:
-            try:
-                call = calls.popleft()
-                if definition != loaded:
-                    target, init = pickle.loads(definition)
-                    target, loaded = target(*init[0], **init[1]) if init else target, definition
-                (method, args, kwargs), call = pickle.loads(call), b""  # Frees the pickle.
-                result = (getattr(target, method) if method else target)(*args, **kwargs)
-                result = runner.run(result) if inspect.iscoroutine(result) else result
-                answer = _encode_result(result, settings["pickle"])
-            except BaseException as exc:  # noqa: BLE001 - the caller gets every error
-                answer = frame(Frame.RAISED, encode_exception(exc))
-                if settings.get("spawned"):  # No client may be there, so the log needs the error.
-                    traceback.print_exc()
-            with suppress(ValueError):  # The function may have closed it.
-                stdout.flush()
-            parent.sendall(answer)
-    sys.exit()
-
-
-def _encode_result(result: object, use_pickle: bool) -> bytes:
-    try:
-        data = cloudpickle.dumps(result) if use_pickle else codec.encode(result)
-    except (TypeError, ValueError) as exc:
-        remedy = "" if use_pickle else ', or set results="pickle" if you trust the region'
-        raise type(exc)(f"The result cannot be returned: {exc}. Convert it{remedy}.") from None
-    if len(data) > MAX_VALUE_BYTES:
-        raise ValueError(f"The result exceeds {MAX_VALUE_BYTES >> 20} MiB. Write it to a bucket.")
-    return frame(Frame.PICKLE if use_pickle else Frame.VALUE, data)

@@ -12,8 +12,9 @@ from intertie.functions import tasks
 from intertie.functions.calls import CallGroup, QueuedCall, encode_batch
 from intertie.functions.exceptions import WorkerError
 from intertie.functions.options import FunctionOptions
-from intertie.functions.protocol import Frame, take_frames
-from intertie.functions.shipping import Shipment, log
+from intertie.functions.protocol import Frame, frame, take_frames
+from intertie.functions.shipping import Shipment
+from intertie.functions.sources import log
 from intertie.functions.worker import CONNECT_TIMEOUT_S
 from intertie.model.debug import WORKER_SOCKET
 from intertie.model.states import RunState
@@ -87,8 +88,25 @@ class Worker:
         elif self.batch:
             self.batch.popleft().resolve(kind, body, self._shipment, self._options.results)
 
+    def _receive_warm(self, kind: int, body: bytes, outgoing: asyncio.Queue[bytes]) -> None:
+        if kind not in (Frame.STREAM, Frame.ITEM) or not self.batch:
+            self._receive(kind, body)
+        elif kind == Frame.ITEM:
+            self.batch[0].open_stream().put_item(body)
+        else:
+            stream = self.batch[0].open_stream()
+
+            def send(data: bytes) -> None:
+                if self.batch and self.batch[0].stream is stream:  # It must not reach a later call.
+                    outgoing.put_nowait(data)
+
+            loop = asyncio.get_running_loop()
+            stream.send = lambda data: loop.call_soon_threadsafe(send, data)
+            if stream.is_closed:
+                send(frame(Frame.CLOSE))
+
     async def _run_as_task(self) -> None:
-        data = encode_batch(self._shipment.modules, self.batch[0].group.definition, self.batch)
+        data = encode_batch(self._shipment.sources, self.batch[0].group.definition, self.batch)
         task = await self._submit(data, spawned=False)
         for answer in await tasks.read_answers(self._client, task, self._output, len(self.batch)):
             self._receive(*answer)
@@ -161,22 +179,24 @@ class Worker:
                 async for chunk in data:
                     self.is_connected = True
                     buffer += chunk
-                    for answer in take_frames(buffer):
-                        self._receive(*answer)
+                    for kind, body in take_frames(buffer):
+                        self._receive_warm(kind, body, outgoing)
                     if not self.batch:
                         is_free.set()
 
         async def send() -> None:
             await is_free.wait()
             target_s = BATCH_S + min(perf_counter() - started, 1.0)
-            sent = 0
+            sent = None
             definition = b""
             while True:
                 await take(self)
-                modules, wanted = self._shipment.modules[sent:], self.batch[0].group.definition
+                sources = self._shipment.sources
+                wanted = self.batch[0].group.definition
                 update = b"" if wanted == definition else wanted
-                outgoing.put_nowait(encode_batch(modules, update, self.batch))
-                sent, definition = sent + len(modules), wanted
+                outgoing.put_nowait(encode_batch(sources, update, self.batch, sent))
+                sent = sources
+                definition = wanted
                 is_free.clear()
                 await self._timed(is_free.wait(), target_s)
 

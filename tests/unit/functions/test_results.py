@@ -20,9 +20,11 @@ from typing import Any, NamedTuple, cast
 from uuid import UUID
 
 import numpy as np
+import pyarrow as pa
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from PIL import Image
 
 from intertie.errors import Reason, error
 from intertie.functions import codec
@@ -30,6 +32,7 @@ from intertie.functions.calls import CallGroup, QueuedCall
 from intertie.functions.exceptions import RemoteError, WorkerError, encode_exception
 from intertie.functions.protocol import Frame, frame, take_frames
 from intertie.functions.shipping import Shipment
+from intertie.functions.streams import ItemBuffer
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +121,31 @@ def test_unsupported_and_circular_values_are_refused() -> None:
             codec.encode(value)
 
 
+def test_tables_and_images_are_returned() -> None:
+    values = [pa.table({"a": pa.array(["x"]).dictionary_encode()}), Image.new("P", (3, 2), "red")]
+    assert receive(Frame.VALUE, codec.encode(values)) == values
+
+
+def arrow_stream(column: object, **options: object) -> bytes:
+    table = pa.table({"a": column})
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, table.schema, options=pa.ipc.IpcWriteOptions(**options)) as writer:
+        writer.write(table)
+    return bytes(sink.getvalue())
+
+
+def test_a_generator_cannot_fill_the_callers_memory_or_end_in_silence() -> None:
+    buffer = ItemBuffer()
+    buffer.put_item(bytes(16 << 20))
+    with pytest.raises(ValueError, match="more than it may"):
+        buffer.put_item(b"")
+    with pytest.raises(WorkerError, match="incomplete"):
+        list(receive(Frame.ITEMS, frame(Frame.ITEM, codec.encode(1))))
+
+
+_BAD_OFFSETS = arrow_stream(["abc", "de"]).replace(
+    struct.pack("<3i", 0, 3, 5), struct.pack("<3i", 0, 1 << 30, 5)
+)
 _LIST_OF_ONE = codec.encode([0])[:5]
 HOSTILE = {
     "deep": _LIST_OF_ONE * 100_000 + codec.encode(0),
@@ -131,6 +159,12 @@ HOSTILE = {
     "wrong fields": forged("class", Box.__module__, "Box", {"__class__": 1}),
     "object array": forged("numpy", "|O8", (1,), b"A" * 8, True),
     "huge array": forged("numpy", "<f8", (10**12,), b"", True),
+    "hook": forged("class", Trap.__module__, "Trap", {"value": 1, "__array_interface__": {}}),
+    "zone file": forged("zone", "../../../etc/localtime"),
+    "huge image": forged("PIL.Image", "RGB", (10**6, 10**6), b"", ("", b""), {}, None),
+    "arrow offsets": forged("pyarrow", "Table", _BAD_OFFSETS),
+    "arrow compression": forged("pyarrow", "Table", arrow_stream([0], compression="zstd")),
+    "arrow extension": forged("pyarrow", "Table", arrow_stream(pa.array([bytes(16)], pa.uuid()))),
     "torch function": forged("torch", "load", (), b""),
 }
 
@@ -154,6 +188,9 @@ def test_a_pickle_needs_the_opt_in(tmp_path: Path) -> None:
 
     for kind in (Frame.PICKLE, Frame.VALUE, Frame.RAISED):
         assert isinstance(receive(kind, pickle.dumps(Exploit())), WorkerError)
+    for kind in (Frame.ITEM, Frame.PICKLE):
+        with pytest.raises(WorkerError):
+            next(receive(Frame.ITEMS, frame(kind, pickle.dumps(Exploit()))))
     assert not (tmp_path / "ran").exists()
     receive(Frame.PICKLE, pickle.dumps(Exploit()), "pickle")
     assert (tmp_path / "ran").exists()

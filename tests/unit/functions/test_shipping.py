@@ -1,45 +1,141 @@
 """What is sent to workers, and the errors for what cannot be sent."""
 
-import io
+import importlib
+import os
 import pickle
+import sys
 import threading
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, assert_type
-from zipfile import ZipFile
+from typing import Any, TypedDict, assert_type
 
 import numpy as np
 import pytest
+from numpy.typing import NDArray
 
 import intertie
 from intertie.errors import IntertieError, Reason
 from intertie.functions.options import FunctionOptions
+from intertie.functions.preflight import check_result_type
 from intertie.functions.shipping import PYTHON_VERSION, Shipment
 
+PROJECT = {
+    ".gitignore": "*_keys.py\n*.key\nweights/",
+    "used_pkg/__init__.py": "import numpy, json\ndef f():\n    import used_helper, top_keys",
+    "used_pkg/table.csv": "",
+    "used_pkg/api_keys.py": "",
+    "used_pkg/.env": "",
+    "used_helper.py": "",
+    "top_keys.py": "",
+    "unused_settings.py": "",
+    "datasets/patients.csv": "",
+    "conf/a.yaml": "",
+    "conf/tls.key": "",
+    "weights/model.pt": "",
+}
+CODE = {"used_pkg/__init__.py", "used_helper.py"}
 
-def test_only_local_modules_that_the_function_imports_are_sent(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    files = {
-        "used_pkg/__init__.py": "import numpy, json\ndef f():\n    from used_helper import x",
-        "used_pkg/table.csv": "",
-        "used_pkg/.env": "",
-        "used_helper.py": "",
-        "unused_settings.py": "",
-    }
-    (tmp_path / "used_pkg").mkdir()
-    for name, text in files.items():
+
+@pytest.fixture
+def importer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
+    """Return a function of a script in `PROJECT`."""
+    for name, text in PROJECT.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
+    (tmp_path / "used_pkg/loop").symlink_to(".")
     monkeypatch.syspath_prepend(tmp_path)
-    shipment, scope = Shipment(), {"__name__": "__main__"}
-    exec("def f():\n    import used_pkg, not_installed", scope)
-    shipment.dumps(scope["f"], "f")
-    sent = {name for data in shipment.modules for name in ZipFile(io.BytesIO(data)).namelist()}
-    assert sent == {"used_pkg/__init__.py", "used_pkg/table.csv", "used_helper.py"}
+    monkeypatch.chdir(tmp_path)
+    scope: dict[str, Any] = {"__name__": "__main__"}
+    exec("def f():\n    import used_pkg, not_installed, datasets", scope)
+    function: Callable[[], None] = scope["f"]
+    return function
+
+
+def test_imports_send_only_code_that_is_not_ignored(
+    importer: Callable[[], None], caplog: pytest.LogCaptureFixture
+) -> None:
+    function = intertie.function(importer)
+    assert set(function.files()) == CODE
+    assert "(ignored): top_keys.py, used_pkg/api_keys.py. " in caplog.text
+    Path(".intertieignore").write_text("*_keys.py\nused_helper.py")
+    assert function.files() == ["used_pkg/__init__.py"]
+    assert caplog.text.count("(not code): used_pkg/table.csv. ") == 1
+
+
+@pytest.mark.parametrize(
+    ("pattern", "added"),
+    [
+        ("conf", "conf/a.yaml"),
+        ("conf/*", "conf/a.yaml"),
+        ("conf/tls.key", "conf/tls.key"),
+        ("weights/", "weights/model.pt"),
+        (Path("top_keys.py"), "top_keys.py"),
+    ],
+)
+def test_include_overrides_ignore_files_only_for_an_exact_path(
+    importer: Callable[[], None], pattern: object, added: str
+) -> None:
+    assert set(intertie.function(importer, include=[pattern]).files()) == {*CODE, added}
+
+
+def test_an_include_that_cannot_be_sent_is_refused(importer: Callable[[], None]) -> None:
+    os.truncate("weights/model.pt", 100 << 30)
+    for pattern, text in [("cnf", "matches no"), ("*/*.key", "exact path"), ("weights", "256 MiB")]:
+        with pytest.raises(IntertieError, match=text):
+            intertie.function(importer, include=pattern).remote()
+
+
+def test_a_module_that_differs_from_its_file_is_reported(
+    importer: Callable[[], None], caplog: pytest.LogCaptureFixture, request: pytest.FixtureRequest
+) -> None:
+    helper = importlib.import_module("used_helper")
+    request.addfinalizer(lambda: sys.modules.pop("used_helper"))
+    function = intertie.function(importer)
+    function.files()
+    Path("used_helper.py").write_text("x = 1")
+    importlib.reload(helper)
+    function.files()
+    assert "used_helper" not in caplog.text
+    vars(helper)["x"] = 5
+    function.files()
+    assert "used_helper.x differs" in caplog.text
+    Path("used_helper.py").write_text("x = 2")
+    function.files()
+    assert "used_helper.py has changed" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("source", "text"),
+    [
+        ("def f() -> Model: ...", "return type __main__.Model cannot be returned"),
+        ("def f(x: 'unknown' = 0) -> 'dict[str, Model | None]': ...", "return type"),
+        ("def f() -> typing.Iterator[Model]: yield", "return type"),
+        ("def f(): return [other.remote(x) for x in 'ab']", r"other.remote.*Use .local"),
+        ("def f(): return instance.predict.remote()", "Construct it inside the function"),
+    ],
+)
+def test_a_call_that_must_fail_is_refused_before_it_is_submitted(source: str, text: str) -> None:
+    scope: dict[str, Any] = {"__name__": "__main__", "other": intertie.function(len)}
+    exec(f"import typing\nclass Model: ...\n{source}", scope)
+    scope["instance"] = intertie.cls(scope["Model"])()
+    with pytest.raises(IntertieError, match=text):
+        intertie.function(scope["f"]).remote()
+
+
+def test_annotations_that_a_supported_result_can_have_are_accepted() -> None:
+    class Scores(TypedDict):
+        best: float
+
+    def function() -> None: ...
+
+    for annotation in (None, Any, object, Path, Scores, Sequence[int], NDArray[np.int8], "pd.X"):
+        function.__annotations__["return"] = annotation
+        check_result_type("function", function)
 
 
 def test_large_arrays_in_any_order_can_be_sent() -> None:
     array = np.arange(100_000).reshape(100, 1_000).T
-    np.testing.assert_array_equal(pickle.loads(Shipment().dumps(array, "array")), array)
+    np.testing.assert_array_equal(pickle.loads(Shipment().dumps(array, "array"))[0], array)
 
 
 def test_bad_arguments_fail_before_anything_is_submitted() -> None:
@@ -78,6 +174,9 @@ def test_options_become_task_fields() -> None:
         ({"timeout": [1]}, "timeout"),
         ({"results": "json"}, "results"),
         ({"gang": {"nodes": 2}}, "gang: is not available"),
+        ({"gpu": "A100"}, 'accelerators="A100:1"'),
+        ({"num_gpus": 2}, '"count": 2'),
+        ({"include": [1]}, "include: must be a list"),
         ({"placment": {}}, "did you mean placement"),
         ({"cpu": 1, "resources": {"cpu": 2}}, "cannot be combined"),
     ],

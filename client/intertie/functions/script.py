@@ -1,0 +1,82 @@
+"""Stand in for the caller's script, and for Intertie's decorators, on a worker."""
+
+import hashlib
+import pickle
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from types import FunctionType, ModuleType
+from typing import Any, NoReturn
+
+from intertie.functions.exceptions import WorkerError
+
+REMOTE_METHODS = ("remote", "map", "spawn", "remote_async", "map_async", "spawn_async")
+NESTED_CALL = "A worker cannot make remote calls, because it does not have your credentials."
+NESTED_CALL_REMEDY = "Use .local() to run it on the same worker, or call it from your own process."
+_RESTORE = """\
+import pathlib, pickle
+globals().update({
+    name: value
+    for data in pickle.loads(pathlib.Path(__file__).with_suffix(".pickle").read_bytes())
+    for name, value in pickle.loads(data)[1].items()
+})
+"""
+
+
+class ScriptModule(ModuleType):
+    """The module `__main__`, in which pickle looks up the script's functions and classes."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__("__main__")
+        self.__directory = directory
+        self.__pickles: dict[str, bytes] = {}
+
+    def __call__(self, role: str, data: bytes) -> Any:
+        """Load a pickle of `Shipment.dumps`, and define its names. They could hide a method."""
+        value, names = pickle.loads(data)
+        vars(self).update(names)
+        self.__pickles.pop(role, None)
+        if names:
+            self.__pickles[role] = data
+        return value
+
+    def __getattr__(self, name: str) -> str:
+        """Write `__file__` on demand. multiprocessing runs it in processes that it cannot fork."""
+        if name != "__file__":
+            raise AttributeError(f"The function does not use {name!r}, so it was not sent.")
+        data = pickle.dumps(list(self.__pickles.values()))
+        # A fork server runs the file again only if it has another name.
+        path = self.__directory / f"intertie-main-{hashlib.sha256(data).hexdigest()}.py"
+        if not path.exists():
+            for old in self.__directory.glob("intertie-main-*"):
+                old.unlink(missing_ok=True)
+            path.with_suffix(".pickle").write_bytes(data)
+            path.write_text(_RESTORE)
+        return str(path)
+
+
+def local_only(target: Any = None, /, **_: object) -> Any:
+    """Replace the decorators on a worker, where a function can only be called locally."""
+    if target is None:
+        return local_only
+    with suppress(AttributeError, TypeError):  # Built-in functions and classes are immutable.
+        target.local = target
+    for each in vars(target).values() if isinstance(target, type) else [target]:
+        if isinstance(each, FunctionType):
+            vars(each).update(dict.fromkeys(REMOTE_METHODS, refuse_remote_call))
+    return target
+
+
+def refuse_remote_call(*_: object, **__: object) -> NoReturn:
+    """Replace everything that would start a remote call."""
+    raise WorkerError(f"{NESTED_CALL} {NESTED_CALL_REMEDY}")
+
+
+def module_globals(name: str) -> dict[str, Any]:
+    """Import a module and return its variables."""
+    return vars(import_module(name))
+
+
+def in_work_directory(path: str) -> str:
+    """Return the absolute form of a result of `sources.worker_path`."""
+    return str(Path(__file__).parents[3].absolute() / path)  # This file is in the zip application.
