@@ -1,6 +1,7 @@
 """Run each case locally and remotely, and write both outcomes to `outcomes.json`."""
 
 import asyncio
+import faulthandler
 import inspect
 import json
 import traceback
@@ -58,6 +59,7 @@ def describe(value):
 
 
 def outcome(run, way):
+    faulthandler.dump_traceback_later(100, exit=True, file=2)  # Shows where a case hangs.
     try:
         return describe(run(way))
     except Exception as exc:  # noqa: BLE001 - it is compared
