@@ -70,9 +70,10 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return target
 
 
-def compare(
-    cluster: RealCluster, project: Path, table: str, caller: str, packages: Path | None = None
-) -> None:
+def run_cases(
+    cluster: RealCluster, project: Path, table: str, caller: str, packages: Path | None
+) -> dict[str, object]:
+    """Return the outcome of each case. The directory's name is "local" or "remote"."""
     source = (CASES / f"{table}.py").read_text()
     include = ["conf/*.txt", "options.json", *list(INCLUDED)[1:]]
     options = {"cpu": 1, "memory": "400MiB", "max_workers": 1, "timeout": 60, "include": include}
@@ -87,21 +88,31 @@ def compare(
     (project / "run.sh").chmod(0o755)
     shutil.copy(CASES / "compare.py", project)
     env = {
+        "WAY": project.name,
         "HOME": str(project),
         "INTERTIE_CONFIG": str(cluster.layout.context_file),
         "PYTHONPATH": os.pathsep.join(str(path) for path in (project / "src", packages) if path),
         "PYTHONDONTWRITEBYTECODE": "1",  # The local reload would miss two edits in one second.
     }
     command = [sys.executable, *CALLERS[caller]]
-    subprocess.run(command, cwd=project, env=os.environ | env, check=True)
+    subprocess.run(command, cwd=project, env=os.environ | env, check=True, timeout=600 if packages else 150)
 
-    outcomes = json.loads((project / "outcomes.json").read_text())
+    outcomes: dict[str, object] = json.loads((project / "outcomes.json").read_text())
     assert len(outcomes) == source.count("\n@case\n") + source.count("\n@scenario\n")
-    for name, outcome in outcomes.items():
+    return outcomes
+
+
+def compare(
+    cluster: RealCluster, directory: Path, table: str, caller: str, packages: Path | None = None
+) -> None:
+    # Two processes, because some local cases fork, which can deadlock beside gRPC's threads.
+    local = run_cases(cluster, directory / "local", table, caller, packages)
+    remote = run_cases(cluster, directory / "remote", table, caller, packages)
+    for name in local:
         if caller == "notebook" and name in FAIL_IN_A_LOCAL_NOTEBOOK:
-            outcome["local"] = outcome["remote"]
-        assert str(outcome["local"]).startswith("raised") == name.startswith("raises"), name
-    different = {name: each for name, each in outcomes.items() if each["local"] != each["remote"]}
+            local[name] = remote[name]
+        assert str(local[name]).startswith("raised") == name.startswith("raises"), name
+    different = {name: (local[name], remote[name]) for name in local if local[name] != remote[name]}
     assert not different, json.dumps(different, indent=1)
 
 

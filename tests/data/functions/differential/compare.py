@@ -1,9 +1,9 @@
-"""Run each case locally and remotely, and write both outcomes to `outcomes.json`."""
+"""Run each case in the way that `$WAY` names, and write the outcomes to `outcomes.json`."""
 
 import asyncio
-import faulthandler
 import inspect
 import json
+import os
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -59,7 +59,6 @@ def describe(value):
 
 
 def outcome(run, way):
-    faulthandler.dump_traceback_later(100, exit=True, file=2)  # Shows where a case hangs.
     try:
         return describe(run(way))
     except Exception as exc:  # noqa: BLE001 - it is compared
@@ -69,9 +68,7 @@ def outcome(run, way):
 
 def main():
     with ThreadPoolExecutor(1) as thread:  # A notebook's own thread cannot call `asyncio.run`.
-        outcomes = {
-            name: {way: thread.submit(outcome, run, way).result() for way in ("remote", "local")}
-            for name, run in _cases.items()
-        }
+        way = os.environ["WAY"]
+        outcomes = {name: thread.submit(outcome, run, way).result() for name, run in _cases.items()}
     _shared.close()
     Path("outcomes.json").write_text(json.dumps(outcomes))
