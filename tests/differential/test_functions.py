@@ -9,12 +9,14 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from importlib.metadata import distributions
+from contextlib import closing
+from importlib.metadata import distributions, version
 from pathlib import Path
 
 import pytest
 import uv
 
+import intertie
 from tests.support.cluster import RealCluster, make_cluster
 from tests.support.functions import SCRIPTS
 
@@ -95,7 +97,9 @@ def run_cases(
         "PYTHONDONTWRITEBYTECODE": "1",  # The local reload would miss two edits in one second.
     }
     command = [sys.executable, *CALLERS[caller]]
-    subprocess.run(command, cwd=project, env=os.environ | env, check=True, timeout=600 if packages else 150)
+    subprocess.run(
+        command, cwd=project, env=os.environ | env, check=True, timeout=600 if packages else 100
+    )
 
     outcomes: dict[str, object] = json.loads((project / "outcomes.json").read_text())
     assert len(outcomes) == source.count("\n@case\n") + source.count("\n@scenario\n")
@@ -130,3 +134,16 @@ def test_other_callers_and_libraries(
     cluster: RealCluster, tmp_path: Path, packages: Path, table: str, caller: str
 ) -> None:
     compare(cluster, tmp_path, table, caller, packages)
+
+
+@pytest.mark.heavy
+def test_workers_follow_the_requirements_file(
+    cluster: RealCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("INTERTIE_CONFIG", str(cluster.layout.context_file))
+    installed = intertie.function(version, requirements="requirements.txt", memory="400MiB")
+    with closing(installed):
+        for wanted in ("1.16.0", "1.17.0"):
+            Path("requirements.txt").write_text(f"six=={wanted}")
+            assert installed.remote("six") == wanted

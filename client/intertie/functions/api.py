@@ -155,6 +155,7 @@ class Function(Generic[P, R]):
             _check(self._name, self._function, self._pool.options)
             self._is_checked = True
         definition = self._define()
+        self._pool.check_task_files()
         group = CallGroup(self._name, definition, whole_number("batch_size", batch_size, 1))
         try:
             yield group
@@ -419,6 +420,7 @@ class Executor(concurrent.futures.Executor):
             group = self._group = CallGroup(name, definition, MAX_BATCH)
         data = shipment.dumps(("", args, kwargs, False), f"arguments of {name}")
         call = QueuedCall(group, data, args)
+        self._pool.check_task_files()
         self._futures.add(call.future)
         call.future.add_done_callback(self._futures.discard)
         self._pool.submit(call)

@@ -10,7 +10,9 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.formats.specfile import spec_from_dict
 from intertie.functions.shipping import PYTHON_VERSION
+from intertie.model.inputs import LOCAL, items_of
 from intertie.model.units import parse_millis
+from intertie.sdk.calls.packing import python_files
 
 _SHORT_FORMS = {
     **{name: ("resources", name) for name in ("accelerators", "cpu", "memory", "disk")},
@@ -67,6 +69,19 @@ class FunctionOptions:
         if (run := self.spec.run).python and not (run.image or run.python.version):
             python = changed(run.python, version=PYTHON_VERSION)
             self.spec = changed(self.spec, run=changed(run, python=python))
+
+    def task_files_version(self) -> object:
+        """Return a value that changes with the requirements file and the task's other files.
+
+        Directories are left out, because listing them for each call could take minutes.
+        """
+        run = self.spec.run
+        uris = [item.uri for _, item in items_of(self.spec)]
+        paths = [self.base / run.workdir / name for name in python_files(run)]
+        paths += [self.base / ref.path for ref in run.files]
+        paths += [self.base / uri.removeprefix(LOCAL) for uri in uris if uri.startswith(LOCAL)]
+        statuses = [path.stat() for path in paths if path.is_file()]
+        return [(status.st_ino, status.st_size, status.st_mtime_ns) for status in statuses]
 
 
 def _accelerators_hint(value: object) -> str:

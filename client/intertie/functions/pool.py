@@ -63,12 +63,13 @@ def background() -> _Background:
 class WorkerPool:
     """Queues calls, and keeps one worker for each unfinished call, up to `max_workers`.
 
-    Any thread may call `submit`. All other methods run on the background loop.
+    Any thread may call `submit` and `check_task_files`. Other methods run on the background loop.
     """
 
     def __init__(self, options: FunctionOptions, shipment: Shipment | None = None) -> None:
         self.options = options
         self.shipment = shipment or Shipment(options.base, options.include)
+        self._task_files_version: object = None
         self._output = Output()
         self._queue: deque[QueuedCall] = deque()
         self._jobs: dict[Worker, asyncio.Task[None]] = {}
@@ -81,6 +82,10 @@ class WorkerPool:
     def is_starved(self) -> bool:
         """Whether calls wait while all workers are queued for a node."""
         return bool(self._queue) and all(worker.is_queued for worker in self._jobs)
+
+    def check_task_files(self) -> None:
+        """Replace workers before their next batch if a file of their task has changed."""
+        self._task_files_version = self.options.task_files_version()
 
     def submit(self, call: QueuedCall) -> None:
         """Queue a call."""
@@ -104,6 +109,9 @@ class WorkerPool:
             while not queue:
                 self._has_calls.clear()
                 await self._has_calls.wait()
+            if worker.task_files_version != self._task_files_version:
+                self._stop(worker)
+                await asyncio.Event().wait()  # until the job is cancelled
             group, size_bytes = queue[0].group, 0
             count = min(group.sizes.get(worker, 1), 1 + len(queue) // len(self._jobs))
             while queue and queue[0].group is group and len(batch) < count:
@@ -141,6 +149,7 @@ class WorkerPool:
             for _ in range(min(unfinished, self._limit) - len(active)):
                 client = background().client(self.options.context)
                 worker = Worker(client, self.options, self.shipment, self._output)
+                worker.task_files_version = self._task_files_version
                 self._jobs[worker] = asyncio.create_task(self._run(worker))
         except Exception as exc:  # noqa: BLE001 - the callers get it
             _fail_all(queue, exc)

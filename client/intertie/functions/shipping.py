@@ -209,12 +209,18 @@ class Shipment:
             if module.__name__ in copied_from:  # The function brings the values that it uses.
                 continue
             for name, value in values.items():
-                current = vars(module).get(name, value)
-                is_changed = type(current) is not type(value) or current != value
+                is_changed = _differs(vars(module).get(name, value), value)
                 if is_changed and (variable := f"{module.__name__}.{name}") not in self._reported:
                     self._reported.add(variable)
                     text = "%s differs from the value in its file, which workers use. %s"
                     log.warning(text, variable, "Pass it as an argument.")
+
+
+def _differs(value: object, literal: object) -> bool:
+    try:
+        return type(value) is not type(literal) or value != literal
+    except Exception:  # noqa: BLE001 - a container now holds something like an array
+        return True
 
 
 def _loaded_modules() -> dict[str, ModuleType]:

@@ -34,6 +34,7 @@ _TIMESTAMP_RESOLUTION_MS = 2_000
 _MAX_OMITTED = 100
 """How many data files of one directory to consider for the warning. It may have millions."""
 _ENTRY_BYTES = 64
+_MUTATORS = {"add", "append", "extend", "insert", "pop", "remove", "setdefault", "sort", "update"}
 _CLOCK = SystemClock()
 
 log = logging.getLogger("intertie.functions")
@@ -240,21 +241,31 @@ def _imports_of_source(source: bytes) -> set[str]:
 
 @functools.lru_cache(maxsize=4_096)
 def constants(source: bytes) -> dict[str, object]:
-    """Return the public variables that a module assigns only once, as in `RATE = 0.1`."""
+    """Return the public variables that an import sets to a literal, as in `SIZES = [1, 2]`."""
     try:
         tree = ast.parse(source)
     except (SyntaxError, ValueError):
         return {}
-    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
-    stores = Counter(node.id for node in names if isinstance(node.ctx, ast.Store))
+    writes = Counter[str]()
     found: dict[str, object] = {}
     for statement in tree.body:
+        is_definition = isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
+        for node in ast.walk(statement):
+            match node:
+                case ast.Name(name, ast.Store()) if not is_definition:
+                    writes[name] += 1
+                # The module fills this container itself, as it does a cache or a registry.
+                case ast.Subscript(ast.Name(name), _, ast.Store()):
+                    writes[name] += 1
+                case ast.Attribute(ast.Name(name), method) if method in _MUTATORS:
+                    writes[name] += 1
         match statement:
-            case ast.Assign([ast.Name(name)], ast.Constant(value)) | ast.AnnAssign(
-                ast.Name(name), _, ast.Constant(value)
-            ) if stores[name] == 1 and not name.startswith("_"):
-                found[name] = value
-    return found
+            case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(
+                ast.Name(name), _, ast.expr() as value
+            ) if not name.startswith("_"):
+                with suppress(ValueError, TypeError):
+                    found[name] = ast.literal_eval(value)
+    return {name: literal for name, literal in found.items() if writes[name] == 1}
 
 
 @functools.lru_cache(maxsize=1_024)

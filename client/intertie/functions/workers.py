@@ -48,6 +48,7 @@ class Worker:
         self.batch: deque[QueuedCall] = deque()
         self.is_queued = self.is_connected = self.is_stopping = False
         self.needed_at = perf_counter()
+        self.task_files_version: object = None
         self._client, self._options = client, options
         self._shipment, self._output = shipment, output
         self._creation: asyncio.Future[Task] | None = None

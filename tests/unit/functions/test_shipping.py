@@ -92,13 +92,15 @@ def test_a_module_that_differs_from_its_file_is_reported(
     request.addfinalizer(lambda: sys.modules.pop("used_helper"))
     function = intertie.function(importer)
     function.files()
-    Path("used_helper.py").write_text("x = 1")
+    Path("used_helper.py").write_text("x = 1\nCONFIG = {'a': -1}\nfilled = []\nfilled.append(1)")
     importlib.reload(helper)
     function.files()
     assert "used_helper" not in caplog.text
     vars(helper)["x"] = 5
+    helper.CONFIG["a"] = np.arange(2)
     function.files()
     assert "used_helper.x differs" in caplog.text
+    assert "used_helper.CONFIG differs" in caplog.text
     Path("used_helper.py").write_text("x = 2")
     function.files()
     assert "used_helper.py has changed" in caplog.text
