@@ -47,6 +47,7 @@ ALLOCATE = "dd if=/dev/zero of=/dev/null count=1 bs={}M"
 def registry(guest: Guest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
     with running_registry(tmp_path_factory.mktemp("registry")) as registry:
         registry.push("app:1", busybox_layer(), User="app")
+        registry.push("root:1", busybox_layer())
         guest.forward(int(registry.address.rpartition(":")[2]))
         yield registry
 
@@ -248,6 +249,17 @@ async def test_an_image_with_a_user_gets_hooks_but_no_privileges(
     lines = await output(user, script, f"{registry.address}/app:1", accelerators=card)
 
     assert lines == ["1234", "ready", "CapEff:\t0000000000000000"]
+
+
+async def test_an_image_changes_its_user_only_under_a_root_agent(
+    registry: Registry, node: GuestNode, user: User
+) -> None:
+    script = "su app -c 'id -u; cat ~/own; touch /etc/passwd || echo denied' || echo failed"
+
+    lines = await output(user, script, f"{registry.address}/root:1")
+
+    is_root = node.run("id -u").strip() == "0"
+    assert lines == (["1234", "private", "denied"] if is_root else ["failed"])
 
 
 async def test_tasks_can_lock_as_much_memory_as_the_manager_allows(
