@@ -35,6 +35,10 @@ _RETRY_S = 0.2
 _STOP_TIMEOUT_S = 30
 _LINGER_S = 2
 _CHUNK_BYTES = 64 << 10
+_MAX_HANDSHAKES = 64
+_CLIENT = b"client:"
+_SERVER = b"server:"
+"""Prefixes of the key. Without them, an impostor could pass its challenge on to another client."""
 _EXIT = 0
 """A response starts with 1 for stdout, with 2 for stderr, or with this byte for the exit code."""
 _PORTS = "INTERTIE_LAUNCH_PORTS"
@@ -63,8 +67,8 @@ class _Peers:
     def connect(self, rank: int, port: int) -> Connection:
         """Connect to a port of a rank. Raises one of `_BROKEN`."""
         connection = Connection(socket.create_connection((self.addresses[rank], port)).detach())
-        answer_challenge(connection, self._key(rank, port))
-        deliver_challenge(connection, self._key(rank, port))
+        answer_challenge(connection, _CLIENT + self._key(rank, port))
+        deliver_challenge(connection, _SERVER + self._key(rank, port))
         return connection
 
     def listen(self, port: int, handle: Callable[[Connection], None]) -> socket.socket:
@@ -72,20 +76,51 @@ class _Peers:
         family = socket.AF_INET6 if ":" in self.addresses[self.rank] else socket.AF_INET
         listener = socket.create_server(("", port), family=family)
         key = self._key(self.rank, listener.getsockname()[1])
+        handshakes = _Handshakes()
 
-        def authenticate(connection: Connection) -> None:
+        def authenticate(client: socket.socket) -> None:
             with suppress(*_BROKEN):
-                deliver_challenge(connection, key)
-                answer_challenge(connection, key)
+                try:
+                    connection = Connection(client.dup().detach())
+                    deliver_challenge(connection, _CLIENT + key)
+                finally:
+                    handshakes.close(client)
+                answer_challenge(connection, _SERVER + key)
                 handle(connection)
 
         def accept() -> None:
             with suppress(OSError):
                 while True:
-                    _in_background(authenticate, Connection(listener.accept()[0].detach()))
+                    client = listener.accept()[0]
+                    handshakes.add(client)
+                    _in_background(authenticate, client)
 
         _in_background(accept)
         return listener
+
+
+class _Handshakes:
+    """Limits unauthenticated connections, which would use up the task's files and threads."""
+
+    def __init__(self) -> None:
+        self._clients: list[socket.socket] = []
+        self._changed = threading.Condition()
+
+    def add(self, client: socket.socket) -> None:
+        """Count a connection. At the limit, disconnect the oldest and wait for a free place."""
+        with self._changed:
+            if len(self._clients) == _MAX_HANDSHAKES:
+                with suppress(OSError):
+                    self._clients[0].shutdown(socket.SHUT_RDWR)
+                self._changed.wait_for(lambda: len(self._clients) < _MAX_HANDSHAKES)
+            self._clients.append(client)
+
+    def close(self, client: socket.socket) -> None:
+        """Stop counting a connection, and close this descriptor of it."""
+        with self._changed:
+            self._clients.remove(client)
+            client.close()
+            self._changed.notify()
 
 
 def _in_background(function: Callable[..., None], *arguments: object) -> None:
