@@ -117,9 +117,17 @@ def _copy(request: PlanRequest, files: Collection[str], written: Mapping[str, st
     home = Path(request.home)
     for path in (source, home):
         path.mkdir(parents=True)
+    copies: dict[int, Path] = {}
     for name in files:
-        (source / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(Path(request.work, name), source / name, follow_symlinks=False)
+        original = Path(request.work, name)
+        copy = source / name
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        # `resources.disk` has counted hard links once, so separate copies could fill the disk.
+        first = copies.setdefault(original.lstat().st_ino, copy)
+        if first == copy:
+            shutil.copy(original, copy, follow_symlinks=False)
+        else:
+            os.link(first, copy, follow_symlinks=False)
     for name, text in written.items():
         (home / name).write_text(text, encoding="utf-8")
     if request.uid is not None:

@@ -142,7 +142,8 @@ class PythonStep:
 
     async def _copy_generated(self, run: StagingContext, layer: Path) -> None:
         """Put the files of an editable build beside their sources, with the rights of the task."""
-        copy = ("/bin/cp", "-RPT", "--remove-destination")
+        # The build's disk limit has counted hard links once, and this copy has no limit of its own.
+        copy = ("/bin/cp", "-RPT", "--preserve=links", "--remove-destination")
         generated = f"{LAYER}/generated"
         work = run.directories.work
         limits = build_limits(run)

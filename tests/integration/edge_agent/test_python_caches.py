@@ -1,12 +1,17 @@
 """What a node builds and downloads again after a change of a task's code or requirements."""
 
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from edge_agent.software import planner
+from edge_agent.workspace.directory_cache import disk_usage
 from intertie.model.spec import PythonSpec
-from tests.support.python_builds import BuildNode, build_node, tiny_project
+from tests.support.python_builds import BuildNode, build_node, tiny_project, write_files
 from tests.support.registry import package_index, write_wheel
 
 EDITABLE = PythonSpec(requirements=("-e .",))
@@ -83,3 +88,40 @@ async def test_progress_names_the_package(node: BuildNode) -> None:
     files["backend.py"] += "import time; time.sleep(2)"
     await node.build(EDITABLE, files)
     assert any(text.startswith("run.python: building app, ") for text in node.progress)
+
+
+PLANT_LINKS = """
+generated = pathlib.Path("/intertie/python/project/generated")
+if not generated.exists():
+    generated.mkdir(parents=True)
+    (generated / "large").write_bytes(b"x" * (1 << 20))
+    for number in range(50):
+        os.link(generated / "large", generated / str(number))
+"""
+
+
+@heavy
+async def test_hard_links_of_a_build_do_not_multiply_on_disk(node: BuildNode) -> None:
+    files = tiny_project("")
+    files["backend.py"] += PLANT_LINKS
+    run = await node.build(EDITABLE, files)
+    assert disk_usage(Path(run.directories.work)) >> 20 == 1
+
+
+@heavy
+def test_uploaded_hard_links_do_not_multiply_on_disk(tmp_path: Path) -> None:
+    work = tmp_path / "work"
+    write_files(work, {**tiny_project(""), "large": b"x" * (1 << 20)})
+    for number in range(50):
+        (work / str(number)).hardlink_to(work / "large")
+    request = planner.PlanRequest(
+        python=EDITABLE,
+        work=str(work),
+        excluded=(),
+        variables={},
+        source=str(tmp_path / "source"),
+        home=str(tmp_path / "home"),
+    )
+    command = [sys.executable, "-m", planner.__name__]
+    subprocess.run(command, input=msgspec.json.encode(request), check=True)
+    assert disk_usage(tmp_path / "source") >> 20 == 1
