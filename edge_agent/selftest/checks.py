@@ -64,7 +64,7 @@ async def _check(
     try:
         async with open_trials(settings, devices, directory, cgroup) as trials:
             if not expected.sandbox:
-                is_limited = settings.cgroup == "none" or "pids" in trials.backend
+                is_limited = "pids" in trials.backend
                 problem = remedies.for_image_users(settings.uid, has_process_limit=is_limited)
                 expected = changed(expected, image_users=problem)
             support = await _Checks(trials, devices, directory.parent).run(expected)
