@@ -1,13 +1,17 @@
 """Describe a gang to each of its ranks: addresses, totals and a hostfile (docs/tasks/gangs.md)."""
 
+import shlex
 from pathlib import Path
 
 from edge_agent.sandbox.nat import MixedGang
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.sandbox.runtime import GangNetwork
 from edge_agent.workspace.directories import RunDirectories
+from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.egress import has_overlay, parse_rank_endpoint
+from intertie.model.launchers import launch_options
+from intertie.model.spec import RunSpec
 
 
 def gang_of(command: StartRun) -> GangNetwork | None:
@@ -28,9 +32,31 @@ def rank_addresses(command: StartRun) -> tuple[str, ...]:
     return gang.addresses if isinstance(gang, Overlay) else command.addresses
 
 
+def rank_aliases(command: StartRun) -> dict[int, str]:
+    """Return a name for each rank that repeats an earlier rank's address, as with `dev up`.
+
+    Launchers merge or refuse nodes with the same address.
+    """
+    addresses = rank_addresses(command)
+    return {rank: f"rank-{rank}" for rank, at in enumerate(addresses) if at in addresses[:rank]}
+
+
 def processes_per_node(command: StartRun) -> int:
     """Return how many processes a launcher should start: one per accelerator, and at least one."""
     return max(1, len(command.devices))
+
+
+def with_launcher(command: StartRun, bin_directory: str) -> RunSpec:
+    """Return what the rank runs, with `intertie-launch` before a launcher that needs it."""
+    run = command.execution
+    options = launch_options(run, command.nodes)
+    if options is None:
+        return run
+    program = f"{bin_directory}/intertie-launch"  # The task may have replaced PATH.
+    if not run.shell:
+        return changed(run, command=(program, *options, *run.command))
+    script = " ".join([shlex.quote(program), *options, run.command[0].lstrip()])
+    return changed(run, command=(script, *run.command[1:]))
 
 
 def peer_variables(command: StartRun, directories: RunDirectories) -> dict[str, str]:
@@ -55,9 +81,8 @@ def write_peer_files(command: StartRun, directories: RunDirectories) -> None:
     if command.nodes == 1:
         return
     slots = processes_per_node(command)
-    addresses = rank_addresses(command)
-    # Launchers would merge or refuse nodes that share an address, as those of `dev up` do.
-    hosts = [f"rank-{rank}" if at in addresses[:rank] else at for rank, at in enumerate(addresses)]
+    aliases = rank_aliases(command)
+    hosts = [aliases.get(rank, address) for rank, address in enumerate(rank_addresses(command))]
     lines = [f"{host} slots={slots}\n" for host in hosts]
     Path(directories.hostfile).write_text("".join(lines), encoding="utf-8")
     Path(directories.gang_key).write_text(command.gang_key, encoding="utf-8")

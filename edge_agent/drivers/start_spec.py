@@ -31,6 +31,7 @@ from edge_agent.drivers.environment import (
     task_environment,
     with_host_port,
 )
+from edge_agent.drivers.peers import rank_aliases, with_launcher
 from edge_agent.drivers.rank_address import host_rank_address, with_rank_variables
 from edge_agent.sandbox.addresses import with_own_address
 from edge_agent.sandbox.image import SandboxUser
@@ -121,7 +122,7 @@ class StartSpecBuilder:
         return StartSpec(
             run=translate.run_name(command.task, command.run),
             token=translate.supervisor_token(command.token),
-            argv=task_argv(command.execution, prepared.image),
+            argv=task_argv(with_launcher(command, self._bin_directory(container)), prepared.image),
             env=device_access.with_libraries(env, libraries),
             masked=tuple(request.secrets.values()),
             cwd=cwd,
@@ -142,10 +143,13 @@ class StartSpecBuilder:
             tmp_link=None if container else directories.scratch,
         )
 
+    def _bin_directory(self, container: ContainerSpec | None) -> str:
+        return FALLBACK_BIN if container else str(self._directories.bin)
+
     def _default_variables(
         self, prepared: Prepared, user: SandboxUser, cwd: str, container: ContainerSpec | None
     ) -> dict[str, str]:
-        fallback = FALLBACK_BIN if container else str(self._directories.bin)
+        fallback = self._bin_directory(container)
         return {
             "PATH": search_path(prepared, self._settings.task_path, fallback),
             **_login_variables(user, cwd, container),
@@ -208,7 +212,22 @@ class StartSpecBuilder:
         if address := host_rank_address(command, self._settings.address):
             hosts = container.files["/etc/hosts"]
             container.files["/etc/hosts"] = with_own_address(hosts, socket.gethostname(), address)
+            _name_ranks_apart(container, command)
         return container
+
+
+def _name_ranks_apart(container: ContainerSpec, command: StartRun) -> None:
+    """Give ranks on one host's network different host names, which all ranks can resolve.
+
+    Open MPI 5 finds the processes of a node by its host name, and deadlocks if two nodes share one.
+    """
+    for rank, alias in rank_aliases(command).items():
+        # The alias itself must not resolve, or a launcher could take it for its own host.
+        name = f"intertie-{alias}"
+        container.files["/etc/hosts"] += f"\n{command.addresses[rank]} {name}\n"
+        if rank == command.rank and "hostname" not in container.config:
+            container.config["linux"]["namespaces"].append({"type": "uts"})
+            container.config["hostname"] = name
 
 
 def _login_variables(

@@ -15,6 +15,7 @@ import getopt
 import json
 import os
 import queue
+import re
 import shutil
 import signal
 import socket
@@ -42,6 +43,7 @@ _SERVER = b"server:"
 _EXIT = 0
 """A response starts with 1 for stdout, with 2 for stderr, or with this byte for the exit code."""
 _PORTS = "INTERTIE_LAUNCH_PORTS"
+_REPEATED_NAME = "INTERTIE_LAUNCH_REPEATED_NAME"
 _COMMAND_THREAD = "command"
 _SSH_OPTIONS = "46AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:P:p:Q:R:S:W:w:"
 _BROKEN = (OSError, EOFError, AuthenticationError)
@@ -172,6 +174,19 @@ def _serve_command(connection: Connection) -> None:
     connection.send_bytes(bytes([_EXIT, _exit_code(process.wait())]))
 
 
+def _refuse_hanging_daemon(command: str) -> None:
+    """Raise OSError if the command starts a daemon of Open MPI whose job could not finish."""
+    if os.environ.get(_REPEATED_NAME) and re.search(r"\bprted\b", command):
+        raise OSError(
+            f"Open MPI 5 would hang, because several nodes are named {os.environ[_REPEATED_NAME]}. "
+            "Use MPICH or Open MPI 4, or ask the operator for unique host names."
+        )
+    if os.environ.get("GLOO_SOCKET_IFNAME") == "lo" and re.search(r"\b[op]rted\b", command):
+        routes = Path("/proc/net/route").read_text().splitlines()[1:]
+        if not routes:
+            raise OSError("Open MPI needs a network other than loopback. Use MPICH on this host.")
+
+
 def _ssh(arguments: list[str]) -> int:
     """Run a command on a rank as ssh(1) would. Leave other hosts to the real ssh."""
     peers = _Peers()
@@ -186,6 +201,7 @@ def _ssh(arguments: list[str]) -> int:
             raise OSError(f"{host!r} is not a node of this gang: {', '.join(peers.hosts)}")
         return _exit_code(subprocess.call([real, *arguments]))
     later_options, command = getopt.getopt(words[1:], _SSH_OPTIONS)
+    _refuse_hanging_daemon(" ".join(command))
     connection = peers.connect(ranks[host], json.loads(os.environ[_PORTS])[ranks[host]])
     connection.send_bytes(os.fsencode(" ".join(command) or "sh"))
     has_input = ("-n", "") not in options + later_options
@@ -206,12 +222,49 @@ def _ssh(arguments: list[str]) -> int:
 # --- the launch ----------------------------------------------------------------------------------
 
 
-def _mpi_defaults(hosts: list[str], slots: int, directory: Path) -> dict[str, str]:
+def _accelerate(command: list[str]) -> None:
+    """Replace this process with `accelerate launch`, which reads the gang only from options."""
+    env = os.environ
+    options = [
+        f"--num_machines={env['INTERTIE_NODES']}",
+        f"--num_processes={env['INTERTIE_PROCESSES']}",
+        f"--machine_rank={env['INTERTIE_NODE_RANK']}",
+        f"--main_process_ip={env['MASTER_ADDR']}",
+        f"--main_process_port={env['MASTER_PORT']}",
+    ]
+    home = env.get("HF_HOME", f"{env.get('XDG_CACHE_HOME', '~/.cache')}/huggingface")
+    config = ""
+    with suppress(OSError):
+        config = Path(home, "accelerate/default_config.yaml").expanduser().read_text()
+    # --multi_gpu would replace the strategy that the user has selected.
+    configured = re.search(r"distributed_type\W+(DEEPSPEED|FSDP|MEGATRON_LM)", config)
+    if configured and configured[1] == "DEEPSPEED":
+        options.append("--deepspeed_multinode_launcher=standard")
+    if not (configured or any(re.fullmatch("--use.(fsdp|megatron.lm)", word) for word in command)):
+        options.append("--multi_gpu")
+    if env["INTERTIE_ACCELERATORS"] == "0":
+        env.setdefault("ACCELERATE_USE_CPU", "true")
+    try:
+        os.execvp(command[0], [*command[:2], *options, *command[2:]])  # noqa: S606 - needs no shell
+    except OSError as exc:
+        sys.stderr.write(f"intertie-launch: {command[0]}: {exc.strerror}\n")
+        sys.exit(127)
+
+
+def _spread(processes: int, hosts: list[str]) -> dict[str, int]:
+    """Return the slots of each host. MPI fills one host before it uses the next."""
+    each, extra = divmod(processes, len(hosts))
+    if each < 1:
+        raise OSError(f"{processes} processes cannot span {len(hosts)} nodes; lower gang.nodes")
+    return {host: each + (rank < extra) for rank, host in enumerate(hosts)}
+
+
+def _mpi_defaults(slots: dict[str, int], directory: Path) -> dict[str, str]:
     """Write hostfiles, and return the settings of Open MPI 4 and 5, and of MPICH's Hydra."""
     open_mpi = directory / "open-mpi"
-    open_mpi.write_text("".join(f"{each} slots={slots}\n" for each in hosts))
+    open_mpi.write_text("".join(f"{host} slots={count}\n" for host, count in slots.items()))
     hydra = directory / "hydra"
-    hydra.write_text("".join(f"{each}:{slots}\n" for each in hosts))
+    hydra.write_text("".join(f"{host}:{count}\n" for host, count in slots.items()))
     defaults = {
         "OMPI_MCA_orte_default_hostfile": str(open_mpi),
         "PRTE_MCA_prte_default_hostfile": str(open_mpi),
@@ -257,8 +310,9 @@ def _gather(peers: _Peers, own_port: int) -> list[Connection]:
     os.environ[_PORTS] = json.dumps(ports)
     for worker in workers:
         worker.send_bytes(os.environ[_PORTS].encode())
-    for worker in workers:
-        worker.recv_bytes()  # It can now start commands on other ranks, as Open MPI's daemons do.
+    # A rank that has answered can start commands on other ranks, as Open MPI's daemons do.
+    names = [socket.gethostname(), *(worker.recv_bytes().decode() for worker in workers)]
+    os.environ[_REPEATED_NAME] = next((name for name in names if names.count(name) > 1), "")
     return workers
 
 
@@ -293,7 +347,7 @@ def _follow(peers: _Peers, own_port: int) -> int:
     os.environ[_PORTS] = leader.recv_bytes().decode()
     stopped = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: _in_background(stopped.set))
-    leader.send_bytes(b"")
+    leader.send_bytes(socket.gethostname().encode())
     code = 1
     with suppress(*_BROKEN):
         code = leader.recv_bytes()[0]
@@ -319,17 +373,22 @@ def _launch(arguments: list[str]) -> int:
         default=max(1, int(os.environ["INTERTIE_ACCELERATORS_PER_NODE"])),
         help="MPI processes on each node (default: one for each accelerator, or 1)",
     )
+    parser.add_argument("--processes", type=int, help="MPI processes in all, instead of --slots")
+    parser.add_argument("--accelerate", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("command", nargs=argparse.REMAINDER)
     options = parser.parse_args(arguments)
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     if not command or options.slots < 1:
         parser.error("it needs a command, and at least one slot")
+    if options.accelerate:
+        _accelerate(command)
     is_gang = os.environ["INTERTIE_NODES"] != "1"
     if is_gang and "INTERTIE_GANG_KEY_FILE" not in os.environ:
         raise OSError("this region is too old for it; ask the operator to upgrade")
     peers = _Peers()
+    slots = _spread(options.processes or options.slots * len(peers.hosts), peers.hosts)
     with tempfile.TemporaryDirectory() as directory:
-        for name, value in _mpi_defaults(peers.hosts, options.slots, Path(directory)).items():
+        for name, value in _mpi_defaults(slots, Path(directory)).items():
             os.environ.setdefault(name, value)
         if not is_gang:
             return _lead(command, [])

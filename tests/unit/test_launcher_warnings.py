@@ -1,18 +1,30 @@
 """Submission warns about the launchers that would not span a gang, and only about those."""
 
+import shlex
 from pathlib import Path
 
 import pytest
 
+from intertie.model.launchers import launch_options
 from intertie.model.spec import Gang, RunSpec, TaskSpec
 from intertie.sdk.launchers import launcher_warnings
 
+AUTOMATIC = {
+    "accelerate launch x.py": ("--accelerate",),
+    "accelerate launch --num_processes 4 -m x --config_file own.yaml": ("--accelerate",),
+    "mpiexec -n 2 python x.py": ("--processes=2",),
+    "/usr/bin/mpirun --mca a b --oversubscribe -np 3 ./a -f x 2>&1\n": ("--processes=3",),
+    "mpiexec python -c 'a; b' -n 1": (),
+}
 SEPARATE = [
-    "accelerate launch x.py",
+    "accelerate launch --num_processes=1 x.py",
+    "accelerate launch --mixed_precision no --num-machines 1 x.py",
     "accelerate launch --config_file two_nodes.yaml x.py",
     "accelerate launch --num_machines 2 --machine_rank $NODE_RANK x.py",
     "python3 -m accelerate.commands.launch x.py",
-    "mpiexec -n 2 python x.py",
+    "mpiexec -n 1 python x.py",
+    "mpiexec -n 2 --host localhost ./a",
+    "mpiexec ./a\nmpiexec ./b",
     "cd src && A=1 /usr/bin/mpirun.openmpi ./a | tee log",
     "echo hi # it's a comment\nuv run deepspeed x.py",
     "torchrun \\\n --standalone x.py",
@@ -42,3 +54,14 @@ def test_commands_and_their_scripts_are_checked(tmp_path: Path, script: str) -> 
         warnings = launcher_warnings(TaskSpec(run=run, gang=Gang(nodes=2)), tmp_path)
         assert len(warnings) == (script in SEPARATE)
         assert not launcher_warnings(TaskSpec(run=run), tmp_path)
+
+
+@pytest.mark.parametrize("script", AUTOMATIC)
+def test_a_launcher_is_configured_only_as_the_command_of_a_gang(script: str) -> None:
+    gang = Gang(nodes=2)
+    words = tuple(shlex.split(script))
+    for run in (RunSpec(command=(script,), shell=True), RunSpec(command=words)):
+        assert launch_options(run, 2) == AUTOMATIC[script]
+        assert launch_options(run, 1) is None
+        assert not launcher_warnings(TaskSpec(run=run, gang=gang), None)
+    assert launcher_warnings(TaskSpec(run=RunSpec(command=("sh", "-c", script)), gang=gang), None)

@@ -11,6 +11,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
+from intertie.base.values import changed
+from intertie.model.launchers import MPI_LAUNCHER, launch_options
 from intertie.model.spec import TaskSpec
 
 _LAUNCHERS = {
@@ -23,7 +25,6 @@ _LAUNCHERS = {
     "deepspeed": "deepspeed",
     "deepspeed.launcher.runner": "deepspeed",
 }
-_MPI = re.compile(r"(mpiexec|mpirun|orterun|prterun)(\.(hydra|mpich|openmpi))?")
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh", "source"})
 _PREFIX = re.compile(
     r"\w+=.*|-.*|\d+[smhd]?|[{!]|if|then|else|do|exec|env|time|timeout|nice|nohup|stdbuf"
@@ -55,6 +56,8 @@ def launcher_warnings(spec: TaskSpec, base: Path | None) -> tuple[str, ...]:
     directory = (base or Path()) / run.workdir if base or run.workdir else None
     warnings = []
     for command in (run.command, *(variant.command for variant in run.variants)):
+        if launch_options(changed(run, command=command), spec.gang.nodes) is not None:
+            continue
         script = " ".join(command) if run.shell else shlex.join([*run.entrypoint, *command])
         for name, *arguments in _commands(script, directory, _MAX_DEPTH):
             if remedy := _remedy(name, arguments):
@@ -74,7 +77,7 @@ def _remedy(name: str, arguments: Sequence[str]) -> str:
 
     if has("version|help") or (name == "accelerate" and "launch" not in arguments):
         return ""
-    if _MPI.fullmatch(name):
+    if MPI_LAUNCHER.fullmatch(name):
         return f"Write `intertie-launch {name} ...`"
     launcher = _LAUNCHERS.get(name)
     if launcher == "torchrun" and has("standalone|nnodes[ =]1(:1)?"):
