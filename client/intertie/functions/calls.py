@@ -117,7 +117,7 @@ def decode(shipment: Shipment, results: str, kind: int, body: bytes) -> object:
             return codec.decode(body, shipment.find_class)
         if kind != Frame.RAISED:
             raise ValueError('it is not in the safe format, and results="pickle" is not set')
-        raised = decode_exception(body, shipment.find_class)
+        raised = decode_exception(body, shipment.find_error_class)
     except Exception as exc:  # noqa: BLE001 - invalid data can raise anything
         problem = f"The result cannot be read: {escape(str(exc)[:300])}."
         if isinstance(exc, ModuleNotFoundError):

@@ -1,10 +1,11 @@
 """Carry an exception from a worker to the caller, who does not trust it."""
 
 import builtins
+import functools
 import traceback
 from contextlib import suppress
 from subprocess import CalledProcessError
-from typing import Any
+from typing import Any, NoReturn
 
 from intertie.functions import codec
 from intertie.functions.protocol import MAX_EXCEPTION_BYTES
@@ -23,6 +24,32 @@ class WorkerError(Exception):
     """A call has no result: its worker did not start, crashed, was lost or sent invalid data."""
 
 
+class _InertMethods:
+    """Replaces the methods of a library's exception that Python calls unasked."""
+
+    def __str__(self) -> str:
+        return str(vars(self).get("_remote_message", ""))
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({str(self)!r})"
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(f"The worker did not send {name!r}. Read it inside the function.")
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __del__(self) -> None:
+        """A finalizer could delete a file that the region has named."""
+
+
+@functools.cache
+def inert_subclass(cls: type) -> type:
+    """Return a class that `except cls` catches, and that prints without the library's code."""
+    names = {"__module__": cls.__module__, "__qualname__": cls.__qualname__}
+    return type(cls.__name__, (_InertMethods, cls), names)
+
+
 def encode_exception(exc: BaseException) -> bytes:
     """Encode an exception with its base classes. Arguments that `codec` lacks become text."""
     classes = [(cls.__module__, cls.__qualname__) for cls in type(exc).__mro__]
@@ -34,9 +61,18 @@ def encode_exception(exc: BaseException) -> bytes:
         args = exc.__reduce__()[1] if isinstance(exc, OSError) else exc.args  # with the file name
         if isinstance(exc, ExceptionGroup):
             args = (exc.message, [encode_exception(each) for each in exc.exceptions])
-        details = codec.encode((args, vars(exc)))
+        details = codec.encode((args, _encodable(vars(exc))))
     details = details if len(details) <= MAX_EXCEPTION_BYTES // 2 else b""
     return codec.encode((classes, _shorten(message), _shorten("".join(lines)), details))
+
+
+def _encodable(attributes: dict[str, object]) -> dict[str, object]:
+    kept = {}
+    for name, value in attributes.items():
+        with suppress(Exception):  # An open response must not cost the status code beside it.
+            codec.encode(value)
+            kept[name] = value
+    return kept
 
 
 def _shorten(text: str) -> str:
@@ -45,7 +81,7 @@ def _shorten(text: str) -> str:
 
 
 def decode_exception(data: bytes, find_class: codec.FindClass, depth: int = 0) -> Exception:
-    """Rebuild an untrusted exception as its first class that is built in or the caller's own."""
+    """Rebuild an untrusted exception as its first class that is built in or can be found."""
     classes, message, trace, details = codec.decode(data, find_class)
     args: tuple[Any, ...] = (message,)
     state: dict[str, object] = {}
@@ -62,12 +98,20 @@ def decode_exception(data: bytes, find_class: codec.FindClass, depth: int = 0) -
                 if is_exact and issubclass(cls, ExceptionGroup):
                     members = args[1] if depth < _MAX_GROUP_DEPTH else []
                     args = (args[0], [decode_exception(m, find_class, depth + 1) for m in members])
-                if is_exact or cls is not Exception:
+                if issubclass(cls, _InertMethods):
+                    state = {key: value for key, value in state.items() if not _is_method(cls, key)}
+                    state["_remote_message"] = message
+                    exc = _build(cls, args if is_exact else exc.args, state)
+                elif is_exact or cls is not Exception:
                     exc = _build(cls, args, state) if is_exact else _build(cls, exc.args, {})
                 break
     if trace:
         exc.__cause__ = RemoteError(_printable(f"on the worker:\n{trace}".rstrip()))
     return exc
+
+
+def _is_method(cls: type, name: str) -> bool:
+    return callable(getattr(cls, name, None))
 
 
 def _build(cls: type[Exception], args: tuple[object, ...], state: dict[str, object]) -> Exception:

@@ -1,11 +1,12 @@
 """Stand in for the caller's script, and for Intertie's decorators, on a worker."""
 
 import hashlib
+import linecache
 import pickle
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, NoReturn
 
 from intertie.functions.exceptions import WorkerError
@@ -70,6 +71,26 @@ def local_only(target: Any = None, /, **_: object) -> Any:
 def refuse_remote_call(*_: object, **__: object) -> NoReturn:
     """Replace everything that would start a remote call."""
     raise WorkerError(f"{NESTED_CALL} {NESTED_CALL_REMEDY}")
+
+
+def with_source(code: CodeType, source: str) -> CodeType:
+    """Let `inspect.getsource` find a pickled function, whose file the worker lacks."""
+    filename = code.co_filename
+    lines = list(linecache.getlines(filename))
+    own = [f"{line}\n" for line in source.removesuffix("\n").split("\n")]
+    start = code.co_firstlineno - 1
+    lines += ["\n"] * (start - len(lines))
+    # Below a function that has become shorter, its old lines would look like a part of it.
+    end = start + len(own)
+    indentation = source[: len(source) - len(source.lstrip())]
+    while end < len(lines) and (
+        lines[end].isspace() or lines[end].startswith((f"{indentation} ", f"{indentation}\t"))
+    ):
+        lines[end] = "\n"
+        end += 1
+    lines[start : start + len(own)] = own
+    linecache.cache[filename] = (0, None, lines, filename)  # Without a time, it never expires.
+    return code
 
 
 def module_globals(name: str) -> dict[str, Any]:

@@ -1,6 +1,7 @@
 """Pickle functions and arguments, and find the local modules that they need on a worker."""
 
 import functools
+import inspect
 import io
 import linecache
 import os
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from json import JSONDecodeError
 from pathlib import Path
 from subprocess import CalledProcessError, TimeoutExpired
+from tokenize import TokenError
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from zipfile import ZipFile, ZipInfo
@@ -19,9 +21,9 @@ from zipfile import ZipFile, ZipInfo
 import cloudpickle
 
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.functions.exceptions import WorkerError
+from intertie.functions.exceptions import WorkerError, inert_subclass
 from intertie.functions.protocol import MAX_VALUE_BYTES
-from intertie.functions.script import in_work_directory, module_globals
+from intertie.functions.script import in_work_directory, module_globals, with_source
 from intertie.functions.sources import (
     SourceSnapshot,
     constants,
@@ -159,6 +161,20 @@ class Shipment:
             raise LookupError(f"{module}.{name} is not one of your classes here; {remedy}")
         return found
 
+    def find_error_class(self, module: str, name: str) -> type:
+        """Like `find_class`, but also find the exceptions of libraries that the function uses.
+
+        Nothing is imported: a caller that catches such an exception has imported it already.
+        """
+        found: Any = getattr(sys.modules.get(module), "__dict__", {}).get(name)
+        is_error = isinstance(found, type) and issubclass(found, Exception)
+        is_used = module.partition(".")[0] in self._imported - {"intertie"}
+        is_library = module not in ("__main__", "builtins") and not _is_local_module(module)
+        is_allowed = is_error and is_used and is_library and found.__module__ == module
+        if is_allowed and found not in _KNOWN_ERRORS:
+            return inert_subclass(found)
+        return self.find_class(module, name)
+
     def with_source_lines(self, traceback: str) -> str:
         """Add lines of pickled functions to a traceback. The worker lacks their source files."""
 
@@ -214,6 +230,22 @@ class Shipment:
                     self._reported.add(variable)
                     text = "%s differs from the value in its file, which workers use. %s"
                     log.warning(text, variable, "Pass it as an argument.")
+
+
+@functools.lru_cache(maxsize=4_096)
+def _source_of(code: CodeType, filename: str) -> str:
+    """Return a function's own lines, or "". Code objects of different files can be equal."""
+    linecache.checkcache(filename)
+    try:
+        source = "".join(inspect.getblock(linecache.getlines(filename)[code.co_firstlineno - 1 :]))
+    except (SyntaxError, TokenError):
+        return ""
+    definition = re.search(rf"(?m)^([ \t]*)(async +)?def +{re.escape(code.co_name)}\b", source)
+    if definition is None:  # It is a lambda, or the file has changed.
+        return ""
+    # The arguments of a decorator are not in the bytecode, and may contain a password.
+    decorators = f"{definition[1]}@...\n" * source.count("\n", 0, definition.start())
+    return decorators + source[definition.start() :]
 
 
 def _differs(value: object, literal: object) -> bool:
@@ -298,6 +330,9 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc] # cloudpickle has no 
             self.copied_from.add(module)
         if module in self._shared:
             args = (args[0], _OnWorker(module_globals, module), *args[2:])
+        code = function.__code__
+        if source := _source_of(code, code.co_filename):
+            args = (_OnWorker(functools.partial(with_source, args[0]), source), *args[1:])
         used = state[1]["__globals__"]
         if is_local(used.get("__file__")):
             path = worker_path(used["__file__"], self._shipment.base)

@@ -6,11 +6,13 @@ import dataclasses
 import datetime as dt
 import functools
 import importlib
+import inspect
 import itertools
 import multiprocessing
 import pickle
 import pkgutil
 import subprocess
+import urllib.error
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
@@ -94,6 +96,22 @@ def raises_own_error():
 @case
 def raises_missing_file():
     return Path("absent.txt").read_text()
+
+
+@scenario
+def error_of_a_library(way):
+    def fetch():
+        raise urllib.error.HTTPError("https://example.com", 404, "gone", None, None)
+
+    try:
+        return getattr(remote(fetch), way)()
+    except urllib.error.HTTPError as exc:
+        return exc.code, exc.reason, str(exc)
+
+
+@case
+def source_code():
+    return [inspect.getsource(each).strip() for each in (make_row, load, Row.__post_init__)]
 
 
 @case
