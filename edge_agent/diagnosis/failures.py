@@ -43,6 +43,19 @@ _USER_CHANGE = re.compile(
     re.IGNORECASE,
 )
 """How gosu, su, setpriv and daemons report a user ID that does not exist in their namespace."""
+_SANDBOX_LIMITS = (
+    (
+        re.compile(r"sudo: .{0,80}(no new privileges|setuid)|su: must be suid"),
+        "it tried to gain privileges, which the sandbox does not allow",
+        "use run.image with `run.user: root`",
+    ),
+    (
+        re.compile(r"No module named '?pip'?$|No package installer found"),
+        "it called pip, which its Python environment lacks",
+        "run that step in run.setup, which adds pip, or list the package in run.python",
+    ),
+)
+"""Output of programs that work on a user's own machine, each with a summary and an action."""
 
 
 @dataclass(eq=False)
@@ -91,6 +104,8 @@ class FailureDiagnoser:
             findings += filter(None, (scan(log, rules, cpu.pace) for log in (stderr, stdout)))
         best = max(findings, key=lambda finding: finding.confidence, default=None)
         found = best.diagnosis if best else None
+        if found is None or found.failure_class in (FailureClass.USER, FailureClass.ENVIRONMENT):
+            found = sandbox_limit(stderr) or found
         image = Prepared.read(directories).image
         if image is not None and not image.has_owners:
             found = _failed_user_change(stderr) or _failed_user_change(stdout) or found
@@ -100,6 +115,22 @@ class FailureDiagnoser:
             last_line=last_line(stderr),
             storage_error=storage_error(self.clock.now().utc_ms - request.started_ms),
         )
+
+
+def sandbox_limit(log: str) -> Diagnosis | None:
+    """Explain a log that ends with an error that only the sandbox causes."""
+    lines = log[-2000:].splitlines()
+    for pattern, summary, action in _SANDBOX_LIMITS:
+        if line := next(filter(pattern.search, lines), None):
+            return Diagnosis(
+                failure_class=FailureClass.USER,
+                confidence=0.9,
+                source=EvidenceSource.LOG,
+                summary=summary,
+                evidence=last_line(line),
+                action=action,
+            )
+    return None
 
 
 def _failed_user_change(log: str) -> Diagnosis | None:
@@ -112,7 +143,7 @@ def _failed_user_change(log: str) -> Diagnosis | None:
         source=EvidenceSource.LOG,
         summary="it tried to change its user, but an image has only one user ID on this node",
         evidence=last_line(line),
-        action="add `requires: [image_users]` to get a root agent, or set USER in the image",
+        action="add `requires: [image_users]` to get a root agent, or set run.user",
     )
 
 

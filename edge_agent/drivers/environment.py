@@ -10,7 +10,7 @@ from edge_agent.drivers.devices import share_variables
 from edge_agent.drivers.peers import peer_variables, processes_per_node
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import ImageError, resolve
-from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV
+from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV, needs_pip
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE
 from edge_agent.workspace.directories import INSIDE, RunDirectories
@@ -56,7 +56,7 @@ def task_argv(execution: RunSpec, image: Image | None = None) -> tuple[str, ...]
         raise ImageError("the image has no command; set run.command")
     return (
         (shell_of(image), "-c", _SETUP, shell_of(image), execution.setup, *argv)
-        if execution.setup
+        if needs_pip(execution)
         else argv
     )
 

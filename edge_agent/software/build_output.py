@@ -15,6 +15,16 @@ _ACTIVITY = re.compile(
     r"( \([\d.]{1,8}\w{1,3}\))?"
 )
 _WARNING = re.compile(r"^warning: (.*(?:\n +(?:cause|hint|Caused by): .*)*)", re.MULTILINE)
+_REMEDIES = {
+    "unable to detect version": (
+        ".git is not uploaded by default. Set SETUPTOOLS_SCM_PRETEND_VERSION in run.env."
+    ),
+    "ModuleNotFoundError": (
+        "If a package needs another one to build, as flash-attn needs torch, move it from "
+        "run.python to run.setup: `pip install --no-build-isolation PACKAGE`. Keep what it needs "
+        "in run.python, with setuptools."
+    ),
+}
 
 
 class BuildProgress:
@@ -45,6 +55,11 @@ class BuildProgress:
         if len(self._active) > 1:
             text += f" and {len(self._active) - 1} more"
         return mask_text(text, self._secrets)
+
+
+def remedies_for(output: str) -> list[str]:
+    """Return what to change in the task file after a failed build. uv's hints name its options."""
+    return [remedy for symptom, remedy in _REMEDIES.items() if symptom in output]
 
 
 def warnings_in(output: str, secrets: Collection[str]) -> tuple[str, ...]:

@@ -25,7 +25,7 @@ from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.limits import DEFAULT_BUILD_MEMORY_BYTES, MIN_BUILD_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import NO_NETWORK, HelperResult, Sandbox
 from edge_agent.software import outage, probe
-from edge_agent.software.build_output import BuildProgress, warnings_in
+from edge_agent.software.build_output import BuildProgress, remedies_for, warnings_in
 from edge_agent.software.build_plan import BUILD_HOME, BuildPlan
 from edge_agent.software.index import PYPI_SERVERS, index_servers, server_of
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
@@ -221,7 +221,7 @@ class PythonBuilder:
         text = f"run.python: uv failed: {_shortened(message)}"
         if outage.is_network_error(message) and self._offline_servers(build) is not None:
             text += "\nThe task has no network, so its build reaches only the node's package index."
-        raise error(Reason.INVALID_FIELD, text)
+        raise error(Reason.INVALID_FIELD, "\n".join([text, *remedies_for(message)]))
 
     async def _is_source_down(self, build: PythonBuild, message: str) -> bool:
         """Request the URL that uv's message names, if it is one of the build's sources."""

@@ -162,7 +162,7 @@ class ImageStep:
             entrypoint=process.entrypoint or (),
             command=process.cmd or (),
             env={name: value for name, _, value in (e.partition("=") for e in process.env or ())},
-            user=process.user,
+            user=run.command.execution.user or process.user,
             working_dir=process.working_dir,
             stop_signal=_signal_number(process.stop_signal),
             has_owners=has_owners,

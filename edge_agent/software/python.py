@@ -35,7 +35,7 @@ from edge_agent.workspace.steps import Image, Mount, Prepared, StagingContext
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model.inputs import VARIABLE
-from intertie.model.spec import PythonSpec
+from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.units import format_millis
 from intertie.model.variables import expand_variables
 
@@ -48,6 +48,7 @@ _BUILD_VARIABLE = re.compile(
     r"|SETUPTOOLS_SCM_\w+"
 )
 """Variables that a build gets unasked. With all, each member of a sweep would need a build."""
+_PIP_COMMAND = re.compile(r"\bpip3? (install|freeze|list|show|check|download|wheel|-)")
 BUILD_ALLOWANCE_MS = 600_000
 """How much longer than `run.timeout` a build may take."""
 
@@ -69,13 +70,13 @@ class PythonStep:
         execution = run.command.execution
         if execution.python is not None:
             prepared = await self._add_environment(run, execution.python, prepared)
-        if execution.setup and not self._sandbox.unavailable:
+        if needs_pip(execution) and not self._sandbox.unavailable:
             is_writable = prepared.image is not None and execution.python is None
             prepared = self._allow_pip(prepared, is_writable=is_writable)
         return prepared
 
     def _allow_pip(self, prepared: Prepared, *, is_writable: bool) -> Prepared:
-        """Give pip in `run.setup` the operator's packages, and a place that it can write to."""
+        """Give pip the operator's packages, and a place that it can write to."""
         settings = self._settings
         mounts = list(prepared.mounts)
         env = dict(prepared.env)
@@ -205,6 +206,14 @@ class PythonStep:
         """An environment links to its interpreter, so it is invalid when that is replaced."""
         path = shutil.which("python3", path=self._host_path)
         return f"{Path(path).resolve()} {Path(path).stat().st_mtime_ns}" if path else ""
+
+
+def needs_pip(execution: RunSpec) -> bool:
+    """Return whether a run gets a writable environment with pip.
+
+    Other runs keep the `sys.prefix` of their packages, where some of them look for their libraries.
+    """
+    return bool(execution.setup or _PIP_COMMAND.search(" ".join(execution.command)))
 
 
 def build_time_limit(settings: PythonSettings, run_timeout_ms: int) -> tuple[int, str]:

@@ -115,6 +115,11 @@ SLOW = {
     "root": ImageCase(script(f"{_WHO}; echo $HOME; umask")),
     "user by name": ImageCase(script(f"{_WHO}; cat ~/own /data/seed", User="app")),
     "user by number": ImageCase(script(f"{_WHO}; echo $HOME", User="1234")),
+    "user replaced by root": ImageCase(
+        script(f"{_WHO}; echo $HOME; touch /etc/new", User="app"), {"user": "root"}
+    ),
+    "user replaced by another": ImageCase(script(f"{_WHO}; cat ~/own"), {"user": "app:video"}),
+    "user replaced by none": ImageCase(script("true"), {"user": "absent"}, error="/etc/passwd"),
     "user and group": ImageCase(script(_WHO, User="app:video")),
     "user without account": ImageCase(script(f"{_WHO}; echo >> /etc/group", User="1001")),
     "large user": ImageCase(script(f"{_WHO}; cat /large-owner", User="1000680000")),

@@ -91,6 +91,8 @@ async def execute(user: User, task: Task, *command: str) -> bytes:
 def podman_arguments(image: str, run: Mapping[str, Any]) -> list[str]:
     options = [f"--env={name}={value}" for name, value in run.get("env", {}).items()]
     command = run.get("command", [])
+    if "user" in run:
+        options.append(f"--user={run['user']}")
     if "cwd" in run:
         options.append(f"--workdir={run['cwd']}")
     if "entrypoint" in run:

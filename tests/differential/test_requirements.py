@@ -152,6 +152,10 @@ CASES = {
     "pip-variable": pip("beta", PIP_INDEX_URL="SERVER/extra"),
     "sdist": pip("lib"),
     "only-binary": pip("--only-binary alpha,lib\nlib"),
+    "option-after-requirement": pip("alpha --only-binary=:all:\nlib"),
+    "undeclared-build-dependency": pip(
+        "alpha\n./ext", {"ext/setup.py": "import alpha"}, error="run.python to run.setup"
+    ),
     "no-binary": pip("--no-binary alpha\nalpha", error="No solution"),
     "hashes": pip("alpha==1.0 \\\n  --hash=sha256:ALPHA_HASH"),
     "wrong-hash": pip("beta==1.0 --hash sha256:ALPHA_HASH", error="Hash mismatch"),
@@ -206,7 +210,7 @@ CASES = {
         project(""), LOCKED, lock=OLD, after_lock=project("", '"beta"'), error="run `uv lock`"
     ),
 }
-WARNED = ("editable-git", "dev-dependencies")
+WARNED = ("option-after-requirement", "editable-git", "dev-dependencies")
 FAST = ("pre-and-extra-index", "lock-beside-project", "lock-outdated")
 
 

@@ -228,6 +228,14 @@ async def test_pip_in_the_setup_installs_for_one_run(
 
 
 @pytest.mark.heavy
+async def test_pip_in_the_command_sees_the_environment(site: SoftwareCluster, user: User) -> None:
+    write_wheel(site.wheels, "tool")
+    write_wheel(site.wheels, "plugin", requires=["tool"])
+    text = "run: {python: [tool], shell: true, command: pip install -q plugin; pip freeze}"
+    assert (await output(user, await submit(user, text))).split() == ["plugin==1.0", "tool==1.0"]
+
+
+@pytest.mark.heavy
 async def test_a_python_environment_on_a_variants_image(site: SoftwareCluster, user: User) -> None:
     write_wheel(site.wheels, "beta")
     site.registry.push("python", busybox_layer(), python_layer())

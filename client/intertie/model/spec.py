@@ -172,6 +172,7 @@ class RunSpec(Value, frozen=True, kw_only=True):
     network: str = ""
     timeout: Millis = 0
     cwd: str = ""
+    user: str = ""
 
 
 class Topology(Value, frozen=True, kw_only=True):

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.diagnosis.failures import storage_error
+from edge_agent.diagnosis.failures import sandbox_limit, storage_error
 from edge_agent.domain.progress import ActivitySample, ProcessActivity, describe_stall, has_progress
 from intertie.base.values import changed
 from intertie.model.devices import DeviceEvent, DeviceSample, Severity
@@ -51,6 +51,20 @@ def test_evidence_that_a_task_cannot_forge_comes_first(
     diagnosis = diagnose(changed(seen, **fields))
     assert (diagnosis.failure_class, diagnosis.source) == expected
     assert diagnosis.action
+
+
+@pytest.mark.parametrize(
+    ("log", "field"),
+    [
+        ('sudo: The "no new privileges" flag is set', "run.user"),
+        ("/bin/python: No module named pip", "run.setup"),
+        ("No module named 'pipeline'", ""),
+    ],
+)
+def test_a_limit_of_the_sandbox_names_the_field_that_lifts_it(log: str, field: str) -> None:
+    found = sandbox_limit(log)
+    assert bool(found) == bool(field)
+    assert found is None or field in found.action
 
 
 def test_only_recent_storage_errors_of_the_kernel_count(tmp_path: Path) -> None:

@@ -9,11 +9,12 @@ from intertie.model.validate.violations import Violations
 
 MAX_SETUP_BYTES = 64 << 10
 _EXTRA_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
+_USER = re.compile(r"[\w.-]{1,64}(:[\w.-]{1,64})?", re.ASCII)
 PYTHON_VERSION = re.compile(r"3\.[0-9]{1,2}(\.[0-9]{1,2})?")
 
 
 def check_software(run: RunSpec, violations: Violations) -> None:
-    """Check the images, `run.entrypoint`, `run.cwd`, `run.python` and `run.setup`."""
+    """Check the images, `run.entrypoint`, `run.cwd`, `run.user`, `run.python` and `run.setup`."""
     images = {f"run.variants[{i}].image": each.image for i, each in enumerate(run.variants)}
     images["run.image"] = run.image
     for field, image in images.items():
@@ -39,16 +40,28 @@ def check_software(run: RunSpec, violations: Violations) -> None:
             )
     if run.cwd:
         _check_cwd(run, violations)
+    if run.user:
+        _check_user(run, violations)
     if run.python is not None:
         _check_python(run.python, violations)
 
 
+def _always_has_image(run: RunSpec) -> bool:
+    return bool(run.image or (run.variants and all(each.image for each in run.variants)))
+
+
+def _check_user(run: RunSpec, violations: Violations) -> None:
+    if not _USER.fullmatch(run.user):
+        violations.add("run.user", "must be USER or USER:GROUP, by name or number, such as root")
+    elif not _always_has_image(run):
+        violations.contradiction("run.user", "needs run.image")
+
+
 def _check_cwd(run: RunSpec, violations: Violations) -> None:
     path = run.cwd.removesuffix("/").removeprefix("/").removeprefix("./")
-    has_image = run.image or (run.variants and all(each.image for each in run.variants))
     if problem := relative_path_error(path) if run.cwd not in ("/", ".", "./") else "":
         violations.add("run.cwd", problem)
-    elif run.cwd.startswith("/") and not has_image:
+    elif run.cwd.startswith("/") and not _always_has_image(run):
         violations.contradiction(
             "run.cwd", "an absolute path needs run.image; write it relative to run.workdir"
         )

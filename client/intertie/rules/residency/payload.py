@@ -77,7 +77,7 @@ METADATA: Mapping[type, Sequence[str]] = {
 PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
     TaskSpec: {"outputs": None, "matrix": None},
     RunSpec: {
-        **dict.fromkeys(("shell", "entrypoint", "setup", "workdir", "cwd", "env")),
+        **dict.fromkeys(("shell", "entrypoint", "setup", "workdir", "cwd", "user", "env")),
         "command": lambda _: ("-",),
         "image": _any_image,
         "python": lambda python: python and PythonSpec(),
