@@ -5,7 +5,7 @@ import functools
 import traceback
 from contextlib import suppress
 from subprocess import CalledProcessError
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from intertie.functions import codec
 from intertie.functions.protocol import MAX_EXCEPTION_BYTES
@@ -35,6 +35,9 @@ class _InertMethods:
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"The worker did not send {name!r}. Read it inside the function.")
+
+    def __setattr__(self, name: str, value: object) -> None:
+        BaseException.__setattr__(cast("BaseException", self), name, value)
 
     def __bool__(self) -> bool:
         return True

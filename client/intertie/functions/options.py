@@ -75,13 +75,20 @@ class FunctionOptions:
 
         Directories are left out, because listing them for each call could take minutes.
         """
+        statuses = [path.stat() for path in self._local_paths() if path.is_file()]
+        return [(status.st_ino, status.st_size, status.st_mtime_ns) for status in statuses]
+
+    def task_directories(self) -> list[str]:
+        """Return the local directories that a worker receives only when it starts."""
+        return [str(path) for path in self._local_paths() if path.is_dir()]
+
+    def _local_paths(self) -> list[Path]:
         run = self.spec.run
         uris = [item.uri for _, item in items_of(self.spec)]
         paths = [self.base / run.workdir / name for name in python_files(run)]
         paths += [self.base / ref.path for ref in run.files]
         paths += [self.base / uri.removeprefix(LOCAL) for uri in uris if uri.startswith(LOCAL)]
-        statuses = [path.stat() for path in paths if path.is_file()]
-        return [(status.st_ino, status.st_size, status.st_mtime_ns) for status in statuses]
+        return [*paths, self.base / run.workdir] if run.workdir else paths
 
 
 def _accelerators_hint(value: object) -> str:

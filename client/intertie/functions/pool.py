@@ -70,6 +70,7 @@ class WorkerPool:
         self.options = options
         self.shipment = shipment or Shipment(options.base, options.include)
         self._task_files_version: object = None
+        self._has_checked_directories = False
         self._output = Output()
         self._queue: deque[QueuedCall] = deque()
         self._jobs: dict[Worker, asyncio.Task[None]] = {}
@@ -85,7 +86,13 @@ class WorkerPool:
 
     def check_task_files(self) -> None:
         """Replace workers before their next batch if a file of their task has changed."""
+        is_repeated = self._task_files_version is not None
         self._task_files_version = self.options.task_files_version()
+        if is_repeated and not self._has_checked_directories:
+            self._has_checked_directories = True
+            for directory in self.options.task_directories():
+                text = "Running workers of %s do not see changes in %s. %s"
+                log.warning(text, self.options.name, directory, "Use include=, or call close().")
 
     def submit(self, call: QueuedCall) -> None:
         """Queue a call."""

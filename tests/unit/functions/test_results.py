@@ -29,7 +29,13 @@ from PIL import Image
 from intertie.errors import Reason, error
 from intertie.functions import codec
 from intertie.functions.calls import CallGroup, QueuedCall
-from intertie.functions.exceptions import RemoteError, WorkerError, encode_exception
+from intertie.functions.exceptions import (
+    RemoteError,
+    WorkerError,
+    decode_exception,
+    encode_exception,
+    inert_subclass,
+)
 from intertie.functions.protocol import Frame, frame, take_frames
 from intertie.functions.shipping import Shipment
 from intertie.functions.streams import ItemBuffer
@@ -299,3 +305,22 @@ def test_an_exception_cannot_write_escape_sequences() -> None:
 
 def test_an_error_of_a_gateway_cannot_write_escape_sequences() -> None:
     assert str(error(Reason.WRONG_STATE, "\x1b[2J", remedy="\x07")) == r"\x1b[2J \x07"
+
+
+def test_a_forged_exception_of_a_library_runs_none_of_its_code() -> None:
+    called: list[str] = []
+    methods = {
+        name: lambda *_, name=name: called.append(name)
+        for name in ("__new__", "__init__", "__setattr__", "__str__", "__del__")
+    }
+    library_error = type("LibraryError", (Exception,), methods)
+    details = codec.encode((("argument",), {"status": 404, "add_note": "replaced"}))
+    data = codec.encode(([("library", "LibraryError")], "message", "trace", details))
+
+    raised = decode_exception(data, lambda _module, _name: inert_subclass(library_error))
+
+    assert isinstance(raised, library_error)
+    assert (str(raised), vars(raised)["status"]) == ("message", 404)
+    assert "add_note" not in vars(raised)
+    del raised
+    assert called == []

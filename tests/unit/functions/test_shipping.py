@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 import intertie
 from intertie.errors import IntertieError, Reason
 from intertie.functions.options import FunctionOptions
+from intertie.functions.pool import WorkerPool
 from intertie.functions.preflight import check_result_type
 from intertie.functions.shipping import PYTHON_VERSION, Shipment
 
@@ -186,3 +187,14 @@ def test_options_become_task_fields() -> None:
 def test_a_bad_option_is_named(options: dict[str, Any], text: str) -> None:
     with pytest.raises(IntertieError, match=text):
         intertie.function(**options)(len)
+
+
+@pytest.mark.usefixtures("importer")
+def test_repeated_calls_warn_once_about_a_directory(caplog: pytest.LogCaptureFixture) -> None:
+    pool = WorkerPool(FunctionOptions("f", {"run": {"workdir": "conf"}}))
+    pool.check_task_files()
+    assert not caplog.messages
+    pool.check_task_files()
+    pool.check_task_files()
+    (warning,) = caplog.messages
+    assert f"do not see changes in {Path.cwd() / 'conf'}" in warning
