@@ -224,7 +224,7 @@ class ImageStep:
             if result.code:
                 detail = error_output(result).lstrip("\u2a2f ")[-500:]
                 raise invalid("run.image", f"has a layer that cannot be unpacked: {detail}")
-            await asyncio.to_thread(_complete, files / "rootfs", process, has_owners=has_owners)
+            await _complete_in_thread(files / "rootfs", process, has_owners=has_owners)
         except CallerError:
             await asyncio.to_thread(remove_tree, str(files))  # There is nothing to resume.
             raise
@@ -265,6 +265,15 @@ class ImageStep:
             remedy = self._sandbox.settings.egress_remedy
             raise registry_error(source.image, error_output(result), remedy)
         return result.stdout
+
+
+async def _complete_in_thread(rootfs: Path, process: _Process, *, has_owners: bool) -> None:
+    """Outlast a cancellation: the thread may be root, and must not meet the next unpacker."""
+    work = asyncio.create_task(asyncio.to_thread(_complete, rootfs, process, has_owners=has_owners))
+    try:
+        await asyncio.shield(work)
+    finally:
+        await asyncio.wait([work])
 
 
 def _complete(rootfs: Path, process: _Process, *, has_owners: bool) -> None:
