@@ -20,6 +20,10 @@ from intertie.tree.writer import TreeWriter
 
 WINDOW = 6
 """Chunks in flight for one run. It bounds the memory of a transfer."""
+READ_AHEAD = 2 * WINDOW
+"""Chunks that a download holds. Parallel streams end together, so the next ones must start while
+those chunks are written. The node's limit on transfers still bounds the number of streams.
+"""
 
 ReadChunk = Callable[[str, int], Awaitable[Sequence[bytes]]]
 """Takes a digest and a size, and returns the verified content in pieces."""
@@ -122,7 +126,7 @@ async def write_chunked(
         map(read, chunks[file.sha256], (size for _, size in chunk_ranges(file.size)))
         for file in files
     )
-    async with aclosing(in_order(reads, WINDOW)) as contents:
+    async with aclosing(in_order(reads, READ_AHEAD)) as contents:
         for entry in files:
             with writer.create(entry) as file:
                 for _, size in chunk_ranges(entry.size):
