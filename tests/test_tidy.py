@@ -212,7 +212,7 @@ def test_tests_wait_for_conditions_and_never_sleep() -> None:
         for call in ast.walk(parsed(name))
         if isinstance(call, ast.Call)
         and ast.unparse(call.func) in {"time.sleep", "asyncio.sleep", "sleep"}
-        and not (len(call.args) == 1 and ast.unparse(call.args[0]) in {"0", "0.0"})
+        and not (call.args and ast.unparse(call.args[0]) in {"0", "0.0"})
     ]
     assert_none(violations, "use tests.support.waiting: eventually, consistently, let_pass")
 

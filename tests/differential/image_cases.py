@@ -32,7 +32,7 @@ class ImageCase:
 
 
 def _directory(name: str, **attributes: object) -> tuple[tarfile.TarInfo, bytes]:
-    return entry(name, type=tarfile.DIRTYPE, **attributes)
+    return entry(name, b"", type=tarfile.DIRTYPE, **attributes)
 
 
 FILES = (

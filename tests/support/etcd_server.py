@@ -10,12 +10,12 @@ import http.client
 import os
 import shutil
 import signal
+import socket
 import subprocess
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from devcluster.ports import free_ports
 from tests.support.waiting import eventually_sync
 
 START_S = 20.0
@@ -170,7 +170,8 @@ class EtcdServers:
     """A cluster of etcd processes under one directory."""
 
     def __init__(self, directory: Path, size: int = 1, tls: ServerTls | None = None) -> None:
-        ports = iter(free_ports(3 * size))
+        self._reserved = [_reserve_port() for _ in range(3 * size)]
+        ports = (each.getsockname()[1] for each in self._reserved)
         self.nodes = [
             EtcdNode(f"n{i}", directory / f"n{i}", (next(ports), next(ports), next(ports)), tls)
             for i in range(size)
@@ -209,6 +210,16 @@ class EtcdServers:
         """Kill all members."""
         for node in self.nodes:
             node.kill()
+        for each in self._reserved:
+            each.close()
+
+
+def _reserve_port() -> socket.socket:
+    """Bind a port without listening, so that no connection takes it while its member is down."""
+    reserved = socket.socket()
+    reserved.bind(("127.0.0.1", 0))
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # etcd binds it too.
+    return reserved
 
 
 @contextlib.contextmanager

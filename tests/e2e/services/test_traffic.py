@@ -113,6 +113,7 @@ async def upload_during(
     return (await http.post("/", content=body(), headers={"content-length": "500001"})).content
 
 
+@pytest.mark.heavy
 async def test_proxies_come_back_and_a_replica_drains(cluster: RealCluster, user: User) -> None:
     client = user.client
     async with deployed(client) as http:

@@ -47,6 +47,7 @@ def test_operator_ban_disconnects_only_that_node(
     harness.join_node(token, tmp_path / "again", region, "n3")
 
 
+@pytest.mark.heavy
 def test_ban_of_a_certificate_frees_the_name_for_a_new_key(
     harness: JoinHarness, region: Application, tmp_path: Path
 ) -> None:
@@ -58,6 +59,7 @@ def test_ban_of_a_certificate_frees_the_name_for_a_new_key(
     harness.join_node(harness.token("node", config="eu.toml"), tmp_path / "new", region, "n1")
 
 
+@pytest.mark.heavy
 def test_federation_ban_reaches_the_region_and_survives_a_restart(
     harness: JoinHarness, region: Application, tmp_path: Path
 ) -> None:

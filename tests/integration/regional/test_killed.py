@@ -4,6 +4,8 @@ import json
 import random
 from typing import Any
 
+import pytest
+
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
@@ -81,6 +83,7 @@ async def test_pending_usage_survives(harness: RegionHarness, spec: TaskSpec) ->
     await eventually(lambda: _ends(harness), what="the record")
 
 
+@pytest.mark.heavy
 async def test_tasks_end_once_with_complete_usage_across_repeated_kills(
     harness: RegionHarness, spec: TaskSpec
 ) -> None:

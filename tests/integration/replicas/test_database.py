@@ -45,6 +45,7 @@ async def wait_for_acks(load: Load, count: int, what: str) -> None:
     await eventually(lambda: len(load.acked) >= target, what=what)
 
 
+@pytest.mark.heavy
 async def test_federation_survives_a_database_failover(replicas: Replicas) -> None:
     with (
         running_postgres() as primary,

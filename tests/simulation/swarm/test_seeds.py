@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from intertie.model.task import TaskEvent
 from intertie.rules.failure.recovery import Action
 from regional.domain.runs.run import RegionRun
@@ -23,6 +25,7 @@ def test_same_seed_produces_the_same_history() -> None:
     assert len(first) > 500
 
 
+@pytest.mark.heavy
 def test_runs_are_preempted_under_faults() -> None:
     causes: set[str] = set()
 
@@ -38,6 +41,7 @@ def test_runs_are_preempted_under_faults() -> None:
     raise AssertionError(f"the only preemptions were: {causes}")
 
 
+@pytest.mark.heavy
 def test_every_recovery_happens_under_faults() -> None:
     missing = set(Action)
 
