@@ -19,6 +19,7 @@ _ETC = (
     *("ssl/certs", "ssl/cert.pem", "ssl/openssl.cnf", "pki/tls/certs", "pki/tls/cert.pem"),
     *("pki/ca-trust", "pki/tls/openssl.cnf", "crypto-policies", "protocols", "services"),
     *("mime.types", "fonts", "java-*", "python3*", "R", "OpenCL", "libibverbs.d", "nccl.conf"),
+    "openmpi/openmpi-mca-params.conf",
 )
 """The files of /etc that programs need and that hold no secrets."""
 _PREFIX = ("pyvenv.cfg", "bin", "lib", "lib64", "include", "ssl")

@@ -290,6 +290,7 @@ def _mpi_defaults(slots: dict[str, int], directory: Path) -> dict[str, str]:
         defaults["FI_SOCKETS_IFACE"] = interface
     if interface and not Path("/dev/infiniband").exists():
         defaults["UCX_NET_DEVICES"] = interface
+        defaults["OMPI_MCA_mtl"] = "^ofi"  # Open MPI 4 prefers libfabric to TCP, and then hangs.
     return defaults
 
 
