@@ -132,6 +132,8 @@ class PipRequirements:
             elif name in ("-C", "--config-settings"):
                 scope = f"-package={package}:" if package else "="
                 self._options.append(f"--config-settings{scope}{value}")
+            elif name in ("--no-binary", "--only-binary", "--all-releases", "--only-final"):
+                self._add_option("", name, value)  # pip applies these to the whole file.
             elif name not in ("-e", "--editable"):
                 self.warnings.append(f"{name} has no effect after a requirement; give it a line")
         return " ".join(parts)

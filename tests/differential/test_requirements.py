@@ -152,7 +152,10 @@ CASES = {
     "pip-variable": pip("beta", PIP_INDEX_URL="SERVER/extra"),
     "sdist": pip("lib"),
     "only-binary": pip("--only-binary alpha,lib\nlib"),
-    "option-after-requirement": pip("alpha --only-binary=:all:\nlib"),
+    "only-binary-after-requirement": pip("alpha --only-binary=:all:\nlib"),
+    "no-binary-after-requirement": pip("alpha --no-binary alpha", error="No solution"),
+    "all-releases-after-requirement": pip("alpha --all-releases=:all:"),
+    "option-after-requirement": pip("alpha --pre --no-index"),
     "undeclared-build-dependency": pip(
         "alpha\n./ext", {"ext/setup.py": "import alpha"}, error="run.python to run.setup"
     ),
