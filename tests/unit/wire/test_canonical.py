@@ -23,11 +23,11 @@ def test_spec_round_trips_through_canonical_bytes(
 ) -> None:
     @given(values(TaskSpec))
     def comes_back(spec: TaskSpec) -> None:
-        assert decode_spec(encode_spec(spec)) == spec
         try:
             check_counts(spec)
         except IntertieError:
-            return  # Only stored specs may exceed the limits of a request.
+            return  # Both decoders refuse a large spec that exceeds these limits.
+        assert decode_spec(encode_spec(spec)) == spec
         assert read_spec(encode_spec(spec)) == spec
 
     comes_back()
