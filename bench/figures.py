@@ -91,33 +91,25 @@ def packing() -> None:
 
 
 def queues() -> None:
-    """Plot completion times and waits for two weeks of the Philly trace."""
+    """Plot completion times and waits for the reported windows of the Philly trace."""
     require(queueing.PHILLY)
-    workload = queueing.load(queueing.PHILLY)
-    outcomes = {policy: queueing.simulate(workload, policy) for policy in queueing.POLICIES}
-    waits = {policy: outcome.p99_wait_hours() for policy, outcome in outcomes.items()}
-    rows = {
-        policy: {
-            "mean completion (h)": outcome.mean_hours,
-            "against sjf": outcome.mean_hours / outcomes["sjf"].mean_hours,
-            "utilisation": outcome.utilisation,
-            **{f"p99 wait {size} (h)": hours for size, hours in waits[policy].items()},
-        }
-        for policy, outcome in outcomes.items()
-    }
+    windows = queueing.full_windows(queueing.read_trace(queueing.PHILLY))
+    reported = windows[queueing.TUNING_WINDOWS :]
+    rows = queueing.summarise([queueing.compare(each) for each in reported])
     _table("queueing", rows)
-    figure, (means, tails) = _plot(2)
+    figure, (means, waits) = _plot(2)
     colors = [f"C{number}" for number in range(len(rows))]
-    bars = means.barh(list(rows), [row["against sjf"] for row in rows.values()], color=colors)
+    bars = means.barh(list(rows), [row["jct"] for row in rows.values()], color=colors)
     means.bar_label(bars, fmt="%.2f", padding=2)
     means.margins(x=0.15)
     means.invert_yaxis()
-    means.set(xlabel="mean completion time, relative to sjf")
-    for color, (policy, by_size) in zip(colors, waits.items(), strict=True):
-        sizes = [size.replace("_up", "+").replace("_", "-") for size in by_size]
-        tails.plot(sizes, list(by_size.values()), marker="o", color=color, label=policy)
-    tails.set(xlabel="GPUs of the job", ylabel="p99 of the total wait (hours)")
-    tails.legend()
+    means.set(xlabel="mean completion time (hours)")
+    sizes = [size.replace("_up", "+").replace("_", "-") for size in queueing.SIZES]
+    for color, (policy, row) in zip(colors, rows.items(), strict=True):
+        hours = [row[f"wait_{size}_gpu"] for size in queueing.SIZES]
+        waits.plot(sizes, hours, marker="o", color=color, label=policy)
+    waits.set(xlabel="GPUs of the job", ylabel="mean wait (hours)")
+    waits.legend()
     _save("queueing", figure)
 
 

@@ -5,6 +5,7 @@ job returns to the queue at once, with the age and the service that the federati
 All times are milliseconds from the start of the workload.
 """
 
+import zlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -27,6 +28,7 @@ class JobSpec(Value, frozen=True, kw_only=True):
     """One job of a workload. The scheduler sees only what a task file would declare.
 
     Attributes:
+        name: Unique within the workload. `task_name` is the name in the task file.
         work_ms: The true run time without interruptions.
         priority: None for the work of the pool's owner.
         deadline_ms: The time by which it should end, or 0.
@@ -42,6 +44,7 @@ class JobSpec(Value, frozen=True, kw_only=True):
     work_ms: int
     resources: ResourceRequest
     project: str = "default"
+    task_name: str = ""
     weight: int = 1
     priority: Priority | None = Priority.NORMAL
     interruptible: bool = False
@@ -147,6 +150,8 @@ class Simulation(Timeline):
             attained_ms=round(result.held_ms * rate),
             waited_ms=self.now_ms - spec.submit_ms - result.held_ms,
             slack_ms=spec.deadline_ms - self.now_ms if spec.deadline_ms else None,
+            name_hash=zlib.crc32(spec.task_name.encode()),
+            preemptions=result.runs,
         )
         job = Job(
             key=key,

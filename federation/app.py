@@ -540,7 +540,9 @@ class Application(BaseApplication):
             place=self.config.jurisdiction,
             is_shared=self.config.is_shared,
             mark_key=key,
-            order=OrderPolicy(usage_half_life_ms=self.config.queue.usage_half_life),
+            order=OrderPolicy(
+                mode=self.config.queue.order, usage_half_life_ms=self.config.queue.usage_half_life
+            ),
             default_max_priority=self.config.queue.default_max_priority,
             is_clock_confirmed=self._is_clock_trusted,
         )

@@ -22,7 +22,7 @@ from intertie.model.names import REGION
 from intertie.model.project import DEFAULT_QUOTAS, Quotas
 from intertie.model.spec import Priority
 from intertie.model.units import format_millis
-from intertie.rules.scheduling.order import DEFAULT_ORDER
+from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderMode
 from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS, ROUTER_BOUNDS, RouterWeights
 from serverlib.blobs.store import BlobLimits
 from serverlib.config import (
@@ -235,6 +235,14 @@ class QuotasSection(Section):
 class QueueSection(Section):
     """The order of the tasks that wait for a region (docs/tasks/scheduling.md)."""
 
+    order: OrderMode = Field(
+        default=DEFAULT_ORDER.mode,
+        strict=False,
+        description=(
+            "`short_first` orders tasks that cannot be preempted by their expected device time. "
+            "`arrival` gives longer mean waits, but shorter ones for large tasks."
+        ),
+    )
     usage_half_life: Millis = Field(
         default=DEFAULT_ORDER.usage_half_life_ms,
         gt=0,

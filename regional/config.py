@@ -25,7 +25,7 @@ from intertie.model.lending import Lending
 from intertie.model.position import parse_position
 from intertie.model.requires import requirement_error
 from intertie.model.tags import TAGS
-from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderPolicy
+from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import (
     PlacementPolicy,
     PreemptionRule,
@@ -343,6 +343,14 @@ class TimingSection(Section):
 class QueueSection(Section):
     """Queue order, reservations, backfill and preemption (docs/tasks/scheduling.md)."""
 
+    order: OrderMode = Field(
+        default=DEFAULT_ORDER.mode,
+        strict=False,
+        description=(
+            "`short_first` orders tasks that cannot be preempted by their expected device time. "
+            "`arrival` gives longer mean waits, but shorter ones for large tasks."
+        ),
+    )
     levels: tuple[Annotated[Millis, Field(gt=0)], ...] = Field(
         default=DEFAULT_ORDER.level_limits_ms,
         max_length=16,
@@ -352,7 +360,10 @@ class QueueSection(Section):
         default=DEFAULT_ORDER.ageing_factor,
         ge=0,
         le=1_000,
-        description="A run passes newer ones after waiting this multiple of its level's service.",
+        description=(
+            "A run passes newer ones after waiting this multiple of its expected device time, or "
+            "of its level's service."
+        ),
     )
     usage_half_life: Millis = Field(
         default=DEFAULT_ORDER.usage_half_life_ms,
@@ -386,12 +397,12 @@ class QueueSection(Section):
     )
     preemption: tuple[Annotated[PreemptionRule, Field(strict=False)], ...] = Field(
         default=tuple(PreemptionRule),
-        description="The enabled rules: `owner`, `class`, `service` and `backfill`.",
+        description="The enabled rules: `owner`, `class`, `share`, `service` and `backfill`.",
     )
     quantum: Millis = Field(
         default=millis("10m"),
         gt=0,
-        description="Minimum run time before a less-served run of the same project may preempt.",
+        description="Minimum run time before the rules `share` and `service` may preempt a run.",
     )
     restart_cost: Millis = Field(
         default=millis("60s"),
@@ -412,6 +423,7 @@ class QueueSection(Section):
         """Convert to the domain's settings."""
         return QueuePolicy(
             order=OrderPolicy(
+                mode=self.order,
                 level_limits_ms=self.levels,
                 ageing_factor=self.ageing_factor,
                 usage_half_life_ms=self.usage_half_life,

@@ -14,7 +14,7 @@ from bench.one_region_checks import (
 from intertie.base.values import changed
 from intertie.model.pool import ResourceRequest
 from intertie.model.spec import Priority
-from intertie.rules.scheduling.order import OrderPolicy
+from intertie.rules.scheduling.order import OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import QueuePolicy
 from regional.domain.scheduler.backfill import _Pass
 from regional.domain.scheduler.placement import Placer
@@ -25,6 +25,7 @@ MINUTE = 60_000
 LONGEST_MS = 10 * MINUTE
 POLICY = QueuePolicy(
     order=OrderPolicy(
+        mode=OrderMode.ARRIVAL,
         level_limits_ms=(2 * MINUTE, 10 * MINUTE),
         ageing_factor=2,
         deadline_horizon_ms=LONGEST_MS,
@@ -34,6 +35,10 @@ POLICY = QueuePolicy(
     review_ms=2 * MINUTE,
     max_bypass_ms=LONGEST_MS,
 )
+SHORT_FIRST = changed(
+    POLICY, order=changed(POLICY.order, mode=OrderMode.SHORT_FIRST, ageing_factor=0.1)
+)
+"""With this factor, the largest job ages within the limit of the starvation check."""
 NODE = changed(CAPABILITY, cpu=32_000, memory=64 << 30, devices=gpus(8))
 NODES = dict.fromkeys(("n1", "n2", "n3"), NODE)
 SEEDS = range(4)
@@ -97,8 +102,9 @@ def _run(seed: int, checks: list[Observer], policy: QueuePolicy = POLICY) -> lis
 @pytest.mark.parametrize(
     "seed", [*SEEDS, *(pytest.param(seed, marks=pytest.mark.heavy) for seed in range(4, 40))]
 )
-def test_guarantees_hold_and_every_job_ends(seed: int) -> None:
-    results = _run(seed, _checks())
+@pytest.mark.parametrize("policy", [POLICY, SHORT_FIRST], ids=["arrival", "short_first"])
+def test_guarantees_hold_and_every_job_ends(seed: int, policy: QueuePolicy) -> None:
+    results = _run(seed, _checks(), policy)
     assert all(result.ended_ms is not None for result in results)
     assert all(result.runs == 1 for result in results if result.spec.priority is None)
     assert sum(result.runs for result in results) < 2.5 * len(results), "the scheduler thrashes"

@@ -115,6 +115,7 @@ class SimulatedCluster:
         """Remove a running job and free its resources."""
         run = self.running.by_key[key]
         self.running.remove(key, now_ms)
+        self.queue.record_end(run, now_ms)
         for node_id, claim in run.ranks:
             self._put_node(self.nodes.nodes[node_id].minus(claim))
 

@@ -30,7 +30,7 @@ from intertie.model.units import HOUR_MS
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed, with_variant
 from intertie.rules.residency import OnDeny, Policy
-from intertie.rules.scheduling.order import OWNER, PRIORITY_NUMBERS
+from intertie.rules.scheduling.order import OWNER, PRIORITY_NUMBERS, with_spec
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import RegionSnapshot
 from regional.domain.admission import lending_rules as rules
@@ -273,7 +273,7 @@ class SimulatedRegion:
             priority=OWNER if token is None else PRIORITY_NUMBERS[info.priority],
             resources=request,
             queued_ms=now_ms,
-            info=info,
+            info=with_spec(info, spec),
             interruptible=spec.tolerance.interruptible,
             timeout_ms=spec.run.timeout,
             grace_ms=grace_ms(

@@ -17,6 +17,9 @@ class QueueInfo(Value, frozen=True, kw_only=True):
         slack_ms: How much longer the task can wait and still meet its deadline. It can be negative.
             None if the task has no deadline.
         as_of_ms: The federation's clock when it computed these values. 0 for a native task.
+        name_hash: The CRC-32 of the task's name, by which a region finds earlier run times.
+        interactive: Whether it is a service replica or a workspace, which runs until stopped.
+        preemptions: How many of the task's earlier runs were preempted for other guests.
     """
 
     project: str = ""
@@ -26,6 +29,9 @@ class QueueInfo(Value, frozen=True, kw_only=True):
     waited_ms: int = 0
     slack_ms: int | None = None
     as_of_ms: int = 0
+    name_hash: int = 0
+    interactive: bool = False
+    preemptions: int = 0
 
 
 class QueuedRun(Value, frozen=True, kw_only=True):

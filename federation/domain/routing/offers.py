@@ -37,11 +37,11 @@ from intertie.base.values import changed
 from intertie.model.decision import Decision, OfferPart
 from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id
-from intertie.model.spec import Objective
+from intertie.model.spec import Objective, Priority
 from intertie.model.states import RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.units import format_millis
-from intertie.rules.scheduling.order import OrderKey
+from intertie.rules.scheduling.order import OrderKey, service_rate
 
 MAX_UNITS = 256
 """The maximum number of tasks that one round asks for."""
@@ -159,8 +159,14 @@ class OfferRounds:
     def update_order(self, queue: ClassQueue) -> None:
         """Compute the place of a class in the queue order from its first task."""
         first = self._tasks.live[next(iter(queue.tasks or queue.movable))]
-        info = self._projects.queue_info(first, queue.scheduling_class.work.ms)
-        queue.order = info, self._projects.order.due_ms(info, self._effects.now.utc_ms)
+        scheduling_class = queue.scheduling_class
+        info = self._projects.queue_info(first, scheduling_class.work.ms)
+        service_ms = 0.0
+        if not scheduling_class.interruptible and info.priority is not Priority.OPPORTUNISTIC:
+            # The class keeps the prediction from the time of submission, which may be out of date.
+            work_ms = self._router.classes.work_ms(first)
+            service_ms = work_ms * service_rate(scheduling_class.requests[0])
+        queue.order = info, self._projects.order.due_ms(info, self._effects.now.utc_ms, service_ms)
 
     def _order_key(self, queue: ClassQueue) -> OrderKey:
         return self._projects.order_key(*queue.order)

@@ -14,11 +14,11 @@ from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.model.pilots import PilotRecord
 from regional.domain.provisioning.provider import ProviderState
+from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import ClusterState
 from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.pilots import admits, pilot_time_ms
 from regional.domain.scheduler.placement import RankPlacement
-from regional.domain.scheduler.queue import QueueCursor
 
 MAX_JOBS = 2_000
 """Only this many jobs from the head of the queue create demand."""
@@ -60,7 +60,7 @@ class DemandPlanner:
     def plan(self) -> Demand:
         """Place the queue. This leaves the cluster state unchanged."""
         state, quota = self.state, self.state.quota
-        cursor = QueueCursor(state.queue, state.running.shares, state.now_ms)
+        cursor = QueueCursor(state)
         with state.nodes.what_if():
             for provider in self.providers:
                 for pilot in provider.starting():

@@ -10,7 +10,7 @@ A gang gets all of its nodes at once or none, so two gangs cannot deadlock.
 """
 
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
 
@@ -18,6 +18,7 @@ from intertie.base.values import changed
 from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
 from regional.domain.admission.lending_rules import restrict_to_lent_models
+from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import (
     ClusterState,
     PlaceRun,
@@ -28,7 +29,7 @@ from regional.domain.scheduler.interface import (
 from regional.domain.scheduler.jobs import Job, RunningJob
 from regional.domain.scheduler.pilots import has_time_for
 from regional.domain.scheduler.preemption import Candidate, Preemption
-from regional.domain.scheduler.queue import JobClass, QueueCursor
+from regional.domain.scheduler.queue import JobClass
 from regional.domain.scheduler.reservations import Reservations
 from regional.domain.scheduler.running import RunningJobs
 from regional.domain.scheduler.search import FoundPlacement, Search
@@ -72,7 +73,7 @@ class _Pass:
         self._state = state
         self._policy = policy
         self._now_ms = state.now_ms
-        self._cursor = QueueCursor(state.queue, state.running.shares, state.now_ms)
+        self._cursor = QueueCursor(state)
         self._reservations = Reservations(state, policy)
         self._preemption = Preemption(policy, state.running, state.now_ms)
         jobs = state.queue.jobs
@@ -228,29 +229,28 @@ class _Pass:
             self._reservations.add(reservation)
             self._cursor.charge(job)
             self._timers.append(reservation.start_by_ms + _OVERDUE_MS)
-        elif (at_ms := self._preemption.next_candidate_ms(job)) is not None:
-            self._timers.append(at_ms)
         return reservation is not None
 
     def _find_victims(
         self, group: JobClass, job: Job, request: ResourceRequest
     ) -> Reservation | None:
         reservations, preemption = self._reservations, self._preemption
-
-        def candidates() -> Iterator[Candidate]:
-            return chain(((0, run) for run in self._victims.values()), preemption.candidates(job))
-
+        above_share = []
+        if PreemptionRule.SHARE in self._policy.preemption:
+            above_share = self._cursor.shares.projects_above(job)
         count = sum(each.is_preempting for each in reservations.all)
-        if not self._state.may_preempt or count >= self._policy.max_preemptions:
-            return None
-        if not self._victims and not preemption.has_candidates(job):
-            return None
-        search = Search(self._state, reservations, job, request, candidates, preemption.lost_ms)
-        if (found := self._search(group, search)) is None:
+        found = None
+        if self._state.may_preempt and count < self._policy.max_preemptions:
+            found = self._search_victims(group, job, request, above_share)
+        if found is None:
+            self._timers += preemption.next_candidates_ms(job, above_share)
             return None
         self._used_nodes.update(found.nodes)
         for run in found.runs:
-            self._stop(run, job, preemption.rule(job, run))
+            rule = preemption.rule(job, run)
+            if rule is None and run.job.project in above_share:
+                rule = PreemptionRule.SHARE
+            self._stop(run, job, rule)
         earlier = (each for node in found.nodes for each in reservations.by_node.get(node, ()))
         blockers = {run.job.key: run for run in found.runs} | reservations.leaving(earlier)
         ends = (run.stop_by_ms or self._now_ms + run.job.grace_ms for run in blockers.values())
@@ -264,10 +264,38 @@ class _Pass:
             since_ms=self._now_ms,
         )
 
+    def _search_victims(
+        self, group: JobClass, job: Job, request: ResourceRequest, above_share: Sequence[str]
+    ) -> FoundPlacement | None:
+        """Search for victims, and again without the projects that would lose too much."""
+        preemption, shares = self._preemption, self._cursor.shares
+        tiers = preemption.share_tiers(job, above_share, shares)
+        if not (tiers or self._victims or preemption.has_candidates(job)):
+            return None
+
+        def candidates() -> Iterator[Candidate]:
+            stopped = ((0, run) for run in self._victims.values())
+            return chain(stopped, preemption.candidates(job, tiers))
+
+        state = self._state
+        search = Search(state, self._reservations, job, request, candidates, preemption.lost_ms)
+        if (found := self._search(group, search)) is None:
+            return None
+        taken: dict[str, list[RunningJob]] = {}
+        for run in found.runs:
+            is_new = not run.stop_by_ms and run.job.key not in self._victims
+            if is_new and preemption.rule(job, run) is None:
+                taken.setdefault(run.job.project, []).append(run)
+        fair = [name for name in above_share if shares.may_take(job, name, taken.get(name, ()))]
+        if len(fair) < len(above_share):
+            return self._search_victims(group, job, request, fair)
+        return found
+
     def _stop(self, run: RunningJob, by: Job, rule: PreemptionRule | None) -> None:
         if not run.stop_by_ms and run.job.key not in self._victims:
             assert rule is not None, "no rule allows this preemption"
             self._victims[run.job.key] = run
+            self._cursor.shares.stop(run.job)
             self._decisions.append(PreemptRun(run.job.key, by, rule))
 
     def _search(self, group: JobClass, search: Search) -> FoundPlacement | None:

@@ -11,13 +11,15 @@ from intertie.model.pool import ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority
 from intertie.model.units import HOUR_MS
-from intertie.rules.scheduling.order import OWNER, PRIORITY_NUMBERS
+from intertie.rules.scheduling.order import OWNER, PRIORITY_NUMBERS, with_spec
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.gangs import excluded_nodes
 from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.resources import Claim
 
 OPPORTUNISTIC = PRIORITY_NUMBERS[Priority.OPPORTUNISTIC]
+FREE_PREEMPTIONS = 4
+"""After this many preemptions, a job's minimum run time doubles with each further one."""
 _RESTART_HOURS, _LONG_HOURS = 1 / 6, 24.0
 _MIN_SENSITIVITY, _MAX_SENSITIVITY = 0.01, 100.0
 
@@ -64,6 +66,11 @@ class Job(Value, frozen=True, kw_only=True):
     def is_preemptible(self) -> bool:
         """Whether another guest may preempt it. Native runs are never preempted."""
         return not self.is_native and (self.interruptible or self.priority == OPPORTUNISTIC)
+
+    @property
+    def may_borrow(self) -> bool:
+        """Whether it may use reserved resources until their holder preempts it."""
+        return self.is_preemptible and self.info.preemptions < FREE_PREEMPTIONS
 
     @property
     def sensitivity(self) -> float:
@@ -125,7 +132,7 @@ def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
         priority=run.priority,
         resources=run.resources,
         queued_ms=run.request.queued_ms,
-        info=run.request.queue,
+        info=with_spec(run.request.queue, spec),
         excluded=excluded_nodes(ranks),
         interruptible=spec.tolerance.interruptible,
         timeout_ms=spec.run.timeout,

@@ -2,24 +2,29 @@
 
 - owner: a native job preempts any guest.
 - class: a job preempts opportunistic and interruptible jobs of a lower priority class.
+- share: a job preempts the preemptible jobs of its class whose projects are above their fair share
+  (`regional.domain.scheduler.shares`), once they have used their quantum.
 - service: a job preempts interruptible jobs of its own project and class that are on a lower
   feedback level and have used their quantum.
 - backfill: a job preempts the preemptible jobs that have used its reservation.
 
-Each rule is a strict order, so a victim cannot preempt the job that displaced it.
+A victim cannot at once preempt the job that displaced it: `share` first needs past usage to change,
+and each other rule is a strict order.
 """
 
 import bisect
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from intertie.rules.scheduling.order import service_rate
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
 from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job, RunningJob
 from regional.domain.scheduler.running import Entries, RunningJobs
+from regional.domain.scheduler.shares import Shares
 
 Candidate = tuple[int, RunningJob]
 """A tier and a job. Victims of a lower tier are always preferred."""
+_MIN_RECHECK_MS = 1_000
 _BATCH = 512
 """This many possible victims are compared at a time, which bounds the cost in a large pool."""
 
@@ -33,7 +38,10 @@ class Preemption:
     now_ms: int
 
     def rule(self, job: Job, run: RunningJob) -> PreemptionRule | None:
-        """Return the rule under which `job` may preempt `run`, now or later."""
+        """Return the rule under which `job` may preempt `run`, now or later.
+
+        This is never `share`, which depends on other jobs and so cannot be promised for later.
+        """
         victim, rule = run.job, None
         if victim.is_native or run.is_stuck:
             return None
@@ -66,6 +74,21 @@ class Preemption:
         unsaved_ms = max(0, self.now_ms - run.saved_ms)
         return (unsaved_ms + self.policy.restart_cost_ms) * service_rate(run.job.resources)
 
+    def share_tiers(self, job: Job, projects: Sequence[str], shares: Shares) -> list[Entries]:
+        """Return the runs that a job may now take from `projects`, the most served ones first."""
+        by_key, tiers = self.running.by_key, list[Entries]()
+        ahead = {project for project in projects if not shares.has_used_less(job, project)}
+        for level in range(len(self.policy.order.level_limits_ms), -1, -1):
+            for project in projects:
+                entries = self.running.reaching(job.priority, project, level)
+                entries = entries[: self._count_served(entries)]
+                if project in ahead:
+                    # The queue order has preferred the later runs to this job, and would again.
+                    entries = [e for e in entries if by_key[e[1]].started_ms <= job.queued_ms]
+                if entries:
+                    tiers.append(entries)
+        return tiers
+
     def has_candidates(self, job: Job) -> bool:
         """Return whether `candidates` yields anything."""
         return any(count for _, count in self._tiers(job))
@@ -75,7 +98,7 @@ class Preemption:
         for entries, count in self._tiers(job):
             yield from (self.running.by_key[key] for _, key in entries[:count])
 
-    def candidates(self, job: Job) -> Iterator[Candidate]:
+    def candidates(self, job: Job, share_tiers: Sequence[Entries] = ()) -> Iterator[Candidate]:
         """Yield the jobs that are stopping or that `job` may preempt now, cheapest first.
 
         A job can appear more than once.
@@ -85,21 +108,26 @@ class Preemption:
         def loss_per_needed_device(run: RunningJob) -> float:
             return self.lost_ms(run) / min(needed, service_rate(run.job.resources))
 
-        for tier, (entries, count) in enumerate(self._tiers(job)):
+        for tier, (entries, count) in enumerate(self._tiers(job, share_tiers)):
             for start in range(0, count, _BATCH):
                 batch = [by_key[key] for _, key in entries[start : min(count, start + _BATCH)]]
                 for run in sorted(batch, key=loss_per_needed_device):
                     yield tier, run
 
-    def next_candidate_ms(self, job: Job) -> int | None:
-        """Return when the service rule next gives `job` another possible victim."""
-        if not (levels := self._lower_levels(job)):
-            return None
-        entries = self.running.reaching(job, levels[0])
-        count = self._count_served(entries)
-        return entries[count][0] if count < len(entries) else None
+    def next_candidates_ms(self, job: Job, above_share: Sequence[str]) -> Iterator[int]:
+        """Yield the next times at which `job` may get another possible victim."""
+        sources = [(project, 0) for project in above_share]
+        sources += [(job.project, level) for level in self._lower_levels(job)[:1]]
+        for project, level in sources:
+            entries = self.running.reaching(job.priority, project, level)
+            if (count := self._count_served(entries)) < len(entries):
+                yield entries[count][0]
+        if above_share:  # Past usage changes without any event.
+            yield self.now_ms + max(self.policy.quantum_ms, _MIN_RECHECK_MS)
 
-    def _tiers(self, job: Job) -> Iterator[tuple[Entries, int]]:
+    def _tiers(
+        self, job: Job, share_tiers: Sequence[Entries] = ()
+    ) -> Iterator[tuple[Entries, int]]:
         """Yield the groups of victims, last in the queue order first, and how many are eligible.
 
         A victim from a later group would itself preempt one from an earlier group.
@@ -111,9 +139,9 @@ class Preemption:
             groups += [running.guests(priority, preemptible=True) for priority in lower]
             if job.is_native:
                 groups += [running.guests(priority, preemptible=False) for priority in lower]
-        yield from ((entries, len(entries)) for entries in groups)
+        yield from ((entries, len(entries)) for entries in (*groups, *share_tiers))
         for level in reversed(self._lower_levels(job)):
-            entries = running.reaching(job, level)
+            entries = running.reaching(job.priority, job.project, level)
             yield entries, self._count_served(entries)
         backfill = running.backfill(job.key)
         backfill = [entry for entry in backfill if running.by_key[entry[1]].job.is_preemptible]

@@ -6,17 +6,22 @@ the number of classes, not on the number of jobs.
 """
 
 import bisect
-import heapq
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 from intertie.base.values import Value
 from intertie.model.pool import ResourceRequest
-from intertie.rules.scheduling.order import OWNER, FairShare, OrderPolicy, service_rate
-from regional.domain.scheduler.jobs import Job
+from intertie.rules.scheduling.order import OWNER, OrderPolicy, service_rate
+from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.run_times import JobKind, MeanRunTime, RunTimes
 
 QueueEntry = tuple[int, str]
 """The due time of a job (`OrderPolicy.due_ms`) and its key."""
+_MIN_CHANGE = 0.25
+"""Queued jobs keep their prediction until it has changed by this fraction."""
+_JOBS_PER_END = 100
+"""Predictions are updated so rarely that at most this many jobs are sorted per ended run."""
 
 
 class JobClass(Value, frozen=True, cache_hash=True):
@@ -29,7 +34,7 @@ class JobClass(Value, frozen=True, cache_hash=True):
     project: str
     generation: int
     level: int
-    is_preemptible: bool
+    may_borrow: bool
     has_timeout: bool
 
     @property
@@ -45,8 +50,13 @@ class RunQueue:
         self.jobs: dict[str, Job] = {}
         self.weights: dict[str, int] = {}
         """The fair-share weight that came with each project's latest job."""
-        self._order = order
+        self.order = order
         self._classes: dict[JobClass, list[QueueEntry]] = {}
+        self.run_times = RunTimes()
+        self._kinds: Counter[JobKind] = Counter()
+        self._predicted_ms: dict[JobKind, int] = {}
+        """One prediction for all queued jobs of a kind, so that they stay in arrival order."""
+        self._ends = 0
 
     def __len__(self) -> int:
         return len(self.jobs)
@@ -58,8 +68,8 @@ class RunQueue:
 
     def set_order(self, order: OrderPolicy) -> None:
         """Sort the queue by another order."""
-        if order != self._order:
-            self._order = order
+        if order != self.order:
+            self.order = order
             self._classes.clear()
             for job in self.jobs.values():
                 self._classes.setdefault(self.class_of(job), []).append(self.entry_of(job))
@@ -75,19 +85,62 @@ class RunQueue:
             job.is_move,
             job.project,
             job.generation,
-            self._order.level(job.info.attained_ms),
-            job.is_preemptible,
+            self.order.level(job.info.attained_ms),
+            job.may_borrow,
             job.timeout_ms > 0,
         )
 
     def entry_of(self, job: Job) -> QueueEntry:
         """Return the sort key of a job within its project and priority class."""
-        return self._order.due_ms(job.info, job.queued_ms), job.key
+        service_ms = 0.0
+        if not job.is_preemptible:
+            service_ms = self.expected_ms(job) * service_rate(job.resources)
+        return self.order.due_ms(job.info, job.queued_ms, service_ms), job.key
+
+    def expected_ms(self, job: Job) -> int:
+        """Return the predicted run time of a job, which is at most its timeout."""
+        kind = JobKind.of(job)
+        run_ms = self._predicted_ms.get(kind)
+        if run_ms is None:
+            run_ms = self.run_times.predict_ms(kind)
+        return min(run_ms, job.timeout_ms or run_ms)
+
+    def record_end(self, run: RunningJob, now_ms: int) -> None:
+        """Learn from the run time of a job that has left its nodes."""
+        job = run.job
+        if run.is_staging or job.is_preemptible or job.info.interactive:
+            return
+        self.run_times.record(JobKind.of(job), max(0, now_ms - run.started_ms))
+        self._ends += 1
+        if self._ends * _JOBS_PER_END >= len(self.jobs):
+            self._update_predictions()
+
+    def restore_run_times(self, project: str, means: Iterable[MeanRunTime]) -> None:
+        """Load the stored run times of a project, before or after its jobs."""
+        self.run_times.restore(project, means)
+        self._update_predictions()
+
+    def _update_predictions(self) -> None:
+        self._ends = 0
+        projects = set()
+        for kind, before_ms in self._predicted_ms.items():
+            if abs(self.run_times.predict_ms(kind) - before_ms) > _MIN_CHANGE * before_ms:
+                projects.add(kind.project)
+        for kind in self._predicted_ms:
+            if kind.project in projects:
+                self._predicted_ms[kind] = self.run_times.predict_ms(kind)
+        for group, entries in self._classes.items():
+            if group.project in projects:
+                entries[:] = sorted(self.entry_of(self.jobs[key]) for _, key in entries)
 
     def add(self, job: Job) -> int:
         """Add a job, and return its index in its class."""
         assert job.key not in self.jobs, "the job is already queued"
         self.jobs[job.key], self.weights[job.project] = job, job.info.weight
+        kind = JobKind.of(job)
+        self._kinds[kind] += 1
+        if kind not in self._predicted_ms:
+            self._predicted_ms[kind] = self.run_times.predict_ms(kind)
         entries, entry = self._classes.setdefault(self.class_of(job), []), self.entry_of(job)
         index = bisect.bisect_left(entries, entry)
         entries.insert(index, entry)
@@ -103,6 +156,10 @@ class RunQueue:
         assert removed == entry, "the queue index is inconsistent"
         if not entries:
             del self._classes[group]
+        kind = JobKind.of(job)
+        self._kinds[kind] -= 1
+        if not self._kinds[kind]:
+            del self._kinds[kind], self._predicted_ms[kind]
         return index
 
     @contextmanager
@@ -124,55 +181,3 @@ class RunQueue:
             for group, entries in self._classes.items()
             if group.priority == job.priority and group.project == job.project
         )
-
-
-_ClassHead = tuple[QueueEntry, int, JobClass, Sequence[QueueEntry]]
-
-
-class QueueCursor:
-    """Iterates over the queue by priority, fair share and due time, without changing it.
-
-    While the caller handles a job, it can `charge` the job's project or `skip` the job's class.
-    """
-
-    def __init__(self, queue: RunQueue, shares: FairShare, now_ms: int) -> None:
-        self._queue = queue
-        self._shares = shares
-        self._now_ms = now_ms
-        self._planned: dict[str, float] = {}
-        self._skipped: set[JobClass] = set()
-
-    def __iter__(self) -> Iterator[tuple[JobClass, Job]]:
-        # One heap of classes per priority and project, and one heap of those. Entries are unique,
-        # so a comparison never gets past them.
-        by_project: dict[tuple[int, str], list[_ClassHead]] = {}
-        for group, entries in self._queue.classes.items():
-            head = (entries[0], 0, group, entries)
-            by_project.setdefault((group.priority, group.project), []).append(head)
-        projects = []
-        for (priority, project), heads in by_project.items():
-            heapq.heapify(heads)
-            projects.append((priority, self._share(project), heads[0][0], heads))
-        heapq.heapify(projects)
-        while projects:
-            priority, _, _, heads = heapq.heappop(projects)
-            (_, key), index, group, entries = heapq.heappop(heads)
-            if group not in self._skipped:
-                yield group, self._queue.jobs[key]
-            if index + 1 < len(entries) and group not in self._skipped:
-                heapq.heappush(heads, (entries[index + 1], index + 1, group, entries))
-            if heads:
-                heapq.heappush(projects, (priority, self._share(group.project), heads[0][0], heads))
-
-    def charge(self, job: Job) -> None:
-        """Count a job as started, which can give the next turn to another project."""
-        rate = service_rate(job.resources)
-        self._planned[job.project] = self._planned.get(job.project, 0.0) + rate
-
-    def skip(self, group: JobClass) -> None:
-        """Skip the remaining jobs of a class."""
-        self._skipped.add(group)
-
-    def _share(self, project: str) -> float:
-        weight, planned = self._queue.weights[project], self._planned.get(project, 0.0)
-        return self._shares.key(project, weight, self._now_ms, planned)

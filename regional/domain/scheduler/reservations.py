@@ -5,7 +5,7 @@ a reserved node, or reserved lending quota, in three cases:
 
 - It uses only what the holder will not need.
 - Its timeout ends before the reservation starts.
-- It is preemptible, so the holder can stop it in time.
+- It is preemptible, so the holder can stop it in time, and it has not been preempted often.
 """
 
 from collections.abc import Collection, Iterable
@@ -177,6 +177,6 @@ class Reservations:
         if reservation.is_preempting or not self._policy.backfill:
             return False
         start_by_ms, stop_ms = reservation.start_by_ms, self._state.now_ms + job.grace_ms
-        if job.is_preemptible and PreemptionRule.BACKFILL in self._policy.preemption:
+        if job.may_borrow and PreemptionRule.BACKFILL in self._policy.preemption:
             return not start_by_ms or stop_ms < start_by_ms
         return job.timeout_ms > 0 and stop_ms + job.timeout_ms <= start_by_ms

@@ -5,16 +5,19 @@ A search reads only the start of a sorted list, so its cost rarely depends on th
 
 import bisect
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
+from intertie.model.units import HOUR_MS
 from intertie.rules.scheduling.order import FairShare, service_rate
 from intertie.rules.scheduling.settings import QueuePolicy
-from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.jobs import FREE_PREEMPTIONS, RunningJob
 
 Entries = Sequence[tuple[int, str]]
 """Sort values and job keys, in ascending order."""
 _ListName = tuple[object, ...]
 _NO_END_MS = 1 << 62
+_MAX_QUANTUM_MS = 24 * HOUR_MS
+_MAX_DOUBLINGS = 32
 
 
 class RunningJobs:
@@ -26,6 +29,7 @@ class RunningJobs:
         self._policy = policy
         self._lists: dict[_ListName, list[tuple[int, str]]] = {}
         self._positions: dict[str, list[tuple[_ListName, int]]] = {}
+        self._allocated: dict[int, dict[str, float]] = {}
 
     def set_policy(self, policy: QueuePolicy, now_ms: int) -> None:
         """Index the jobs by another policy. The usage of projects is kept."""
@@ -43,6 +47,7 @@ class RunningJobs:
         else:
             self.shares.allocate(run.job.project, service_rate(run.job.resources), now_ms)
         self.by_key[key], self._positions[key] = run, list(self._positions_of(run))
+        self._count(run, 1)
         for name, value in self._positions[key]:
             bisect.insort(self._lists.setdefault(name, []), (value, key))
 
@@ -72,27 +77,55 @@ class RunningJobs:
         """Return the guests of a priority class, those with the least unsaved work first."""
         return self._lists.get(("guests", priority, preemptible), ())
 
-    def reaching(self, job: Job, level: int) -> Entries:
-        """Return the interruptible jobs of the same project and class, sorted by `served_ms`."""
-        return self._lists.get(("level", job.priority, job.project, level), ())
+    def allocated(self, priority: int) -> Mapping[str, float]:
+        """Return the service rate of each project in a class, without the jobs being stopped."""
+        return self._allocated.get(priority, {})
+
+    def preemptible_projects(self, priority: int) -> list[str]:
+        """Return the projects that run preemptible jobs in a class."""
+        if not self.guests(priority, preemptible=True):
+            return []
+        return [name for name in self.allocated(priority) if self.reaching(priority, name, 0)]
+
+    def reaching(self, priority: int, project: str, level: int) -> Entries:
+        """Return the interruptible jobs of a project and class, sorted by `served_ms`.
+
+        Level 0 also has the opportunistic jobs that are not interruptible.
+        """
+        return self._lists.get(("level", priority, project, level), ())
 
     def served_ms(self, run: RunningJob, level: int) -> int:
-        """Return when a job has both reached a feedback level above 0 and used its quantum."""
+        """Return when a job has both reached a feedback level and had its minimum run time."""
         job, rate = run.job, service_rate(run.job.resources)
-        missing_ms = self._policy.order.level_limits_ms[level - 1] - job.info.attained_ms
+        limit_ms = self._policy.order.level_limits_ms[level - 1] if level else 0
+        missing_ms = limit_ms - job.info.attained_ms
         # Without a checkpoint, each run starts from the beginning. It then gets as much time as all
         # earlier runs together, so that the task finishes at some point.
-        earlier_ms = 0 if job.has_checkpoint else job.info.attained_ms / rate
-        protected_ms = max(self._policy.quantum_ms, job.checkpoint_ms, earlier_ms)
+        earned_ms = job.info.attained_ms / rate
+        if job.has_checkpoint:
+            # The earlier run time stays the limit: a project can cause preemptions of its own jobs.
+            doublings = min(job.info.preemptions - FREE_PREEMPTIONS, _MAX_DOUBLINGS)
+            earned_ms = min(earned_ms, self._policy.quantum_ms * 2.0**doublings, _MAX_QUANTUM_MS)
+        protected_ms = max(self._policy.quantum_ms, job.checkpoint_ms, earned_ms)
         return run.started_ms + math.ceil(max(protected_ms, missing_ms / rate))
 
     def first_served_ms(self, run: RunningJob) -> int | None:
-        """Return when a less-served job may first preempt a job, or None if none ever may."""
-        return self.served_ms(run, 1) if self._levels_of(run) else None
+        """Return when a job of the same class may first preempt a job, or None if none ever may."""
+        return self.served_ms(run, 0) if self._levels_of(run) else None
 
     def _levels_of(self, run: RunningJob) -> range:
-        is_eligible = run.job.interruptible and not run.job.is_native and not run.is_staging
-        return range(1, len(self._policy.order.level_limits_ms) + 1 if is_eligible else 1)
+        if not run.job.is_preemptible or run.is_staging:
+            return range(0)
+        return range(len(self._policy.order.level_limits_ms) + 1 if run.job.interruptible else 1)
+
+    def _count(self, run: RunningJob, sign: int) -> None:
+        if run.stop_by_ms:
+            return
+        job = run.job
+        rates = self._allocated.setdefault(job.priority, {})
+        rate = round(rates.pop(job.project, 0.0) + sign * service_rate(job.resources), 6)
+        if rate > 0:
+            rates[job.project] = rate
 
     def _positions_of(self, run: RunningJob) -> Iterator[tuple[_ListName, int]]:
         job = run.job
@@ -110,6 +143,7 @@ class RunningJobs:
                 yield ("level", job.priority, job.project, level), self.served_ms(run, level)
 
     def _unlist(self, key: str) -> None:
+        self._count(self.by_key[key], -1)
         for name, value in self._positions.pop(key):
             entries = self._lists[name]
             del entries[bisect.bisect_left(entries, (value, key))]

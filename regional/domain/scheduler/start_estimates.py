@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from intertie.base.values import Value
 from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.settings import QueuePolicy
+from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation, SchedulingPlan
 from regional.domain.scheduler.jobs import Job, RunningJob
 from regional.domain.scheduler.preemption import Preemption
-from regional.domain.scheduler.queue import JobClass, QueueCursor
+from regional.domain.scheduler.queue import JobClass
 
 _MAX_COUNTED_SLOTS = 4_096
 _SLOTS_TTL_MS = 60_000
@@ -45,7 +46,7 @@ class StartEstimator:
         """Yield the jobs that still wait after `plan`, in order, except those that fit no node."""
         reservations = {each.job.key: each for each in plan.reservations}
         placed = {each.run_key for each in plan.decisions if isinstance(each, PlaceRun)}
-        cursor, position = QueueCursor(state.queue, state.running.shares, state.now_ms), 0
+        cursor, position = QueueCursor(state), 0
         next_start_ms: dict[bool, float] = {}  # Jobs with devices do not delay those without.
         typical_ms = self._typical_ms
         for group, job in _holders_first(state, plan, cursor):

@@ -14,6 +14,7 @@ from regional.domain.scheduler.fragmentation import TaskMix
 from regional.domain.scheduler.jobs import job_of, running_job_of
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.scheduler.queue import RunQueue
+from regional.domain.scheduler.run_times import MeanRunTime
 from regional.domain.scheduler.running import RunningJobs
 from serverlib.runtime.effects import Write
 
@@ -23,11 +24,12 @@ _REMOVAL_DELAY_MS = 100
 
 
 class ProjectUsage(Value, frozen=True, kw_only=True):
-    """The stored fair-share usage of a project, in device-milliseconds as of `at_ms` (UTC)."""
+    """A project's stored run times, and its usage in device-milliseconds as of `at_ms` (UTC)."""
 
     project: str
     usage_ms: int
     at_ms: int
+    run_times: tuple[MeanRunTime, ...] = ()
 
 
 @dataclass(eq=False)
@@ -53,6 +55,7 @@ class JobTracker:
         rate = shares.rate(row.project)
         shares.restore(row.project, row.usage_ms, row.at_ms)
         shares.allocate(row.project, rate, self.effects.now.utc_ms)
+        self.queue.restore_run_times(row.project, row.run_times)
 
     def on_run_change(self, run: RegionRun) -> None:
         """Handle a rank that was loaded or changed."""
@@ -80,6 +83,8 @@ class JobTracker:
         now_ms, before = self.effects.now.utc_ms, self.running.by_key.get(key)
         after = running_job_of(ranks, self.notice_ms, before, now_ms)
         if before is not None:
+            if after is None:
+                self.queue.record_end(before, now_ms)
             self._save_usage(before.job.project)
         if after == before:
             return
@@ -98,5 +103,6 @@ class JobTracker:
         if abs(now_ms - saved_ms) >= _SAVE_USAGE_EVERY_MS:
             self._usage_saved_ms[project] = now_ms
             usage_ms = round(self.running.shares.usage_ms(project, now_ms))
-            row = ProjectUsage(project=project, usage_ms=usage_ms, at_ms=now_ms)
+            means = self.queue.run_times.of_project(project)
+            row = ProjectUsage(project=project, usage_ms=usage_ms, at_ms=now_ms, run_times=means)
             self.effects.emit(Write(SHARD, USAGE, project, row))

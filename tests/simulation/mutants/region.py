@@ -293,7 +293,7 @@ MUTANTS = (
         ("I11",),
         (
             Cut(
-                "regional.domain.scheduler.queue:QueueCursor.__iter__",
+                "regional.domain.scheduler.cursor:QueueCursor.__iter__",
                 "(group.priority, group.project)",
                 "(0, group.project)",
             ),

@@ -4,24 +4,28 @@ Tasks are sorted by three keys:
 
 1. Priority class: the owner's work, guaranteed, normal, opportunistic.
 2. The project's decayed usage divided by its weight, as in Slurm's classic fair share.
-3. Due time. It implements a multilevel feedback queue by attained service (Tiresias, NSDI 2019):
-   each level adds a fixed delay to the task's age, so a task on a low level passes newer tasks once
-   it has waited that long. The due time of a task with a deadline depends only on its slack.
+3. Due time: the time of submission plus a delay. A task passes newer ones once it has waited for
+   its delay, so none starves. The delay grows with the task's attained service, in feedback levels
+   (Tiresias, NSDI 2019). Under `short_first`, it also grows with the expected device time of a task
+   that cannot be preempted. The due time of a task with a deadline depends only on its slack.
 
-A due time does not change while the task waits, so queues can stay sorted. Price is not an input.
+A due time does not depend on the current time, so queues can stay sorted. Price is not an input.
 """
 
 import bisect
 import math
+import zlib
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Annotated
 
 from msgspec import Meta
 
-from intertie.base.values import Value
+from intertie.base.values import Value, changed
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
-from intertie.model.spec import Priority
+from intertie.model.spec import Priority, TaskSpec
+from intertie.model.states import Outcome
 from intertie.model.task import Run, Task
 from intertie.model.units import HOUR_MS
 from intertie.model.validate import resource_requests
@@ -33,6 +37,8 @@ PRIORITY_NAMES = ("owner", *(priority.value for priority in PRIORITY_NUMBERS))
 """The name of each priority number."""
 CORES_PER_DEVICE = 8
 """This many CPU cores count as much service as one accelerator."""
+MAX_DELAY_MS = 14 * 24 * HOUR_MS
+"""The longest time for which shorter tasks can pass a task because of its expected device time."""
 
 _LOOKAHEAD_MS = 60_000
 """Current allocations count as this much usage, so a project's turn ends as soon as runs start."""
@@ -45,16 +51,25 @@ OrderKey = tuple[int, float, int]
 """Priority number, usage per weight and due time. The lowest key goes first."""
 
 
+class OrderMode(StrEnum):
+    """How tasks that cannot be preempted are ordered."""
+
+    SHORT_FIRST = "short_first"
+    ARRIVAL = "arrival"
+
+
 class OrderPolicy(Value, frozen=True, kw_only=True):
     """Settings of the queue order.
 
     Attributes:
         level_limits_ms: Attained service, in device-milliseconds, at which each lower level begins.
-        ageing_factor: A level's delay is this multiple of the service at which the level begins.
+        ageing_factor: A task's delay is this multiple of its expected device time, or of the
+            service at which its level begins.
         deadline_horizon_ms: A task with this much slack ranks like a task that was just submitted.
         usage_half_life_ms: Past usage counts half as much after this time.
     """
 
+    mode: OrderMode = OrderMode.SHORT_FIRST
     level_limits_ms: _Levels = (HOUR_MS, 5 * HOUR_MS, 25 * HOUR_MS)
     ageing_factor: Weight = 8.0
     deadline_horizon_ms: Period = 24 * HOUR_MS
@@ -64,9 +79,10 @@ class OrderPolicy(Value, frozen=True, kw_only=True):
         """Return the feedback level for attained service in device-ms. Level 0 goes first."""
         return bisect.bisect_right(self.level_limits_ms, attained_ms)
 
-    def due_ms(self, info: QueueInfo, at_ms: int) -> int:
+    def due_ms(self, info: QueueInfo, at_ms: int, service_ms: float = 0.0) -> int:
         """Return the due time of a task that entered a queue at `at_ms`.
 
+        `service_ms` is its expected device time, or 0 if it can be preempted.
         The federation's clock has precedence, so network delays cannot reorder its tasks.
         """
         at_ms = info.as_of_ms or at_ms
@@ -74,6 +90,8 @@ class OrderPolicy(Value, frozen=True, kw_only=True):
             return at_ms + info.slack_ms - self.deadline_horizon_ms
         level = self.level(info.attained_ms)
         delay_ms = round(self.ageing_factor * self.level_limits_ms[level - 1]) if level else 0
+        if self.mode is OrderMode.SHORT_FIRST and not info.interactive:
+            delay_ms += min(MAX_DELAY_MS, round(self.ageing_factor * service_ms))
         return at_ms - info.waited_ms + delay_ms
 
 
@@ -95,6 +113,17 @@ def run_rate(task: Task, run: Run) -> float:
 def attained_ms(task: Task) -> int:
     """Return the service that the ended runs of a live task have attained, in device-ms."""
     return round(sum(run.ran_ms * run_rate(task, run) for run in task.runs if run.ran_ms))
+
+
+def count_preemptions(task: Task) -> int:
+    """Return how many runs of a task were preempted for other guests."""
+    return sum(run.outcome is Outcome.PREEMPTED and run.cause != "owner" for run in task.runs)
+
+
+def with_spec(info: QueueInfo, spec: TaskSpec) -> QueueInfo:
+    """Add the order inputs that depend only on a task's spec."""
+    interactive = spec.service is not None or spec.workspace is not None
+    return changed(info, name_hash=zlib.crc32(spec.name.encode()), interactive=interactive)
 
 
 @dataclass(slots=True)

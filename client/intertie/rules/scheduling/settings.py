@@ -28,6 +28,7 @@ class PreemptionRule(StrEnum):
 
     OWNER = "owner"
     CLASS = "class"
+    SHARE = "share"
     SERVICE = "service"
     BACKFILL = "backfill"
 

@@ -25,7 +25,9 @@ from intertie.rules.scheduling.order import (
     OrderKey,
     OrderPolicy,
     attained_ms,
+    count_preemptions,
     run_rate,
+    with_spec,
 )
 
 _SAVE_INTERVAL_MS = 60_000
@@ -150,7 +152,7 @@ class Projects:
         if spec.tolerance.deadline:
             saved_ms = sum(run.useful_ms for run in task.runs) if task.checkpoint else 0
             slack_ms = spec.tolerance.deadline - age_ms - max(0, work_ms - saved_ms)
-        return QueueInfo(
+        info = QueueInfo(
             project=task.project,
             weight=self.get(task.project).weight,
             priority=self.priority(task.project, spec.priority),
@@ -158,7 +160,9 @@ class Projects:
             waited_ms=max(0, age_ms - blocked_ms - sum(run.ran_ms for run in task.runs)),
             slack_ms=slack_ms,
             as_of_ms=self._effects.now.utc_ms,
+            preemptions=count_preemptions(task),
         )
+        return with_spec(info, spec)
 
     def queue_info_of_spec(self, name: str, spec: TaskSpec, work_ms: int) -> QueueInfo:
         """Return the order inputs that a spec would have if it were submitted now."""

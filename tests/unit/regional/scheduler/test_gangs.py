@@ -16,6 +16,7 @@ from intertie.model.agent_session import (
 from intertie.model.egress import RankEndpoint
 from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.pool import Location
+from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, WaitReason
 from intertie.model.token import Epoch
@@ -243,12 +244,12 @@ def test_each_rank_is_metered_separately(pool: Region) -> None:
 
 
 def test_small_runs_do_not_starve_a_gang(pool: Region) -> None:
-    """Freed nodes are reserved for the gang, although a later small run would fit."""
+    """Freed nodes are reserved for a gang that has aged, although a later small run would fit."""
     small = TaskSpec(run=RunSpec(command=("x",)), resources=Resources(cpu=3_000, memory=GIB))
     running = [
         (node, start) for _ in range(3) for node, start in started(pool.assign(small)[1]).items()
     ]
-    waiting, _ = pool.assign(gang(2))
+    waiting, _ = pool.assign(gang(2), queue=QueueInfo(project="vision", waited_ms=3_600_000))
     pool.assign(small)
     pool.report_ended(*running[0])
     assert not pool.run(waiting).node

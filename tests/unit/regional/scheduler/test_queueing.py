@@ -26,7 +26,7 @@ from intertie.model.spec import (
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Epoch
 from intertie.model.validate import resource_requests
-from intertie.rules.scheduling.order import OrderPolicy
+from intertie.rules.scheduling.order import OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import QueuePolicy, SchedulerSettings
 from regional.domain.events import CreateNative, SchedulerChanged, SetLending
 from regional.domain.scheduler.backfill import BackfillScheduler
@@ -60,8 +60,9 @@ def job(devices: int, *, timeout: int = 0, interruptible: bool = False, **more: 
 
 @pytest.fixture
 def pool(region: Region) -> Region:
-    """A region with a long lease and one node of eight devices."""
-    region.restart(site=changed(SITE, max_queue=100_000))
+    """A region with a long lease and one node of eight devices, which sorts by arrival."""
+    queue = QueuePolicy(order=OrderPolicy(mode=OrderMode.ARRIVAL))
+    region.restart(site=changed(SITE, max_queue=100_000, queue=queue))
     region.connect_federation(lease_ms=30 * DAY)
     region.attach("n1", capability=NODE)
     return region
@@ -459,7 +460,7 @@ def test_new_settings_start_a_pass(pool: Region) -> None:
 def configured(*settings: str) -> Region:
     """Return a region like `pool` that has loaded these settings."""
     region = new_region()
-    region.restart(site=region_site(*settings))
+    region.restart(site=region_site("queue.order=arrival", *settings))
     region.connect_federation(lease_ms=30 * DAY)
     region.attach("n1", capability=NODE)
     return region
