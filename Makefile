@@ -5,13 +5,14 @@
 PYTHON ?= python3
 VENV   := .venv/bin
 CHECK  ?=
+PART   ?=
 SUITE  ?= test
 MINUTES ?= 3
 AGENTS  ?= 4
 SEED    ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test-fast test test-all test-guest explore check chaos lint fmt stubs docs site figures baseline pins environment environment-test clean
+.PHONY: help demo test-fast test test-all test-parts test-guest explore check chaos lint fmt stubs docs site figures baseline pins environment environment-test clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -27,7 +28,10 @@ test: environment-test  ## run everything that CI checks
 
 test-all: environment-test  ## also slow tests, coverage, long chaos, mutants, PyTorch, Slurm, Kubernetes and the guests (needs micromamba and several GB)
 	@$(PYTHON) tools/environment.py heavy
-	@$(VENV)/python -m tools.check --suite all
+	@$(VENV)/python -m tools.check --suite all $(if $(PART),--part $(PART))
+
+test-parts:  ## list the parts of test-all; to run one: make test-all PART=sites
+	@$(PYTHON) -m tools.check --list-parts
 
 test-guest: environment  ## run nodes in Debian guests, with systemd and cgroup v2 (needs root)
 	@$(PYTHON) tools/environment.py guest

@@ -5,6 +5,7 @@ one by one, because they use both CPUs themselves.
 """
 
 import argparse
+import contextlib
 import os
 import re
 import shutil
@@ -15,15 +16,15 @@ import time
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
-from pathlib import Path
 
-from tools.checklist import SUITES, Check
+from tools.checklist import PARTS, SUITES, Check
 from tools.environment import ROOT
 
 LOGS = ROOT / ".tools" / "logs"
 SHOWN_LINES = 150
 SHOWN_COLUMNS = 300
 WORKERS = 2
+CLEANUP_S = 60
 ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
 
 
@@ -46,8 +47,15 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("names", nargs="*", metavar="CHECK", help="run these checks only")
     parser.add_argument("--suite", choices=SUITES, default="test", help="the suite to run")
     parser.add_argument("--list", action="store_true", help="list the checks and stop")
+    parser.add_argument("--part", choices=PARTS, help="run one part of the suite `all`")
+    parser.add_argument("--list-parts", action="store_true", help="list those parts and stop")
     options = parser.parse_args(arguments)
-    checks = SUITES[options.suite]
+    if options.list_parts:
+        for name, checks in PARTS.items():
+            names = ", ".join(check.name for check in checks)
+            print(f"{name:16} {names if len(checks) > 1 else checks[0].title}")
+        return 0
+    checks = PARTS[options.part] if options.part else SUITES[options.suite]
     if options.list:
         print("\n".join(f"{check.name:16} {check.title}" for check in checks))
         return 0
@@ -55,10 +63,18 @@ def main(arguments: Sequence[str]) -> int:
     if unknown:
         parser.error(f"no check named {', '.join(sorted(unknown))}; --list shows them")
     chosen = [check for check in checks if not options.names or check.name in options.names]
+    print(f"{options.part or options.suite} at commit {current_commit()}", flush=True)
     started = time.perf_counter()
     results = run_all(chosen)
     print(f"{len(results)} checks in {time.perf_counter() - started:.0f} s")
-    return summarise(results, options.suite)
+    return summarise(results, "all" if options.part else options.suite)
+
+
+def current_commit() -> str:
+    """Return the ID of the commit, and say if tracked files differ from it."""
+    command = ["git", "describe", "--always", "--exclude=*", "--dirty= with uncommitted changes"]
+    found = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    return found.stdout.strip() or "unknown"
 
 
 def run_all(checks: Iterable[Check]) -> list[Result]:
@@ -77,37 +93,50 @@ def run_all(checks: Iterable[Check]) -> list[Result]:
 
 
 def run_one(check: Check) -> Result:
-    """Run one check within its timeout and save its output in `.tools/logs/`."""
+    """Run one check within its timeout and write its output to `.tools/logs/` as it arrives."""
     started = time.perf_counter()
-    if check.empties:
-        shutil.rmtree(check.empties, ignore_errors=True)
-        check.empties.mkdir(parents=True)
+    if check.coverage:
+        shutil.rmtree(check.coverage, ignore_errors=True)
+        check.coverage.mkdir(parents=True)
     environment = {**os.environ, **check.environment, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"}
     # Without cached bytecode, every pytest process would rewrite every test module again.
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
-    with subprocess.Popen(
-        check.command,
-        cwd=ROOT,
-        env=environment,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        errors="replace",
-        start_new_session=True,
-    ) as process:
+    LOGS.mkdir(parents=True, exist_ok=True)
+    log = LOGS / f"{check.name}.log"
+    with (
+        log.open("wb") as stream,
+        subprocess.Popen(
+            check.command,
+            cwd=ROOT,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=stream,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        ) as process,
+    ):
         try:
-            output, _ = process.communicate(timeout=check.limit_s)
+            ok = process.wait(timeout=check.limit_s) == 0
         except subprocess.TimeoutExpired:
-            os.killpg(process.pid, signal.SIGKILL)
-            output, _ = process.communicate()
-            output += f"\nstopped: {check.name} ran longer than {check.limit_s} s\n"
+            ok = False
+            interrupt(process)
+            stream.write(f"\nstopped: {check.name} ran longer than {check.limit_s} s\n".encode())
+        except KeyboardInterrupt:
+            interrupt(process)
+            raise
     seconds = time.perf_counter() - started
-    output = ESCAPES.sub("", output)
-    write_log(check.name, output)
-    ok = process.returncode == 0
+    output = ESCAPES.sub("", log.read_text(encoding="utf-8", errors="replace"))
     passed, failed, skipped = counts(check, output, ok=ok)
     return Result(check, ok, seconds, output, passed, failed, skipped)
+
+
+def interrupt(process: subprocess.Popen[bytes]) -> None:
+    """Stop a check. SIGINT comes first, so that pytest stops its servers and prints its report."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGINT)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(timeout=CLEANUP_S)
+        os.killpg(process.pid, signal.SIGKILL)
 
 
 def counts(check: Check, output: str, *, ok: bool) -> tuple[int, int, int]:
@@ -144,16 +173,11 @@ def report(result: Result) -> None:
     sys.stdout.flush()
 
 
-def write_log(name: str, output: str) -> Path:
-    """Save the full output of a check."""
-    LOGS.mkdir(parents=True, exist_ok=True)
-    path = LOGS / f"{name}.log"
-    path.write_text(output, encoding="utf-8")
-    return path
-
-
 def summarise(results: Sequence[Result], suite: str = "test") -> int:
-    """Print the failed checks and the total counts; return the exit status."""
+    """Print the skipped tests, the failed checks and the total counts; return the exit status."""
+    for result in results:
+        for line in re.findall(r"^SKIPPED .*", result.output, re.MULTILINE):
+            print(line[:SHOWN_COLUMNS])
     failures = [result.check.name for result in results if not result.ok]
     if failures:
         repeat = f"make check SUITE={suite} CHECK={failures[0]}"

@@ -10,10 +10,12 @@ from pathlib import Path
 from tools.environment import CONDA_PREFIX, ML_VENV, ROOT, VENV
 
 CHAOS = "tests/e2e/chaos/test_chaos.py"
-COVERAGE_DATA = ROOT / ".tools" / "coverage" / "data"
+COVERAGE = ROOT / ".tools" / "coverage"
 SEEDS = 100
 """Number of simulator seeds in `make test`."""
 SMOKE_TEST = "tests/e2e/test_smoke.py"
+PART_LIMIT_S = 5_400
+"""Timeout of a check in `make test-all`. It is three times the longest expected duration."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +23,8 @@ class Check:
     """A command that passes if it exits with status 0.
 
     Checks marked `concurrent` run two at a time; the rest run afterwards, one by one.
-    `counts_tests` means that the command is pytest. The directory `empties` is emptied first.
+    `counts_tests` means that the command is pytest. The directory `coverage` is emptied first, and
+    receives the coverage data.
     """
 
     name: str
@@ -29,7 +32,7 @@ class Check:
     command: tuple[str, ...]
     concurrent: bool = True
     counts_tests: bool = False
-    empties: Path | None = None
+    coverage: Path | None = None
     limit_s: int = 300
     environment: Mapping[str, str] = field(default_factory=dict)
 
@@ -51,7 +54,7 @@ def _seeds(count: int, first: int = 0) -> Check:
     arguments = ("--first-seed", str(first), "--seeds", str(count), "--jobs", "2")
     title = f"{count} simulated federations under faults, from seed {first}"
     command = _module("tests.simulator", "fuzz", *arguments)
-    return Check("seeds", title, command, concurrent=False, limit_s=900)
+    return Check("seeds", title, command, concurrent=False, limit_s=max(900, 3 * count))
 
 
 def _chaos(seconds: int) -> Check:
@@ -61,8 +64,38 @@ def _chaos(seconds: int) -> Check:
 
 def _with_coverage(check: Check) -> Check:
     command = _module("coverage", "run", *check.command[1:])
-    environment = {**check.environment, **_MEASURED}
-    return replace(check, command=command, environment=environment, limit_s=2 * check.limit_s)
+    directory = COVERAGE / check.name
+    environment = {**check.environment, "COVERAGE_FILE": str(directory / "data")}
+    return replace(
+        check, command=command, environment=environment, coverage=directory, limit_s=PART_LIMIT_S
+    )
+
+
+def _ignore(*paths: str) -> tuple[str, ...]:
+    return tuple(f"--ignore={path}" for path in paths)
+
+
+def _files(directory: str, *names: str) -> tuple[str, ...]:
+    return tuple(f"tests/{directory}/test_{name}.py" for name in names)
+
+
+def _parallel(name: str, title: str, *paths: str) -> Check:
+    return _pytest(name, title, *_PARALLEL, "-m", "not alone and not heavy", *paths, *_REST)
+
+
+def _heavy(name: str) -> Check:
+    """Return the check of an entry of `_HEAVY`, without the paths that other entries name."""
+    title, paths = _HEAVY[name]
+    directories = tuple(f"{path}/" for path in paths)
+    taken = [
+        path for _, others in _HEAVY.values() for path in others if path.startswith(directories)
+    ]
+    environment = {
+        "INTERTIE_TEST_ML_PYTHON": str(ML_VENV / "bin" / "python"),
+        "PATH": f"{os.environ.get('PATH', os.defpath)}:{CONDA_PREFIX / 'bin'}",
+    }
+    check = _pytest(name, title, "-m", "heavy", *paths, *_ignore(*taken), *_REST)
+    return replace(check, limit_s=PART_LIMIT_S, environment=environment)
 
 
 _PARALLEL = ("-n", "3", "--dist", "loadscope", "--no-loadscope-reorder")
@@ -71,8 +104,7 @@ _PARALLEL = ("-n", "3", "--dist", "loadscope", "--no-loadscope-reorder")
 Directories run one after another. An idle federation uses a tenth of a core, so the ones that the
 end-to-end tests share must not outlive them.
 """
-_REST = ("--ignore=tests/packaging", "--ignore=tests/guest", f"--ignore={CHAOS}")
-_MEASURED = {"COVERAGE_FILE": str(COVERAGE_DATA)}
+_REST = _ignore("tests/packaging", "tests/guest", CHAOS)
 
 _LINT = (
     Check("mypy", "strict type check", _module("mypy", "--no-error-summary")),
@@ -97,18 +129,51 @@ _WHEEL = replace(
     _pytest("wheel", "the built package, outside the checkout", "tests/packaging"),
     concurrent=True,
 )
-_TESTS = _pytest(
-    "tests", "tests that may share the machine", *_PARALLEL, "-m", "not alone and not heavy", *_REST
+_TESTS = _parallel("tests", "tests that may share the machine")
+_UNIT = _parallel(
+    "unit", "unit, contract and simulation tests", *_ignore("tests/integration", "tests/e2e")
 )
+_INTEGRATION = _parallel("integration", "one real service at a time", "tests/integration")
+_E2E = _parallel("e2e", "all services as real processes", "tests/e2e")
 _ALONE = _pytest("tests-alone", "tests that measure real time", "-m", "alone and not heavy", *_REST)
-_HEAVY = replace(
-    _pytest("heavy", "slow tests and third-party software", "-m", "heavy", *_REST),
-    limit_s=10_800,  # About 200 serial tests, and the first build of the container image.
-    environment={
-        "INTERTIE_TEST_ML_PYTHON": str(ML_VENV / "bin" / "python"),
-        "PATH": f"{os.environ.get('PATH', os.defpath)}:{CONDA_PREFIX / 'bin'}",
-    },
-)
+_HEAVY: Mapping[str, tuple[str, tuple[str, ...]]] = {
+    "heavy": ("heavy unit, contract, simulation and integration tests", ("tests",)),
+    "differential": ("comparisons with podman, pip, uv and others", ("tests/differential",)),
+    "e2e-clusters": (
+        "Slurm, Kubernetes and pilots",
+        ("tests/e2e/operators", *_files("e2e", "pilots", "providers", "slurm")),
+    ),
+    "e2e-data": (
+        "checkpoints, inputs, outputs and disks",
+        (
+            "tests/e2e/disks",
+            *_files("e2e", "checkpoints", "copies", "data", "data_path", "pipeline_s3"),
+            *_files("e2e", "pipelines", "s3", "s3_blob_root", "sharded_checkpoints"),
+        ),
+    ),
+    "e2e-examples": (
+        "the demo, the tutorials and the examples",
+        (
+            "tests/e2e/tour",
+            *_files("e2e", "demo", "function_examples", "migration_guides"),
+            *_files("e2e", "pytorch_examples", "tutorials"),
+        ),
+    ),
+    "e2e-services": (
+        "services, the console, tunnels, links and workspaces",
+        (
+            *("tests/e2e/console", "tests/e2e/services"),
+            *_files("e2e", "links", "port_forward", "ssh_and_cp", "workspaces"),
+        ),
+    ),
+    "e2e-other": ("all other heavy end-to-end tests", ("tests/e2e",)),
+    "sites-training": (
+        "distributed training on separate hosts",
+        _files("sites", "flower", "gangs", "launchers", "training"),
+    ),
+    "sites": ("all other tests on separate hosts", ("tests/sites",)),
+}
+"""Titles and paths of the checks with heavy tests. A file belongs to its most specific path."""
 _GUEST = replace(
     _pytest("guest", "nodes on Debian's kernel and systemd", "tests/guest"),
     limit_s=10_800,  # The CPU is emulated, and the first run builds the images.
@@ -128,33 +193,32 @@ _MUTANTS = Check(
     "the simulator detects every mutant",
     _module("tests.simulation.mutants", "--jobs", "2"),
     concurrent=False,
-    limit_s=3_600,
+    limit_s=PART_LIMIT_S,
 )
 _COVERAGE = Check(
     "coverage",
-    "minimum branch coverage",
+    "minimum branch coverage in the parts unit, integration, e2e and alone",
     _module("tools.coverage_floor"),
     concurrent=False,
-    environment=_MEASURED,
+    limit_s=PART_LIMIT_S,  # It combines the data of thousands of processes.
 )
+
+PARTS: Mapping[str, tuple[Check, ...]] = {
+    "static": (*_LINT, _SITE, _WHEEL),
+    **{check.name: (_with_coverage(check),) for check in (_UNIT, _INTEGRATION, _E2E)},
+    "alone": (_with_coverage(_ALONE), _with_coverage(_chaos(seconds=180))),
+    "coverage": (_COVERAGE,),
+    "simulator": (_seeds(1_000), _MUTANTS),
+    **{name: (_heavy(name),) for name in _HEAVY},
+    "guest": (_GUEST,),
+}
+"""The parts of `make test-all`. Only `coverage` depends on other parts."""
 
 SUITES: Mapping[str, tuple[Check, ...]] = {
     "lint": _LINT,
     "fast": (*_LINT, _seeds(20), _FAST),
     "test": (*_LINT, _SITE, _WHEEL, _seeds(SEEDS), _TESTS, _ALONE, _chaos(seconds=45)),
-    "all": (
-        *_LINT,
-        _SITE,
-        _WHEEL,
-        _seeds(1_000),
-        replace(_with_coverage(_TESTS), empties=COVERAGE_DATA.parent),
-        _with_coverage(_ALONE),
-        _with_coverage(_chaos(seconds=180)),
-        _HEAVY,
-        _GUEST,
-        _MUTANTS,
-        _COVERAGE,
-    ),
+    "all": tuple(check for checks in PARTS.values() for check in checks),
     "explore": (_PROPERTIES, _seeds(SEEDS, first=secrets.randbelow(10**9))),
 }
 """The checks of `make lint`, `test-fast`, `test`, `test-all` and `explore`."""

@@ -5,7 +5,6 @@ grows. Lower one only with a reason in the commit message.
 """
 
 import json
-import os
 import subprocess
 import sys
 import tempfile
@@ -15,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tools.checklist import PARTS
 from tools.environment import ROOT
 
 
@@ -51,15 +51,27 @@ def read_floors() -> dict[str, float]:
 
 def measured_files() -> dict[str, Any]:
     """Combine the data files of all processes and return coverage's JSON entry of each file."""
-    data = Path(os.environ["COVERAGE_FILE"])
+    directories = {
+        check.coverage: part for part, checks in PARTS.items() for check in checks if check.coverage
+    }
+    for directory, part in directories.items():
+        if not any(directory.glob("data.*")):
+            sys.exit(f"{directory} has no coverage data. Run: make test-all PART={part}")
     coverage = [sys.executable, "-m", "coverage"]
-    if any(data.parent.glob(f"{data.name}.*")):
-        subprocess.run([*coverage, "combine", "--quiet"], cwd=ROOT, check=True)
-    with tempfile.TemporaryDirectory() as directory:
-        report = Path(directory) / "coverage.json"
-        command = [*coverage, "json", "--quiet", "--fail-under=0", "-o", str(report)]
+    with tempfile.TemporaryDirectory() as temporary:
+        options = ["--quiet", f"--data-file={temporary}/data"]
+        combine = [*coverage, "combine", *options, "--keep", *map(str, directories)]
+        subprocess.run(combine, cwd=ROOT, check=True)
+        report = Path(temporary) / "coverage.json"
+        command = [*coverage, "json", *options, "--fail-under=0", "-o", str(report)]
         subprocess.run(command, cwd=ROOT, check=True)
         files: dict[str, Any] = json.loads(report.read_bytes())["files"]
+    for directory, part in directories.items():
+        for path in files:
+            if (ROOT / path).stat().st_mtime > directory.stat().st_mtime:
+                sys.exit(
+                    f"{path} has changed since it was measured. Run: make test-all PART={part}"
+                )
     return files
 
 
