@@ -110,7 +110,7 @@ class PlanApplier:
         reason = {
             PreemptionRule.OWNER: "the owner of the pool needs its resources",
             PreemptionRule.CLASS: f"a task of a higher priority ({priority}) needs its resources",
-            PreemptionRule.SHARE: "its project is above its fair share, and another one is waiting",
+            PreemptionRule.SHARE: "its project is above its share, and another project is waiting",
             PreemptionRule.SERVICE: "a task of the same project that has run less gets its turn",
             PreemptionRule.BACKFILL: "its resources were reserved for a task ahead of it",
         }[decision.rule]

@@ -33,6 +33,7 @@ from regional.domain.scheduler.queue import JobClass
 from regional.domain.scheduler.reservations import Reservations
 from regional.domain.scheduler.running import RunningJobs
 from regional.domain.scheduler.search import FoundPlacement, Search
+from regional.domain.scheduler.shares import Donor
 
 MAX_BLOCKED_CLASSES = 1_000
 """A pass ends after this many classes that cannot start."""
@@ -235,20 +236,20 @@ class _Pass:
         self, group: JobClass, job: Job, request: ResourceRequest
     ) -> Reservation | None:
         reservations, preemption = self._reservations, self._preemption
-        above_share = []
+        donors = []
         if PreemptionRule.SHARE in self._policy.preemption:
-            above_share = self._cursor.shares.projects_above(job)
+            donors = self._cursor.shares.donors(job)
         count = sum(each.is_preempting for each in reservations.all)
         found = None
         if self._state.may_preempt and count < self._policy.max_preemptions:
-            found = self._search_victims(group, job, request, above_share)
+            found = self._search_victims(group, job, request, donors)
         if found is None:
-            self._timers += preemption.next_candidates_ms(job, above_share)
+            self._timers += preemption.next_candidates_ms(job, donors)
             return None
         self._used_nodes.update(found.nodes)
         for run in found.runs:
             rule = preemption.rule(job, run)
-            if rule is None and run.job.project in above_share:
+            if rule is None and any(run.job.project == each.project for each in donors):
                 rule = PreemptionRule.SHARE
             self._stop(run, job, rule)
         earlier = (each for node in found.nodes for each in reservations.by_node.get(node, ()))
@@ -265,11 +266,11 @@ class _Pass:
         )
 
     def _search_victims(
-        self, group: JobClass, job: Job, request: ResourceRequest, above_share: Sequence[str]
+        self, group: JobClass, job: Job, request: ResourceRequest, donors: Sequence[Donor]
     ) -> FoundPlacement | None:
         """Search for victims, and again without the projects that would lose too much."""
         preemption, shares = self._preemption, self._cursor.shares
-        tiers = preemption.share_tiers(job, above_share, shares)
+        tiers = preemption.share_tiers(job, donors, shares)
         if not (tiers or self._victims or preemption.has_candidates(job)):
             return None
 
@@ -286,8 +287,8 @@ class _Pass:
             is_new = not run.stop_by_ms and run.job.key not in self._victims
             if is_new and preemption.rule(job, run) is None:
                 taken.setdefault(run.job.project, []).append(run)
-        fair = [name for name in above_share if shares.may_take(job, name, taken.get(name, ()))]
-        if len(fair) < len(above_share):
+        fair = [each for each in donors if shares.may_take(job, each, taken.get(each.project, ()))]
+        if len(fair) < len(donors):
             return self._search_victims(group, job, request, fair)
         return found
 

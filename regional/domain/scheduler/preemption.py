@@ -2,7 +2,7 @@
 
 - owner: a native job preempts any guest.
 - class: a job preempts opportunistic and interruptible jobs of a lower priority class.
-- share: a job preempts the preemptible jobs of its class whose projects are above their fair share
+- share: a job preempts the preemptible jobs of its class whose projects are above their share
   (`regional.domain.scheduler.shares`), once they have used their quantum.
 - service: a job preempts interruptible jobs of its own project and class that are on a lower
   feedback level and have used their quantum.
@@ -20,7 +20,7 @@ from intertie.rules.scheduling.order import service_rate
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
 from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job, RunningJob
 from regional.domain.scheduler.running import Entries, RunningJobs
-from regional.domain.scheduler.shares import Shares
+from regional.domain.scheduler.shares import Donor, Shares
 
 Candidate = tuple[int, RunningJob]
 """A tier and a job. Victims of a lower tier are always preferred."""
@@ -74,20 +74,20 @@ class Preemption:
         unsaved_ms = max(0, self.now_ms - run.saved_ms)
         return (unsaved_ms + self.policy.restart_cost_ms) * service_rate(run.job.resources)
 
-    def share_tiers(self, job: Job, projects: Sequence[str], shares: Shares) -> list[Entries]:
-        """Return the runs that a job may now take from `projects`, the most served ones first."""
-        by_key, tiers = self.running.by_key, list[Entries]()
-        ahead = {project for project in projects if not shares.has_used_less(job, project)}
-        for level in range(len(self.policy.order.level_limits_ms), -1, -1):
-            for project in projects:
-                entries = self.running.reaching(job.priority, project, level)
+    def share_tiers(self, job: Job, donors: Sequence[Donor], shares: Shares) -> list[Entries]:
+        """Return the runs that a job may now take from other projects, most served first."""
+        by_key, tiers = self.running.by_key, list[tuple[int, Entries]]()
+        for donor in donors:
+            is_behind = donor.is_reclaim and not shares.has_used_less(job, donor.project)
+            for level in self._donor_levels(job, donor):
+                entries = self.running.reaching(job.priority, donor.project, level)
                 entries = entries[: self._count_served(entries)]
-                if project in ahead:
+                if is_behind:
                     # The queue order has preferred the later runs to this job, and would again.
                     entries = [e for e in entries if by_key[e[1]].started_ms <= job.queued_ms]
                 if entries:
-                    tiers.append(entries)
-        return tiers
+                    tiers.append((level, entries))
+        return [entries for _, entries in sorted(tiers, key=lambda tier: -tier[0])]
 
     def has_candidates(self, job: Job) -> bool:
         """Return whether `candidates` yields anything."""
@@ -114,15 +114,15 @@ class Preemption:
                 for run in sorted(batch, key=loss_per_needed_device):
                     yield tier, run
 
-    def next_candidates_ms(self, job: Job, above_share: Sequence[str]) -> Iterator[int]:
+    def next_candidates_ms(self, job: Job, donors: Sequence[Donor]) -> Iterator[int]:
         """Yield the next times at which `job` may get another possible victim."""
-        sources = [(project, 0) for project in above_share]
+        sources = [(d.project, level) for d in donors for level in self._donor_levels(job, d)[:1]]
         sources += [(job.project, level) for level in self._lower_levels(job)[:1]]
         for project, level in sources:
             entries = self.running.reaching(job.priority, project, level)
             if (count := self._count_served(entries)) < len(entries):
                 yield entries[count][0]
-        if above_share:  # Past usage changes without any event.
+        if donors:  # Past usage changes without any event.
             yield self.now_ms + max(self.policy.quantum_ms, _MIN_RECHECK_MS)
 
     def _tiers(
@@ -146,6 +146,11 @@ class Preemption:
         backfill = running.backfill(job.key)
         backfill = [entry for entry in backfill if running.by_key[entry[1]].job.is_preemptible]
         yield backfill, len(backfill)
+
+    def _donor_levels(self, job: Job, donor: Donor) -> range:
+        if donor.is_reclaim:
+            return range(len(self.policy.order.level_limits_ms) + 1)
+        return self._lower_levels(job)
 
     def _lower_levels(self, job: Job) -> range:
         order = self.policy.order

@@ -1,14 +1,21 @@
 """The fair shares of the projects during one scheduling pass (docs/tasks/scheduling.md).
 
-What a priority class has allocated is divided among its projects by weighted max-min fairness: no
-project gets more than it asks for, and the rest goes to the others in proportion to their weights.
+What a priority class has allocated is divided among its active projects:
+
+- A project's *nominal share* is its part by weight. It can take that much back by preemption, as
+  with the nominal quota of Kueue.
+- Its *fair share* adds its part of what other projects do not ask for (weighted max-min fairness).
+  This share applies to recent usage, so a project that was idle can exceed it for a while.
+
 All amounts are service rates, in devices.
 """
 
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.order import OrderMode, service_rate
 from regional.domain.scheduler.interface import ClusterState
 from regional.domain.scheduler.jobs import Job, RunningJob
@@ -17,11 +24,23 @@ _MAX_COUNTED_SLOTS = 1_024
 _MAX_COUNTED_REQUESTS = 64
 
 
-class _Limits(NamedTuple):
-    """Up to which allocation, and which usage, a project of weight 1 is within its share."""
+class Donor(NamedTuple):
+    """A project from which a job may take resources.
 
-    allocation: float = 0.0
-    usage_ms: float = 0.0
+    A reclaim may stop any preemptible run. Otherwise the job takes only runs on lower feedback
+    levels than its own, and only what the project holds beyond its nominal share.
+    """
+
+    project: str
+    is_reclaim: bool
+
+
+class _Totals(NamedTuple):
+    """The sums over the active projects of a priority class, and the fair usage per weight."""
+
+    allocated: float
+    weights: int
+    fair_usage_ms: float = 0.0
 
 
 def max_min_share(total: float, demands: Iterable[tuple[float, int]]) -> float:
@@ -45,22 +64,28 @@ class Shares:
         self._state = state
         self._starting: dict[str, float] = defaultdict(float)
         self._changes: dict[tuple[int, str], float] = defaultdict(float)
-        self._limits: dict[int, _Limits] = {}
+        self._net_change: dict[int, float] = defaultdict(float)
+        self._totals: dict[int, _Totals] = {}
+        self._usage: dict[str, float] = {}
 
     def start(self, job: Job) -> None:
         """Count a job that starts, or that will start when its victims have stopped."""
         rate = service_rate(job.resources)
         self._starting[job.project] += rate
-        self._changes[job.priority, job.project] += rate
+        self._usage.pop(job.project, None)
+        self._change(job, rate)
 
     def stop(self, job: Job) -> None:
         """Count a job that is preempted."""
-        self._changes[job.priority, job.project] -= service_rate(job.resources)
+        self._change(job, -service_rate(job.resources))
 
     def usage(self, project: str) -> float:
         """Return a project's decayed usage per weight, in device-milliseconds."""
-        state, starting = self._state, self._starting.get(project, 0.0)
-        return state.running.shares.key(project, self._weight(project), state.now_ms, starting)
+        if project not in self._usage:
+            past, starting = self._state.running.shares, self._starting.get(project, 0.0)
+            weight = self._weight(project)
+            self._usage[project] = past.key(project, weight, self._state.now_ms, starting)
+        return self._usage[project]
 
     def allocation(self, priority: int, project: str, more: float = 0.0) -> float:
         """Return what a project holds in a priority class, with `more` devices, per weight."""
@@ -78,34 +103,54 @@ class Shares:
         usage = self.usage(project)
         if self._state.queue.order.mode is OrderMode.ARRIVAL:
             return usage
-        return 0.0 if usage < self._limits_of(priority).usage_ms else usage
+        return 0.0 if usage < self._totals_of(priority).fair_usage_ms else usage
 
-    def projects_above(self, job: Job) -> list[str]:
-        """Return the projects from which a job may take resources, the largest first.
+    def nominal(self, priority: int, at_most: float = math.inf) -> float:
+        """Return the nominal share per weight. `at_most` limits the total that is divided."""
+        totals = self._totals_of(priority)
+        total = min(totals.allocated + self._net_change[priority], at_most)
+        return round(total / max(1, totals.weights), 6)
 
-        They hold more than their share, and more than the job's project would with the job.
-        """
+    def donors(self, job: Job) -> list[Donor]:
+        """Return the projects from which a job may take resources, the largest first."""
         priority = job.priority
         projects = self._state.running.preemptible_projects(priority)
-        if not projects:
+        held = {name: self.allocation(priority, name) for name in projects if name != job.project}
+        if not held:
             return []
-        limit = max(self._allocation_with(job), self._limits_of(priority).allocation)
-        held = sorted((-self.allocation(priority, project), project) for project in projects)
-        return [project for negated, project in held if -negated > limit]
+        wanted, own_key = self._allocation_with(job), self.order_key(priority, job.project)
+        nominal = self.nominal(priority)
+        usable = self.nominal(priority, at_most=self._capacity_for(job.resources))
+        donors = []
+        for project in sorted(held, key=lambda name: (-held[name], name)):
+            if held[project] <= usable:
+                break
+            key = self.order_key(priority, project)
+            if wanted < held[project] and (wanted <= usable or own_key < key):
+                donors.append(Donor(project, is_reclaim=True))
+            elif held[project] > nominal and own_key <= key:
+                donors.append(Donor(project, is_reclaim=False))
+        return donors
 
     def has_used_less(self, job: Job, project: str) -> bool:
         """Return whether a job's project has recently used less per weight than another."""
         return self.usage(job.project) < self.usage(project)
 
-    def may_take(self, job: Job, project: str, victims: Sequence[RunningJob]) -> bool:
-        """Return whether a job may preempt these runs of one of its `projects_above`.
+    def may_take(self, job: Job, donor: Donor, victims: Sequence[RunningJob]) -> bool:
+        """Return whether a job may preempt these runs of one of its `donors`.
 
-        If that leaves the other project with less than the job's own, it could take the resources
+        If a reclaim leaves the donor with less than the job's project, it could take the resources
         back at once. Past usage then decides, so large jobs take turns in proportion to weight.
         """
         taken = sum(service_rate(run.job.resources) for run in victims)
-        left = self.allocation(job.priority, project, -taken)
-        return self._allocation_with(job) <= left or self.has_used_less(job, project)
+        left = self.allocation(job.priority, donor.project, -taken)
+        if not donor.is_reclaim:
+            return left >= self.nominal(job.priority)
+        return self._allocation_with(job) <= left or self.has_used_less(job, donor.project)
+
+    def _change(self, job: Job, rate: float) -> None:
+        self._changes[job.priority, job.project] += rate
+        self._net_change[job.priority] += rate
 
     def _allocation_with(self, job: Job) -> float:
         return self.allocation(job.priority, job.project, service_rate(job.resources))
@@ -113,29 +158,32 @@ class Shares:
     def _weight(self, project: str) -> int:
         return self._state.queue.weights.get(project, 1)
 
-    def _limits_of(self, priority: int) -> _Limits:
-        if priority not in self._limits:
-            self._limits[priority] = self._find_limits(priority)
-        return self._limits[priority]
+    def _capacity_for(self, request: ResourceRequest) -> float:
+        """Return the size of the part of the pool that a request can use, if that is small.
 
-    def _find_limits(self, priority: int) -> _Limits:
+        Plenty of other hardware must not put a project within its share of a scarce model.
+        """
+        slots = self._state.capacity.count(request, _MAX_COUNTED_SLOTS)
+        return slots * service_rate(request) if 0 < slots < _MAX_COUNTED_SLOTS else math.inf
+
+    def _totals_of(self, priority: int) -> _Totals:
+        if priority not in self._totals:
+            self._totals[priority] = self._add_up(priority)
+        return self._totals[priority]
+
+    def _add_up(self, priority: int) -> _Totals:
         state = self._state
         demands = defaultdict(float, state.running.allocated(priority))
         allocated = sum(demands.values())
-        rates = {}
+        requests = set()
         for group, entries in state.queue.classes.items():
             if group.priority == priority:
-                rate = rates[group.resources] = service_rate(group.resources)
-                demands[group.project] += rate * len(entries)
-        if len(demands) < 2 or not allocated or len(rates) > _MAX_COUNTED_REQUESTS:
-            return _Limits()  # Projects are then compared only with each other.
-        # Plenty of other hardware must not put a project within its share of a scarce model.
-        total = allocated
-        for request, rate in rates.items():
-            slots = state.capacity.count(request, _MAX_COUNTED_SLOTS)
-            if 0 < slots < _MAX_COUNTED_SLOTS:
-                total = min(total, slots * rate)
-        weighted = ((demand, self._weight(project)) for project, demand in demands.items())
-        share = max_min_share(total, weighted)
+                requests.add(group.resources)
+                demands[group.project] += service_rate(group.resources) * len(entries)
+        weighted = [(demand, self._weight(project)) for project, demand in demands.items()]
+        weights = sum(weight for _, weight in weighted)
+        if len(demands) < 2 or not allocated or len(requests) > _MAX_COUNTED_REQUESTS:
+            return _Totals(allocated, weights)  # Only usage then orders the projects.
+        share = max_min_share(min([allocated, *map(self._capacity_for, requests)]), weighted)
         usage_ms = sum(state.running.shares.key(project, 1, state.now_ms) for project in demands)
-        return _Limits(round(share, 6), usage_ms * share / allocated)
+        return _Totals(allocated, weights, usage_ms * share / allocated)
