@@ -16,6 +16,7 @@ tasks or regions watch the task store or the region registry.
 
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from itertools import count
 from typing import assert_never
 
@@ -304,7 +305,8 @@ class FederationCore:
             on_open=self._on_session_open,
             on_close=self._on_session_close,
         )
-        self._leases = Leases(effects, timing, fleet, registry, generations, resync)
+        weights_at = partial(self.projects.weights_at, tasks)
+        self._leases = Leases(effects, timing, fleet, registry, generations, resync, weights_at)
         self._runs = runs = RunTracker(effects, tasks, ledger, router, enqueuer, resync)
         self._inventory = inventory = InventoryReconciler(
             effects,

@@ -461,6 +461,7 @@ class RegionCore:
         match message:
             case LeaseGrant():
                 self.session.on_lease_grant(message)
+                self._scheduling.set_weights(message.weights)
             case OfferRequest():
                 is_resyncing = self.session.awaits_resync
                 self.session.send(self._offers.make_offer(message, is_resyncing=is_resyncing))

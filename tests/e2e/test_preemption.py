@@ -2,15 +2,19 @@
 
 import json
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from devcluster.layout import TRUST_DOMAIN
 from intertie.base.values import changed
-from intertie.model.spec import Accelerators, CheckpointSpec, Priority, TaskSpec
+from intertie.model.spec import Accelerators, CheckpointSpec, Priority, TaskSpec, Tolerance
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
+from intertie.sdk.client import Client
+from tests.e2e.test_bad_peers import identity
 from tests.support.cluster import SMALL, RealCluster, User, connect, make_cluster
 
 SAVING = CheckpointSpec(interval=600_000, write_time=30_000)
@@ -44,6 +48,10 @@ async def user(gpu_cluster: RealCluster) -> AsyncIterator[User]:
 def _spec(user: User, script: str, devices: int, **fields: Any) -> TaskSpec:
     resources = changed(SMALL, cpu=100, accelerators=Accelerators(count=devices))
     return changed(user.spec(script, **fields), resources=resources)
+
+
+def _running(array: Task) -> int:
+    return array.members.running if array.members is not None else 0
 
 
 def _has_position(task: Task) -> bool:
@@ -85,10 +93,46 @@ async def test_guaranteed_task_passes_an_opportunistic_array(user: User) -> None
     assert (await user.wait(urgent)).state is TaskState.SUCCEEDED
 
 
+async def test_project_takes_its_share_and_a_new_weight_applies_to_queued_runs(
+    user: User, gpu_cluster: RealCluster, tmp_path: Path
+) -> None:
+    assert gpu_cluster.cli("pool", "scheduler", "set", "queue.quantum=1s").returncode == 0
+    spec = changed(_spec(user, "sleep 600", 2), tolerance=Tolerance(interruptible=True))
+    victims = [await user.create(spec) for _ in range(4)]
+    for victim in victims:
+        await user.wait_running(victim)
+    bob = identity(gpu_cluster, tmp_path / "bob", f"spiffe://{TRUST_DOMAIN}/project/speech/bob")
+    async with Client(
+        replace(user.client.connection.endpoint, identity=bob), project="speech"
+    ) as client:
+        other = User(client)
+        sweep = await other.create(changed(_spec(other, "sleep 600", 2), array=4))
+        try:
+            await other.wait_until(sweep, lambda task: _running(task) == 2, "half of the node")
+            update = ("--context", "dev-admin", "project", "update", "speech", "--weight", "3")
+            assert gpu_cluster.cli(*update).returncode == 0
+            await other.wait_until(sweep, lambda task: _running(task) == 3, "three quarters")
+        finally:
+            await other.clear()
+    reasons = []
+    for victim in victims:
+        reasons += [event.message async for event in user.client.list_task_events(str(victim.name))]
+    assert any("its project is above its share" in text for text in reasons)
+
+
+def test_task_with_checkpoints_is_told_how_to_become_interruptible(
+    gpu_cluster: RealCluster, tmp_path: Path
+) -> None:
+    task = tmp_path / "task.yaml"
+    task.write_text('run: {command: ["true"]}\ncheckpoint: {interval: 10m}\n')
+    assert "tolerance: {interruptible: true}" in gpu_cluster.cli("plan", task).stderr
+
+
 @pytest.mark.heavy
 async def test_reservation_is_visible_and_only_safe_tasks_backfill(
     user: User, gpu_cluster: RealCluster
 ) -> None:
+    assert gpu_cluster.cli("pool", "scheduler", "set", "queue.order=arrival").returncode == 0
     blocker = await user.create(_spec(user, "sleep 600", 4, timeout=600_000))
     await user.wait_running(blocker)
     large = await user.create(_spec(user, "true", 8))

@@ -10,7 +10,7 @@ from intertie.model.lending import Lending, Quantity
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.rules.capability.derive import LONG_RUN_HOURS, NodeHistory, derive_tags
-from intertie.rules.scheduling.order import PRIORITY_NUMBERS
+from intertie.rules.scheduling.order import PRIORITY_NUMBERS, OrderMode
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import NodeGroup
 from regional.domain.admission.lending_rules import (
@@ -27,6 +27,7 @@ from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job
 from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.preemption import Preemption
 from regional.domain.scheduler.resources import Hardware, NodeResources
+from regional.domain.scheduler.shares import Shares
 from regional.domain.settings import Timing
 from twin.workload.cluster import SimulatedCluster, Timeline
 
@@ -127,10 +128,18 @@ class SimulatedPool(SimulatedCluster):
     def _find_freeable(self, priority: int, project: str, level: int, at_ms: int) -> dict[str, int]:
         """Return the nodes with possible victims, and how many devices each could then give."""
         attained_ms = (0, *self.settings.queue.order.level_limits_ms)[: level + 1][-1]
-        info = QueueInfo(attained_ms=attained_ms)
-        job = Job(key="", project=project, priority=priority, resources=_ANY, info=info)
+        info = QueueInfo(attained_ms=attained_ms, weight=self.queue.weights.get(project, 1))
+        job = Job(
+            key="", project=project, priority=priority, resources=_ANY, info=info, queued_ms=at_ms
+        )
+        preemption = Preemption(self.settings.queue, self.running, at_ms)
+        tiers = []
+        if any(name != project for name in self.running.preemptible_projects(priority)):
+            with self.queue.including([job]):
+                shares = Shares(self.cluster_state())
+                tiers = preemption.share_tiers(job, shares.donors(job), shares)
         devices: dict[str, int] = {}
-        for run in Preemption(self.settings.queue, self.running, at_ms).unordered_candidates(job):
+        for run in preemption.unordered_candidates(job, tiers):
             for node_id, claim in run.ranks:
                 if node_id not in devices:
                     free = self.nodes.nodes[node_id].devices.values()
@@ -141,6 +150,9 @@ class SimulatedPool(SimulatedCluster):
     def _find_reserved(self, priority: int, project: str) -> frozenset[str]:
         """Return the nodes that are reserved for jobs ahead of a new one."""
         held = [each for each in self.plan.reservations if each.job.key in self.queue.jobs]
+        if self.settings.queue.order.mode is OrderMode.SHORT_FIRST:
+            # A new job can be ahead of any job of its class.
+            held = [each for each in held if each.job.priority < priority]
         own = priority, self._share(project)
         ahead = [r for r in held if (r.job.priority, self._share(r.job.project)) <= own]
         if (

@@ -267,12 +267,14 @@ class LeaseGrant(Value, frozen=True, kw_only=True):
     """A lease for all `move` runs of the region, for `lease_ms` after renewal `seq` was sent.
 
     Runs from a generation before `min_generation` must not start under this lease (ADR 10).
+    `weights` has the current fair-share weights of the projects with runs in the region.
     """
 
     seq: int
     lease_ms: int
     high_water: HighWater | None = None
     min_generation: int = 0
+    weights: Mapping[str, int] = field(default_factory=dict)
 
 
 class OfferRequest(Value, frozen=True, kw_only=True):

@@ -7,6 +7,8 @@ it reschedules that region's runs (docs/internals/guarantees.md). Two rules make
 - A lease is sent only after the store has confirmed that this replica is still the leader.
 """
 
+from collections.abc import Callable, Mapping
+
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import PlannedStop
 from federation.domain.regions.fleet import Fleet
@@ -20,7 +22,10 @@ from intertie.model.federation_session import LeaseGrant
 
 
 class Leases:
-    """Answers lease renewals, and extends leases before a planned stop."""
+    """Answers lease renewals, and extends leases before a planned stop.
+
+    Each lease also carries `weights_at` its region, so a new weight applies to existing runs.
+    """
 
     def __init__(
         self,
@@ -30,6 +35,7 @@ class Leases:
         registry: RegionRegistry,
         generations: Generations,
         resync: ResyncTracker,
+        weights_at: Callable[[str], Mapping[str, int]],
     ) -> None:
         self._effects = effects
         self._timing = timing
@@ -37,6 +43,7 @@ class Leases:
         self._registry = registry
         self._generations = generations
         self._resync = resync
+        self._weights_at = weights_at
         self._last_renewal: dict[str, int] = {}
 
     def renew(self, region: str, seq: int) -> None:
@@ -77,5 +84,6 @@ class Leases:
             lease_ms=lease_ms,
             high_water=self._generations.mark(),
             min_generation=self._resync.min_generation,
+            weights=self._weights_at(region),
         )
         self._effects.send(region, grant)

@@ -1,6 +1,6 @@
 """Run the scheduler when the queue or the available resources have changed."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
@@ -65,6 +65,13 @@ class SchedulingLoop:
         self.pool.capacity().set_policy(settings.placement)
         self._previous = changed(self._previous, backoffs={})
         self.request_pass()
+
+    def set_weights(self, weights: Mapping[str, int]) -> None:
+        """Apply the federation's current fair-share weights, and request a pass if one is new."""
+        for project, weight in weights.items():
+            if weight >= 1 and self.queue.weights.get(project, weight) != weight:
+                self.queue.weights[project] = weight
+                self.request_pass()
 
     def on_queued(self, job: Job, *, index: int) -> None:
         """Request a pass unless the new job, at `index` of its class, is behind a blocked one."""

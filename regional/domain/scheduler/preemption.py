@@ -93,9 +93,11 @@ class Preemption:
         """Return whether `candidates` yields anything."""
         return any(count for _, count in self._tiers(job))
 
-    def unordered_candidates(self, job: Job) -> Iterator[RunningJob]:
+    def unordered_candidates(
+        self, job: Job, share_tiers: Sequence[Entries]
+    ) -> Iterator[RunningJob]:
         """Yield the same jobs as `candidates`, without the cost of sorting them."""
-        for entries, count in self._tiers(job):
+        for entries, count in self._tiers(job, share_tiers):
             yield from (self.running.by_key[key] for _, key in entries[:count])
 
     def candidates(self, job: Job, share_tiers: Sequence[Entries] = ()) -> Iterator[Candidate]:

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from intertie.base.values import Value
 from intertie.model.pool import ResourceRequest
-from intertie.rules.scheduling.order import OWNER, OrderPolicy, service_rate
+from intertie.rules.scheduling.order import OWNER, OrderMode, OrderPolicy, service_rate
 from regional.domain.scheduler.jobs import Job, RunningJob
 from regional.domain.scheduler.run_times import JobKind, MeanRunTime, RunTimes
 
@@ -49,7 +49,7 @@ class RunQueue:
     def __init__(self, order: OrderPolicy) -> None:
         self.jobs: dict[str, Job] = {}
         self.weights: dict[str, int] = {}
-        """The fair-share weight that came with each project's latest job."""
+        """The fair-share weight of each project, from its latest job or the latest lease."""
         self.order = order
         self._classes: dict[JobClass, list[QueueEntry]] = {}
         self.run_times = RunTimes()
@@ -93,9 +93,14 @@ class RunQueue:
     def entry_of(self, job: Job) -> QueueEntry:
         """Return the sort key of a job within its project and priority class."""
         service_ms = 0.0
-        if not job.is_preemptible:
+        if self.is_sorted_by_length(job):
             service_ms = self.expected_ms(job) * service_rate(job.resources)
         return self.order.due_ms(job.info, job.queued_ms, service_ms), job.key
+
+    def is_sorted_by_length(self, job: Job) -> bool:
+        """Return whether the predicted run time of a job affects its place."""
+        is_exempt = job.is_preemptible or job.info.interactive or job.info.slack_ms is not None
+        return self.order.mode is OrderMode.SHORT_FIRST and not is_exempt
 
     def expected_ms(self, job: Job) -> int:
         """Return the predicted run time of a job, which is at most its timeout."""

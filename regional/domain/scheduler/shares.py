@@ -22,6 +22,8 @@ from regional.domain.scheduler.jobs import Job, RunningJob
 
 _MAX_COUNTED_SLOTS = 1_024
 _MAX_COUNTED_REQUESTS = 64
+_MAX_DONORS = 32
+"""These limits bound the cost of a pass."""
 
 
 class Donor(NamedTuple):
@@ -67,6 +69,7 @@ class Shares:
         self._net_change: dict[int, float] = defaultdict(float)
         self._totals: dict[int, _Totals] = {}
         self._usage: dict[str, float] = {}
+        self._largest: dict[int, list[tuple[float, str]]] = {}
 
     def start(self, job: Job) -> None:
         """Count a job that starts, or that will start when its victims have stopped."""
@@ -114,21 +117,25 @@ class Shares:
     def donors(self, job: Job) -> list[Donor]:
         """Return the projects from which a job may take resources, the largest first."""
         priority = job.priority
-        projects = self._state.running.preemptible_projects(priority)
-        held = {name: self.allocation(priority, name) for name in projects if name != job.project}
-        if not held:
+        if priority not in self._largest:
+            projects = self._state.running.preemptible_projects(priority)
+            rows = ((self.allocation(priority, name), name) for name in projects)
+            self._largest[priority] = sorted(rows, reverse=True)[:_MAX_DONORS]
+        if not (largest := self._largest[priority]):
             return []
         wanted, own_key = self._allocation_with(job), self.order_key(priority, job.project)
         nominal = self.nominal(priority)
         usable = self.nominal(priority, at_most=self._capacity_for(job.resources))
         donors = []
-        for project in sorted(held, key=lambda name: (-held[name], name)):
-            if held[project] <= usable:
+        for held, project in largest:
+            if held <= usable:
                 break
+            if project == job.project:
+                continue
             key = self.order_key(priority, project)
-            if wanted < held[project] and (wanted <= usable or own_key < key):
+            if wanted < held and (wanted <= usable or own_key < key):
                 donors.append(Donor(project, is_reclaim=True))
-            elif held[project] > nominal and own_key <= key:
+            elif held > nominal and own_key <= key:
                 donors.append(Donor(project, is_reclaim=False))
         return donors
 
@@ -151,6 +158,7 @@ class Shares:
     def _change(self, job: Job, rate: float) -> None:
         self._changes[job.priority, job.project] += rate
         self._net_change[job.priority] += rate
+        self._largest.pop(job.priority, None)
 
     def _allocation_with(self, job: Job) -> float:
         return self.allocation(job.priority, job.project, service_rate(job.resources))

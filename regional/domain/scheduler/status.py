@@ -10,7 +10,8 @@ from intertie.model.pool import ResourceRequest
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
-from intertie.rules.scheduling.order import PRIORITY_NAMES
+from intertie.model.units import HOUR_MS, format_millis
+from intertie.rules.scheduling.order import PRIORITY_NAMES, service_rate
 from regional.domain.effects import EffectBuffer
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.controller import RunController
@@ -135,6 +136,10 @@ class QueueReporter:
                 parts.append(f"the runs before it end by {_format_utc(reservation.start_by_ms)}")
             else:
                 parts.append("a run that must end first has no timeout")
+        is_long = state.queue.expected_ms(job) * service_rate(job.resources) >= HOUR_MS
+        if is_long and state.queue.is_sorted_by_length(job):
+            minutes_ms = max(1, round(state.queue.expected_ms(job) / 60_000)) * 60_000
+            parts.append(f"it counts as {format_millis(minutes_ms)} long, so shorter runs may pass")
         if pilots := self.outlook(job.resources, job.project, job).detail:
             parts.append(pilots)
         quota = None if job.is_native else state.quota

@@ -9,7 +9,7 @@ import typer
 from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project
 from intertie.cli.printing import print_lines, print_structured
-from intertie.cli.tasks.plan_view import show_plan
+from intertie.cli.tasks.plan_view import show_plan, suggest_interruptible
 from intertie.cli.tasks.specs import Changes, TaskFile, read_tasks
 from intertie.formats.policy_file import load_policy
 from intertie.model.arrays import indexes_of
@@ -109,6 +109,7 @@ def plan(
             ]
 
     _show_plans(run(call()), output)
+    suggest_interruptible(specs)
 
 
 def _show_plans(plans: list[tuple[TaskSpec, Plan]], output: Format) -> None:

@@ -1,6 +1,6 @@
 """Print plans and routing decisions: the result first, then the supporting details."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from intertie.cli.options import Format
 from intertie.cli.printing import (
@@ -19,6 +19,7 @@ from intertie.formats.text import (
     with_due_time,
 )
 from intertie.model.decision import Decision
+from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Check, Plan, Verdict, Weight
 from intertie.model.units import format_millis
@@ -99,6 +100,18 @@ def warn_about(plan: Plan, name: str = "") -> None:
         print_notice(f"{prefix} {warning}")
     if plan.remedy and not any(verdict.feasible for verdict in plan.verdicts):
         print_notice(f"{prefix} no region can run this task now. {plan.remedy}")
+
+
+def suggest_interruptible(specs: Iterable[TaskSpec]) -> None:
+    """Print one hint if a task could resume after a preemption, but does not allow any."""
+    for spec in specs:
+        is_preemptible = spec.tolerance.interruptible or spec.priority is Priority.OPPORTUNISTIC
+        if spec.checkpoint is not None and spec.workspace is None and not is_preemptible:
+            print_notice(
+                f"hint: {spec.name or 'this task'} has checkpoints. With `tolerance: "
+                "{interruptible: true}` it starts sooner in a busy region, but can be preempted."
+            )
+            return
 
 
 def plan_table(plan: Plan) -> tuple[Sequence[str], list[Sequence[str]]]:

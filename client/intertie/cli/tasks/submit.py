@@ -31,7 +31,7 @@ from intertie.cli.printing import (
 )
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
-from intertie.cli.tasks.plan_view import warn_about
+from intertie.cli.tasks.plan_view import suggest_interruptible, warn_about
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
 from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.specs import Changes, TaskFile, read_tasks
@@ -256,6 +256,7 @@ async def _submit(client: Client, submission: Submission, output: Format) -> lis
             created = []
             await _create_many(client, submission, on_progress)
     if not submission.quiet:
+        suggest_interruptible(submission.specs)
         # The task already exists, so an error here could make the user submit it twice.
         with suppress(IntertieError):
             names = submission.names[len(submission.plans) : len(submission.specs)]

@@ -11,6 +11,7 @@ from federation.domain.rows import PROJECT
 from federation.domain.tasks.billing.accounts import Accounts
 from federation.domain.tasks.billing.payers import project_name_error
 from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.project import Project, Quotas
@@ -88,6 +89,11 @@ class Projects:
             max_priority=self._default_max_priority,
             created_ms=self._effects.now.utc_ms,
         )
+
+    def weights_at(self, tasks: TaskStore, region: str) -> dict[str, int]:
+        """Return the weights of the projects that have runs in a region."""
+        names = {tasks.live[task_id].project for task_id in tasks.at_region.get(region, ())}
+        return {name: self.get(name).weight for name in sorted(names)}
 
     def with_usage(self, project: Project, now_ms: int) -> Project:
         """Return a record with its usage brought up to date."""

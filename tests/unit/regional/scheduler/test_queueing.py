@@ -380,6 +380,22 @@ def test_projects_share_by_weight_and_usage_survives_a_restart(pool: Region) -> 
     assert [s.usage_ms for s in after] == pytest.approx([s.usage_ms for s in before], rel=0.01)
 
 
+def test_run_times_survive_a_restart_and_order_the_queue() -> None:
+    pool = configured("queue.order=short_first")
+    for name, run_ms in (("train", 2 * HOUR), ("eval", 2 * MINUTE)):
+        running = start(pool, job(8, name=name))
+        pool.advance_ms(run_ms)
+        pool.report_ended("n1", running)
+    pool.restart()
+    pool.connect_federation(lease_ms=30 * DAY)
+    pool.attach("n1", capability=NODE)
+    running = start(pool, job(8))
+    long, short = (pool.assign(job(8, name=name))[0] for name in ("train", "eval"))
+    wait(pool, 5_000)
+    assert "it counts as 2h long" in present(pool.run(long).wait).detail
+    assert tasks(pool.report_ended("n1", running), StartRun) == [short]
+
+
 def test_returning_task_keeps_its_age_and_deadlines_go_by_slack(pool: Region) -> None:
     start(pool, job(8))
     infos = [{}, {"waited_ms": HOUR}, {"slack_ms": 2 * HOUR}, {"slack_ms": HOUR}]

@@ -317,16 +317,25 @@ class FederationHello(_message.Message):
     def __init__(self, replica: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., generation: _Optional[int] = ..., features: _Optional[_Iterable[str]] = ..., shard_epoch: _Optional[int] = ..., regions_trust_pem: _Optional[str] = ...) -> None: ...
 
 class LeaseGrant(_message.Message):
-    __slots__ = ("seq", "lease_ms", "high_water", "min_generation")
+    __slots__ = ("seq", "lease_ms", "high_water", "min_generation", "weights")
+    class WeightsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     SEQ_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     HIGH_WATER_FIELD_NUMBER: _ClassVar[int]
     MIN_GENERATION_FIELD_NUMBER: _ClassVar[int]
+    WEIGHTS_FIELD_NUMBER: _ClassVar[int]
     seq: int
     lease_ms: int
     high_water: HighWater
     min_generation: int
-    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., min_generation: _Optional[int] = ...) -> None: ...
+    weights: _containers.ScalarMap[str, int]
+    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., min_generation: _Optional[int] = ..., weights: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class OfferRequest(_message.Message):
     __slots__ = ("id", "resource_requests", "count", "hold_ms", "within", "not_within", "excluded", "queue", "interruptible", "timeout_ms", "write_ms")
