@@ -2,6 +2,7 @@
 
 import importlib
 from collections.abc import Iterator
+import json
 from typing import Any, get_args
 
 from pydantic import BaseModel
@@ -70,6 +71,8 @@ def _default(field: FieldInfo) -> str:
     value: Any = field.get_default(call_default_factory=True, validated_data={})
     if _is_duration(field) and isinstance(value, int):
         return f"`{_duration(value)}`"
+    if value and isinstance(value, tuple):
+        return f"`{json.dumps(value, default=str)}`"
     return "-" if value in (None, "", ()) else f"`{value}`"
 
 

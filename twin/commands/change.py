@@ -24,7 +24,7 @@ from serverlib.config import Settings, with_overrides
 from twin.rehearsal.metrics import has_devices
 from twin.workload.federation import check_region
 
-_FIELDS = {"levels": "level_limits_ms", "reservation_review": "review_ms"}
+_FIELDS = {"levels": "level_limits_ms", "reservation_review": "review_ms", "order": "mode"}
 """Configuration keys whose field in the scheduler's settings has another name."""
 _MAX_ADDED_NODES = 100_000
 
