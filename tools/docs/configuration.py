@@ -1,8 +1,8 @@
 """Generate docs/reference/configuration.md from each service's `config.py`."""
 
 import importlib
-from collections.abc import Iterator
 import json
+from collections.abc import Iterator
 from typing import Any, get_args
 
 from pydantic import BaseModel

@@ -27,7 +27,7 @@ from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job
 from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.preemption import Preemption
 from regional.domain.scheduler.resources import Hardware, NodeResources
-from regional.domain.scheduler.shares import Shares
+from regional.domain.scheduler.shares import ProjectShares
 from regional.domain.settings import Timing
 from twin.workload.cluster import SimulatedCluster, Timeline
 
@@ -136,7 +136,7 @@ class SimulatedPool(SimulatedCluster):
         tiers = []
         if any(name != project for name in self.running.preemptible_projects(priority)):
             with self.queue.including([job]):
-                shares = Shares(self.cluster_state())
+                shares = ProjectShares(self.cluster_state())
                 tiers = preemption.share_tiers(job, shares.donors(job), shares)
         devices: dict[str, int] = {}
         for run in preemption.unordered_candidates(job, tiers):

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from regional.domain.scheduler.interface import ClusterState
 from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.queue import JobClass, QueueEntry
-from regional.domain.scheduler.shares import Shares
+from regional.domain.scheduler.shares import ProjectShares
 
 _ClassHead = tuple[QueueEntry, int, JobClass, Sequence[QueueEntry]]
 
@@ -18,7 +18,7 @@ class QueueCursor:
     """
 
     def __init__(self, state: ClusterState) -> None:
-        self.shares = Shares(state)
+        self.shares = ProjectShares(state)
         self._queue = state.queue
         self._skipped: set[JobClass] = set()
 

@@ -20,7 +20,7 @@ from intertie.rules.scheduling.order import service_rate
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
 from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job, RunningJob
 from regional.domain.scheduler.running import Entries, RunningJobs
-from regional.domain.scheduler.shares import Donor, Shares
+from regional.domain.scheduler.shares import Donor, ProjectShares
 
 Candidate = tuple[int, RunningJob]
 """A tier and a job. Victims of a lower tier are always preferred."""
@@ -74,7 +74,9 @@ class Preemption:
         unsaved_ms = max(0, self.now_ms - run.saved_ms)
         return (unsaved_ms + self.policy.restart_cost_ms) * service_rate(run.job.resources)
 
-    def share_tiers(self, job: Job, donors: Sequence[Donor], shares: Shares) -> list[Entries]:
+    def share_tiers(
+        self, job: Job, donors: Sequence[Donor], shares: ProjectShares
+    ) -> list[Entries]:
         """Return the runs that a job may now take from other projects, most served first."""
         by_key, tiers = self.running.by_key, list[tuple[int, Entries]]()
         for donor in donors:

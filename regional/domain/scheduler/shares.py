@@ -59,7 +59,7 @@ def max_min_share(total: float, demands: Iterable[tuple[float, int]]) -> float:
     return share
 
 
-class Shares:
+class ProjectShares:
     """Compares projects. It includes the starts and stops that the pass has decided so far."""
 
     def __init__(self, state: ClusterState) -> None:
