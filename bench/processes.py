@@ -3,12 +3,13 @@
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from devcluster.cluster import Cluster, StoreChoice, supervisor_pids
+from edge_agent.supervisor.machine import procfs
 
 TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -53,6 +54,20 @@ def usage(pid: int) -> Usage:
     status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
     resident = next(line for line in status.splitlines() if line.startswith("VmRSS:"))
     return Usage(cpu_s, int(resident.split()[1]) / 1024)
+
+
+def tree_cpu_s(roots: Iterable[int]) -> float:
+    """Return the CPU seconds of processes and all their descendants, including exited ones."""
+    found = filter(None, map(procfs.read_proc, roots))
+    ticks = {proc.pid: proc.cpu_ticks for root in found for proc in procfs.tree(root)}
+    return sum(ticks.values()) / TICKS
+
+
+def machine_cpu_s() -> float:
+    """Return the busy CPU seconds of the machine, with kernel threads and unrelated processes."""
+    fields = Path("/proc/stat").read_text(encoding="ascii").split()[1:8]
+    user, nice, system, _, _, interrupts, soft_interrupts = map(int, fields)
+    return (user + nice + system + interrupts + soft_interrupts) / TICKS
 
 
 def anonymous_bytes(pid: int) -> int:

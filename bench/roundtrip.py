@@ -3,22 +3,31 @@
 Runs one replica, one region, two agents and etcd on this machine, with mutual TLS and durable
 stores. A task counts once a cosigned log checkpoint covers its run_end record. It measures
 twice: with the sandbox, which is the default, and without it.
+
+`sandbox_vs_crun` divides the CPU time per task of all processes, including the client and exited
+children, by that of a bare `crun run`. Kernel threads count on neither side.
 """
 
 import asyncio
 import json
+import multiprocessing
+import os
 import time
 from collections.abc import Sequence
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
 
 import uvloop
 
+from bench import bare_crun
 from bench.harness import Figure, Report, report
-from bench.processes import federation, pids, usage
+from bench.processes import federation, machine_cpu_s, pids, tree_cpu_s, usage
 from devcluster import configs
 from devcluster.cluster import Cluster
 from devcluster.layout import REGION, TRUST_DOMAIN
 from intertie.model.spec import Resources, RunSpec, TaskSpec
 from intertie.sdk.client import Client
+from tests.support.waiting import eventually
 
 TASKS = 1_500
 WINDOW = 400
@@ -86,8 +95,8 @@ def steady_rate(ends: Sequence[float]) -> float:
     return (last - first) / (ends[last] - ends[first])
 
 
-async def measure(cluster: Cluster, out: Report, prefix: str) -> None:
-    """Run all tasks once. The name of each figure starts with `prefix`."""
+async def measure(cluster: Cluster, out: Report, prefix: str) -> float:
+    """Run all tasks, and return the CPU ms of one. The name of each figure starts with `prefix`."""
     config = cluster.layout.context_file
     async with (
         Client.from_context("dev", config=config) as client,
@@ -95,6 +104,9 @@ async def measure(cluster: Cluster, out: Report, prefix: str) -> None:
     ):
         await client.wait(str((await client.create_task(spec(TASKS))).name))
         before = {name: usage(pid) for name, pid in pids(cluster).items()}
+        roots = (os.getpid(), *pids(cluster).values())
+        all_before_s = tree_cpu_s(roots)
+        machine_before_s = machine_cpu_s()
         seen: dict[str, float] = {}
         start = time.perf_counter()
         async with asyncio.timeout(300), asyncio.TaskGroup() as group:
@@ -107,14 +119,50 @@ async def measure(cluster: Cluster, out: Report, prefix: str) -> None:
         for name, pid in pids(cluster).items():
             spent = usage(pid).cpu_s - before[name].cpu_s
             out.add(Figure(f"{prefix}cpu_ms_per_task.{name}", spent * 1000 / TASKS, "ms/task"))
+        all_ms = (tree_cpu_s(roots) - all_before_s) * 1000 / TASKS
+        machine_ms = (machine_cpu_s() - machine_before_s) * 1000 / TASKS
+        out.add(Figure(f"{prefix}cpu_ms_per_task.all", all_ms, "ms/task"))
+        out.add(Figure(f"{prefix}cpu_ms_per_task.machine", machine_ms, "ms/task"))
+        return all_ms
+
+
+async def measure_crun(cluster: Cluster) -> float:
+    """Return the CPU ms of a bare `crun run` with the mounts, namespaces and seccomp of a task.
+
+    That task has no network, so crun creates a network namespace and nothing connects it.
+    """
+    async with Client.from_context("dev", config=cluster.layout.context_file) as client:
+        run = RunSpec(command=("/bin/sleep", "600"), network="none")
+        task = await client.create_task(
+            TaskSpec(name="model", run=run, resources=spec(0).resources)
+        )
+        pattern = f"**/*{str(task.name).rpartition('/')[2]}*/**/runtime/sandbox/status"
+        agents = [cluster.layout.process(name) for name in cluster.description.agents]
+
+        def started() -> list[Path]:
+            return [path for agent in agents for path in agent.glob(pattern)]
+
+        await eventually(started, what="the task's container starts")
+        config_file = started()[0].with_name("config.json")
+        with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+            crun_ms = await asyncio.wrap_future(pool.submit(bare_crun.cpu_ms_per_run, config_file))
+        await client.cancel_task(str(task.name))
+        await client.wait(str(task.name))
+        return crun_ms
 
 
 def main() -> None:
     """Start a federation, measure, stop it."""
     out = report("roundtrip", __doc__ or "")
-    for kind, prefix in ((Cluster, ""), (WithoutSandbox, "no_sandbox.")):
-        with federation(kind=kind) as cluster:
-            uvloop.run(measure(cluster, out, prefix))
+    if not configs.has_sandbox():
+        raise SystemExit("This machine has no sandbox. Run `intertie server agent doctor`.")
+    with federation() as cluster:
+        crun_ms = uvloop.run(measure_crun(cluster))
+        out.add(Figure("crun_cpu_ms", crun_ms, "ms/run"))
+        task_ms = uvloop.run(measure(cluster, out, ""))
+        out.add(Figure("sandbox_vs_crun", task_ms / crun_ms, "x", "<= 5"))
+    with federation(kind=WithoutSandbox) as cluster:
+        uvloop.run(measure(cluster, out, "no_sandbox."))
 
 
 if __name__ == "__main__":

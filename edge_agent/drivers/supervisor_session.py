@@ -97,6 +97,10 @@ class SupervisorSession:
 
     async def stop(self) -> None:
         """Disconnect. The supervisor and its tasks keep running."""
+        if self.hello is not None and protocol.CLOSE_NETWORKS in self.hello.features:
+            # They must be gone before the agent can restore the host's forwarding.
+            with suppress(errors.IntertieError):
+                await self.call(protocol.CLOSE_NETWORKS, {})
         await cancel_and_wait(*self._requests, self._task)
         if self._client is not None:
             self._client.close()

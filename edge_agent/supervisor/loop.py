@@ -124,6 +124,7 @@ class EventLoop:
         for callback in ready:
             callback()
             self._handle_events()
+        self._children.networks.expire(linux.boot_ns())
         self._events.extend(self._children.measure_disks(linux.boot_ns()))
         self._events.extend(self._children.measure_memory(linux.boot_ns()))
         self._handle_events()
@@ -167,6 +168,9 @@ class EventLoop:
     def _request(self, tag: int, op: str, body: Body) -> None:
         if op in READS:
             self._outbox.put(SendReply(tag, self._read(op, body)))
+        elif op == protocol.CLOSE_NETWORKS:
+            self._children.networks.close()
+            self._outbox.put(SendReply(tag, {}))
         elif op == "start":
             event, spec = parse_start(body, tag, os.urandom(procfs.MARK_BYTES).hex())
             self._specs.setdefault(event.admission.key, spec)

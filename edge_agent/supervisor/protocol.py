@@ -17,7 +17,17 @@ VERSION_OLDEST: Final = 1
 VERSION_NEWEST: Final = 1
 ID_RANGES: Final = "id_ranges"
 LINKS: Final = "links"
-FEATURES: Final = ("notice", "disk_quota", "log_segments", "containers", ID_RANGES, LINKS)
+CLOSE_NETWORKS: Final = "close_networks"
+"""A feature and its request: destroy the idle networks, and keep none until the next `hello`."""
+FEATURES: Final = (
+    "notice",
+    "disk_quota",
+    "log_segments",
+    "containers",
+    ID_RANGES,
+    LINKS,
+    CLOSE_NETWORKS,
+)
 SHARED_TMP: Final = ("/tmp", "/var/tmp")  # noqa: S108 - mount points, not temporary files
 
 SOCKET_NAME: Final = "supervisor.sock"
@@ -25,7 +35,18 @@ MAX_REQUEST_BYTES: Final = 1 << 20
 MAX_MESSAGE_BYTES: Final = 8 << 20
 """Maximum size of a frame from the supervisor. It fits the `list` reply for a full table."""
 
-OPS: Final = ("hello", "start", "extend", "stop", "list", "status", "purge", "usage", "processes")
+OPS: Final = (
+    "hello",
+    "start",
+    "extend",
+    "stop",
+    "list",
+    "status",
+    "purge",
+    "usage",
+    "processes",
+    CLOSE_NETWORKS,
+)
 NOTES: Final = ("started", "ended", "unkillable")
 
 MALFORMED: Final = "MALFORMED"

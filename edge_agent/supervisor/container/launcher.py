@@ -4,6 +4,8 @@
 2. slirp4netns and possibly a veth pair connect the network namespace, and nft restricts it.
 3. `crun exec` starts the command.
 
+A network that later runs may reuse is connected first, or exists already (`reusable_network.py`).
+
 The launcher then exits, and its parent, a subreaper, adopts all three. The parent thus gets the
 command's true exit status, and background processes outlive the command until the init is killed.
 
@@ -22,7 +24,12 @@ import stat
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from edge_agent.supervisor.container import devices, hooks, links, rootfs, veth
+from edge_agent.supervisor.container import devices, hooks, links, reusable_network, rootfs, veth
+from edge_agent.supervisor.container.reusable_network import (
+    ExistingNetwork,
+    NetworkSource,
+    NewNetwork,
+)
 from edge_agent.supervisor.container.spec import NAME, ContainerSpec, runtime_command
 from edge_agent.supervisor.machine import linux, programs
 
@@ -60,6 +67,7 @@ def launch(
     uid: int | None,
     lifeline: int,
     join: Callable[[int], None],
+    network: NetworkSource | None = None,
 ) -> Started:
     """Start a container. The command inherits this process's output streams and limits.
 
@@ -69,6 +77,7 @@ def launch(
         uid: The container's user on the host, or None for this process's own user.
         lifeline: The container's end of the lifeline.
         join: Moves a process into the run's cgroups. The setup itself is not throttled by them.
+        network: A network that can outlive the container, or None for one that crun creates.
 
     Raises:
         StageError: The command's program is missing or not executable, or a hook or `join` failed.
@@ -78,7 +87,15 @@ def launch(
     os.umask(0o022)
     os.makedirs(spec.state_dir, 0o700, exist_ok=True)
     rootfs.enter_namespace(uid)
+    if isinstance(network, NewNetwork):
+        # Before the root is mounted, because slirp4netns would keep that mount alive.
+        network = _create_network(spec, network.lifeline)
+    # Against CVE-2019-5736, crun executes itself again from such a mount, unless it finds one.
+    with contextlib.suppress(OSError):
+        linux.make_read_only(spec.runtime)
     rootfs.build(spec, uid or 0)
+    if network is not None:
+        reusable_network.attach(spec, network.namespace)
     if uid is not None and stat.S_ISCHR(os.fstat(0).st_mode):
         # Some versions of crun change the owner of their streams, so keep /dev/null from them.
         os.mknod("null", stat.S_IFCHR | 0o666, os.stat(os.devnull).st_rdev)
@@ -87,7 +104,14 @@ def launch(
         devices.make_private(spec)
     with hooks.prepared(spec, uid):
         init = _start_init(spec, command, lifeline)
-    helpers = (init, _connect(spec, init, lifeline)) if spec.network else (init,)
+    helpers: tuple[int, ...] = (init,)
+    if network is not None:
+        helpers = (init, network.slirp)
+    elif spec.network:
+        slirp, handles = _connect(spec, f"/proc/{init}/ns/net", lifeline)
+        helpers = (init, slirp)
+        if handles:
+            _send_to_parent(lifeline, b"\0", handles)
     if annotation := spec.config.get("annotations", {}).get(links.ANNOTATION):
         links.hand_over(annotation, init)
     _check_command(command, init, "in the image" if spec.image else "on the node")
@@ -174,9 +198,28 @@ def _message(log_line: bytes) -> str:
     return message
 
 
-def _connect(spec: ContainerSpec, init: int, lifeline: int) -> int:
-    """Connect the container's network and restrict it. Return the PID of slirp4netns."""
-    namespace = f"/proc/{init}/ns/net"
+def _create_network(spec: ContainerSpec, lifeline: int) -> ExistingNetwork:
+    namespace = reusable_network.create_namespace(spec)
+    slirp, handles = _connect(spec, reusable_network.path_of(namespace), lifeline)
+    counters = reusable_network.read_counters(namespace)
+    _send_to_parent(lifeline, counters, [os.dup(namespace), *handles])
+    return ExistingNetwork(namespace, slirp)
+
+
+def _send_to_parent(lifeline: int, message: bytes, fds: Sequence[int]) -> None:
+    """Move descriptors into a lifeline. They stay open there until the parent closes its end."""
+    with socket.socket(fileno=os.dup(lifeline)) as sender:
+        socket.send_fds(sender, [message], fds)
+    for fd in fds:
+        os.close(fd)
+
+
+def _connect(spec: ContainerSpec, namespace: str, lifeline: int) -> tuple[int, list[int]]:
+    """Connect the network namespace at a path, enter it and restrict it.
+
+    Returns:
+        The PID of slirp4netns, and the descriptors that must stay open while the network is used.
+    """
     annotation = spec.config.get("annotations", {}).get(veth.ANNOTATION)
     veth_spec = veth.VethSpec.parse(annotation) if annotation else None
     link = veth.create(veth_spec, namespace) if veth_spec else None
@@ -193,10 +236,8 @@ def _connect(spec: ContainerSpec, init: int, lifeline: int) -> int:
         raise OSError(errno.EIO, f"cannot set up the network: {' '.join(text.split())}")
     if veth_spec and link:
         veth.configure(veth_spec, link)
-        # The parent never reads the lifeline, so the table's owner waits there until it is closed.
-        with link.owner, socket.socket(fileno=os.dup(lifeline)) as sender:
-            socket.send_fds(sender, [b"\0"], [link.owner.fileno()])
-    return slirp
+        return slirp, [link.owner.detach()]
+    return slirp, []
 
 
 def _spawn(argv: Sequence[str], streams: Mapping[int, int], blocked: Sequence[int] = ()) -> int:

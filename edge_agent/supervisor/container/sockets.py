@@ -36,10 +36,15 @@ def create(state_dir: str) -> list[socket.socket]:
         if os.geteuid() != 0:
             linux.enter_namespace(f"/proc/{init}/ns/user")
         linux.enter_namespace(f"/proc/{init}/ns/net")
-    init_pid(state_dir)  # The PID was not reused meanwhile.
     created = [socket.socket(socket.AF_INET)]
     with contextlib.suppress(OSError):
         created.append(socket.socket(socket.AF_INET6))
+    try:
+        init_pid(state_dir)  # Neither the PID nor the network has passed to another run meanwhile.
+    except OSError:
+        for each in created:
+            each.close()
+        raise
     return created
 
 

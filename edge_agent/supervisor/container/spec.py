@@ -41,6 +41,15 @@ class ContainerSpec(NamedTuple):
         return int(self.config.get("annotations", {}).get(STOP_SIGNAL, signal.SIGTERM))
 
     @property
+    def confines_processes(self) -> bool:
+        """Whether all its processes die with its init process (pid_namespaces(7)).
+
+        A hook can run outside the PID namespace, and leave a process there.
+        """
+        namespaces = self.config.get("linux", {}).get("namespaces", ())
+        return {"type": "pid"} in namespaces and not self.config.get("hooks")
+
+    @property
     def writable_layer(self) -> str:
         """The directory that receives the container's changes to its image."""
         return f"{self.state_dir}/{WRITABLE_LAYER}"

@@ -35,6 +35,7 @@ from edge_agent.supervisor.logs import LogWriter
 from edge_agent.supervisor.machine import members, memory, process, procfs, tmpdir
 from edge_agent.supervisor.machine.cgroup import MEMORY, PIDS, Backend, RunCgroup
 from edge_agent.supervisor.machine.members import RunIdentity
+from edge_agent.supervisor.machine.network_pool import NetworkPool, PooledNetwork, reuse_key
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from edge_agent.supervisor.machine.quota import DiskMeasurement, DiskMeter
 from edge_agent.supervisor.machine.throttle import TURN_NS, OutputThrottle
@@ -73,6 +74,12 @@ class RunProcess:
         self.reaped = False
         self.helpers: tuple[int, ...] = ()
         """The live init process and network helper of the run's sandbox."""
+        self.init: int | None = None
+        """The init process of its sandbox, once the launcher has succeeded."""
+        self._confines_processes = bool(spec.container and spec.container.confines_processes)
+        self.network: PooledNetwork | None = None
+        self.is_killed = False
+        """Whether its whole cgroup has been sent SIGKILL."""
         self.lifeline: int | None = None
         self.error_fd: int | None = None
         self.streams: dict[int, LogWriter] = {}
@@ -86,14 +93,32 @@ class RunProcess:
         self.is_sampled = False
         """Whether its memory is sampled, because no cgroup has counted all of it."""
 
+    def set_started(self, started: Started) -> None:
+        """Replace the launcher with the container's command as the main process."""
+        self.pid = started.pid
+        self.reaped = False
+        self.init = started.helpers[0]
+        if self.network is not None and self.network.slirp:
+            # A reused slirp4netns is a helper already, unless it has been reaped meanwhile.
+            self.helpers = (self.init, *self.helpers)
+            return
+        self.helpers = started.helpers
+        if self.network is not None:
+            self.network.set_started(started.helpers[1])
+
     def read_egress(self) -> int | None:
         """Return the bytes that the sandbox has sent, or None without a network of its own."""
-        if self.helpers and self._is_connected:
+        if self.init is not None and self.init in self.helpers and self._is_connected:
             # An interface disappears with its counter when a helper dies, so keep the last values.
-            sent = procfs.sent_bytes(self.helpers[0])
+            sent = procfs.sent_bytes(self.init)
             self._sent |= {name: sent[name] for name in _INTERFACES if name in sent}
             self.egress_bytes = sum(self._sent.values()) or None
         return self.egress_bytes
+
+    @property
+    def is_confined(self) -> bool:
+        """Whether its processes are in a PID namespace. A failed launcher can leave others."""
+        return self._confines_processes and self.init is not None
 
     @property
     def identity(self) -> RunIdentity:
@@ -129,6 +154,7 @@ class Children:
         self._unremoved: list[RunCgroup] = []
         self._memory_due_at: int | None = None
         self._throttle = OutputThrottle()
+        self.networks = NetworkPool()
 
     @contextmanager
     def contained(self, key: PlacementKey) -> Iterator[None]:
@@ -176,6 +202,8 @@ class Children:
             stage = "disk"
             child_run.meter = self._limit_disk(child_run, spec)
             stage = "fork"
+            if child_run.group is not None and (network_key := reuse_key(spec)):
+                child_run.network = self.networks.take(network_key, self._clock())
             if spec.tmp_link is not None:
                 short = tmpdir.create_link(mark, spec.tmp_link)
                 spec = spec._replace(env={"TMPDIR": short, **spec.env})
@@ -221,7 +249,9 @@ class Children:
         child_run.streams = dict(zip(pipes, child_run.logs, strict=True))
         self._sample_if_unlimited(child_run)
         self._runs[child_run.key] = child_run
-        self._by_pid[child.pid] = child_run
+        if child_run.network is not None and child_run.network.slirp:
+            child_run.helpers = (child_run.network.slirp,)
+        self._by_pid |= dict.fromkeys((child.pid, *child_run.helpers), child_run)
         if child.lifeline is None:  # A launcher's result is read when it exits.
             self._watch(child.error_fd, partial(self._read_exec_result, child_run))
         self._watch_output(child_run)
@@ -237,6 +267,7 @@ class Children:
             join=child_run.group.join_paths() if child_run.group else (),
             processes=None if capped is None or user == 0 else capped + procfs.threads_of(user),
             open_files=self._task_open_files,
+            network=child_run.network.source if child_run.network else None,
         )
 
     @property
@@ -253,6 +284,7 @@ class Children:
 
         A new controller would not count the memory that they already have.
         """
+        self.networks.close()
         if self._backend is not None:
             self._backend.suspend()
         for child_run in self._runs.values():
@@ -260,6 +292,7 @@ class Children:
 
     def resume(self) -> None:
         """Restore the cgroups, because an agent has connected."""
+        self.networks.open()
         if self._backend is not None:
             self._backend.resume()
 
@@ -280,9 +313,8 @@ class Children:
         self._unwatch(child_run.error_fd)
         child_run.error_fd = None
         if isinstance(result, Started):
-            # The container's command replaces the launcher as the main process.
-            child_run.pid, child_run.helpers, child_run.reaped = *result, False
-            self._by_pid |= dict.fromkeys((result.pid, *result.helpers), child_run)
+            child_run.set_started(result)
+            self._by_pid |= dict.fromkeys((result.pid, *child_run.helpers), child_run)
             self._report(Executed(child_run.key, (result.pid, procfs.start_ticks(result.pid))))
             return
         child_run.close_lifeline()
@@ -305,6 +337,7 @@ class Children:
                 return exits
             child_run = self._by_pid.pop(pid, None)
             if child_run is None:
+                self.networks.on_reaped(pid)
                 continue
             if pid != child_run.pid:
                 child_run.helpers = tuple(each for each in child_run.helpers if each != pid)
@@ -388,10 +421,12 @@ class Children:
         return samples
 
     def next_due(self) -> int | None:
-        """Return when the next disk or memory measurement is due, or a paused run resumes."""
+        """Return when a measurement is due, a paused run resumes or an idle network expires."""
         intact = (each for each in self._runs.values() if not each.internal_error)
         due = [each.meter.due_at for each in intact if each.meter is not None]
-        due += filter(None, (self._memory_due_at, self._throttle.next_due()))
+        due += filter(
+            None, (self._memory_due_at, self._throttle.next_due(), self.networks.next_due())
+        )
         return min(due, default=None)
 
     def usage(self, key: PlacementKey) -> Usage:
@@ -474,8 +509,17 @@ class Children:
         """
         child_run = self._runs[key]
         child_run.read_egress()
+        if self._may_keep_network(child_run):
+            if child_run.init is not None and child_run.init in child_run.helpers:
+                os.kill(child_run.init, signal.SIGKILL)
+                return Swept(key, len(child_run.helpers), 0, None)
+            with self.contained(key):
+                self._offer_network(child_run)
+        child_run.is_killed = True
         seen = set(child_run.group.kill()) if child_run.group else set()
-        if child_run.group is None or members.has_orphans(self._identities()):
+        if child_run.group is None or (
+            not child_run.is_confined and members.has_orphans(self._identities())
+        ):
             procs = members.kill_members(child_run.identity, self._others(child_run))
             seen |= {proc.pid for proc in procs}
         for pid in child_run.helpers:
@@ -495,6 +539,23 @@ class Children:
             if final is not None:
                 final = final._replace(internal_error=child_run.internal_error)
         return Swept(key, left, len(seen) if child_run.reaped else 0, final)
+
+    def _may_keep_network(self, child_run: RunProcess) -> bool:
+        """Return whether the task's processes have all exited, and have sent nothing out."""
+        if child_run.network is None or child_run.group is None or not child_run.is_confined:
+            return False
+        if child_run.is_killed or child_run.egress_bytes or not child_run.reaped:
+            return False
+        return set(child_run.group.pids()) <= set(child_run.helpers)
+
+    def _offer_network(self, child_run: RunProcess) -> None:
+        network, group = child_run.network, child_run.group
+        if network is None or group is None or child_run.helpers != (network.slirp,):
+            return
+        if self.networks.offer(network, group, self._clock()):
+            del self._by_pid[network.slirp]
+            child_run.helpers = ()
+            child_run.network = None
 
     def _drain(self, child_run: RunProcess, in_turns: bool) -> bool:
         """Copy the remaining output of an ended run. Return False if time ran out first."""
@@ -520,10 +581,10 @@ class Children:
         return FinalFacts(usage, stdout.offset, stderr.offset, disk.error)
 
     def _identities(self) -> list[RunIdentity]:
-        return [child_run.identity for child_run in self._runs.values()]
+        return [self.networks.identity, *(each.identity for each in self._runs.values())]
 
     def _others(self, child_run: RunProcess) -> list[RunIdentity]:
-        return [other.identity for other in self._runs.values() if other is not child_run]
+        return [each for each in self._identities() if each.mark != child_run.mark]
 
     def release(self, key: PlacementKey) -> None:
         """Close the pipes and logs of an ended run, and release its cgroup."""
@@ -541,6 +602,8 @@ class Children:
         if child_run.error_fd is not None:
             self._unwatch(child_run.error_fd)
         child_run.close_lifeline()
+        if child_run.network is not None:
+            child_run.network.close()
         if child_run.meter is not None:
             child_run.meter.close()
             child_run.meter = None  # It refers to the run, and a cycle would keep both in memory.

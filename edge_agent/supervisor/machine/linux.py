@@ -24,6 +24,9 @@ _TFD_TIMER_ABSTIME: Final = 1
 CLONE_NEWUSER: Final = 0x10000000
 CLONE_NEWNET: Final = 0x40000000
 _CLONE_NEWNS: Final = 0x00020000
+_MS_RDONLY: Final = 1
+_MS_REMOUNT: Final = 32
+_MS_BIND: Final = 4096
 _MS_REC: Final = 16384
 _MS_SLAVE: Final = 1 << 19
 _SIG_SETMASK: Final = int(signal.SIG_SETMASK)
@@ -95,13 +98,28 @@ def unshare_mounts() -> None:
 def enter_namespace(path: str) -> None:
     """Move this process into the namespace of a file in /proc/PID/ns."""
     with open(path, "rb") as file:
-        _check(_LIBC.setns(file.fileno(), 0), "setns")
+        set_namespace(file.fileno())
+
+
+def set_namespace(fd: int) -> None:
+    """Move this process into the namespace of a descriptor."""
+    _check(_LIBC.setns(fd, 0), "setns")
 
 
 def mount(kind: str, target: str, options: str) -> None:
     """Mount a new file system."""
     name = kind.encode()
     _check(_LIBC.mount(name, os.fsencode(target), name, 0, options.encode()), "mount", kind)
+
+
+def make_read_only(path: str) -> None:
+    """Cover a file with a read-only mount of itself."""
+    name = os.fsencode(path)
+    # A user namespace may not clear these flags. They have the same values in both calls.
+    kept = os.statvfs(path).f_flag & (os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC)
+    _check(_LIBC.mount(name, name, None, _MS_BIND, None), "mount", path)
+    flags = _MS_REMOUNT | _MS_BIND | _MS_RDONLY | kept
+    _check(_LIBC.mount(None, name, None, flags, None), "remount", path)
 
 
 def bind_idmapped(source: str, target: str, user_namespace: str) -> None:

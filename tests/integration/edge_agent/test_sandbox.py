@@ -17,7 +17,8 @@ import pytest
 
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.settings import SandboxSettings
-from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.sandbox.runtime import Sandbox, program
+from edge_agent.supervisor.machine import procfs
 from edge_agent.workspace.directories import Directories, RunDirectories
 from edge_agent.workspace.steps import Image, Prepared
 from intertie.base.values import changed
@@ -307,3 +308,42 @@ async def test_entered_process_is_confined_like_the_command(node: Node) -> None:
     await site.region.ended(command)
     assert (await sleeper)[0] > 128
     assert (await enter("true"))[0] == 125
+
+
+@pytest.fixture
+def own_crun(site: Site, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A copy of crun that anyone may write, so that only its mount protects it."""
+    directory = site.root / "runtime"
+    directory.mkdir()
+    directory.chmod(0o755)
+    copy = Path(shutil.copy(program("crun"), directory))
+    copy.chmod(0o777)
+    monkeypatch.setenv("PATH", f"{directory}:{os.environ['PATH']}")
+    return copy
+
+
+@pytest.mark.heavy
+async def test_task_cannot_overwrite_crun(own_crun: Path, node: Node) -> None:
+    """CVE-2019-5736: the task makes crun execute itself, and later writes to /proc/PID/exe."""
+    # The launcher would refuse a single script, because it cannot resolve /proc/self.
+    scripts = {"attack": b"#!./second\n", "second": b"#!/proc/self/exe\n"}
+    put = node.site.region.blobs.put
+    entries = [(name, await put(text), len(text), 0o755) for name, text in scripts.items()]
+    files = node.site.files(*entries)
+    # The loader blocks while it reads /dev/ptmx, where an attacker would load a library.
+    command = node.site.command("./attack", env={"LD_PRELOAD": "/dev/ptmx"}, **files)
+    node.site.region.send("n1", command)
+
+    def attackers() -> list[int]:
+        pids = procfs.children(node.agent.supervisor())
+        return [pid for pid in pids if procfs.read(f"/proc/{pid}/comm") == b"attack\n"]
+
+    await eventually(attackers, what="crun runs inside the sandbox", within_s=5)
+    handle = os.open(f"/proc/{attackers()[0]}/exe", os.O_PATH)
+    try:
+        await node.stop(command)
+        assert os.path.samestat(os.fstat(handle), own_crun.stat())
+        with pytest.raises(OSError, match="Read-only file system"):
+            os.open(f"/proc/self/fd/{handle}", os.O_WRONLY)
+    finally:
+        os.close(handle)

@@ -1,0 +1,43 @@
+"""The baseline of `roundtrip.py`: `crun run` of /bin/true with the configuration of a live task."""
+
+import json
+import os
+import resource
+import subprocess
+from pathlib import Path
+
+from edge_agent.sandbox import host
+from edge_agent.sandbox.runtime import program
+from edge_agent.supervisor.container import rootfs
+from edge_agent.supervisor.container.spec import ContainerSpec, runtime_command
+
+RUNS = 300
+
+
+def cpu_ms_per_run(config_file: Path) -> float:
+    """Return the CPU time of crun and its children. Changes the namespaces of this process."""
+    config = json.loads(config_file.read_bytes())
+    config["process"]["args"] = ["/bin/true"]
+    uid = config["linux"]["uidMappings"][0]["hostID"]
+    bundle = Path(config["root"]["path"]).parent
+    spec = ContainerSpec(
+        runtime=program("crun"),
+        config=config,
+        state_dir=str(bundle),
+        mount_dir=str(bundle),
+        image=None,
+        files={},
+        links=host.system_files()[1],
+        network=[],
+        firewall=[],
+    )
+    os.umask(0o022)
+    rootfs.enter_namespace(uid or None)
+    rootfs.build(spec, uid)
+    (bundle / "config.json").write_text(json.dumps(config))
+    command = [*runtime_command(spec.runtime, spec.state_dir), "run", "bare"]
+    for _ in range(RUNS):
+        done = subprocess.run(command, input=b"", capture_output=True, env={}, check=False)
+        assert done.returncode == 0, done.stderr
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return (used.ru_utime + used.ru_stime) * 1000 / RUNS
