@@ -65,10 +65,15 @@ def program_files(path: str) -> list[str]:
     return [path, *sorted(re.findall(r"(/\S+) \(0x", listing), key=lambda each: "/ld-" in each)]
 
 
-def has_mounts_below(directory: str) -> bool:
+def mount_table() -> str:
+    """Return the host's current mounts, as in fstab(5)."""
+    return read_text("/proc/self/mounts")
+
+
+def has_mounts_below(directory: str, table: str) -> bool:
     """Return whether another file system is mounted somewhere below a directory."""
     escaped = os.path.realpath(directory).replace(" ", "\\040")
-    return f" {escaped}/" in read_text("/proc/self/mounts")
+    return f" {escaped}/" in table
 
 
 def load_policy(rules: tuple[EgressRule, ...], *, is_restricted: bool = False) -> EgressPolicy:

@@ -58,6 +58,8 @@ _INIT_DIRECTORY, _INIT = "/dev/.init", "trap '' TERM; read"
 _MIN_LIMITS = HelperLimits()
 
 _log = logger(__name__)
+_found_programs: dict[tuple[str, str], str | None] = {}
+"""By name and search path. Each start needs several."""
 
 GangNetwork = Overlay | MixedGang
 
@@ -289,8 +291,9 @@ class Sandbox:
     def host_mounts(self, *, writable: bool) -> list[oci.Config]:
         """Return the operator's `host_paths`. Unless `writable`, all of them are read-only."""
         shared = self.settings.host_paths
+        table = host.mount_table() if shared else ""
         return [
-            bind(Mount(source=path, target=path, writable=writable and is_writable))
+            bind(Mount(source=path, target=path, writable=writable and is_writable), table)
             for path, is_writable in shared.items()
             if Path(path).exists()
         ]
@@ -445,16 +448,23 @@ async def _call_launcher(*arguments: str, stdin: int = subprocess.DEVNULL) -> No
 def program(name: str) -> str:
     """Return the path of a program of the sandbox. Raises FileNotFoundError."""
     search = f"{os.environ.get('PATH', '')}:{host.SYSTEM_PATH}:/usr/libexec/podman"
-    path = shutil.which(name, path=search)
+    path = _found_programs.get((name, search))
+    if path is None or not os.access(path, os.X_OK):
+        path = _found_programs[name, search] = shutil.which(name, path=search)
     if path is None:
         raise FileNotFoundError(errno.ENOENT, f"{name} is not installed")
     return path
 
 
-def bind(mount: Mount) -> oci.Config:
-    """Describe a bind mount. Mounts below a read-only directory become read-only too."""
+def bind(mount: Mount, mount_table: str = "") -> oci.Config:
+    """Describe a bind mount. Mounts below a read-only directory become read-only too.
+
+    A caller with many mounts can pass `host.mount_table()`, so that it is read only once.
+    """
     config = oci.bind(mount.source, os.path.normpath(mount.target), writable=mount.writable)
-    if not mount.writable and KERNEL >= (5, 12) and host.has_mounts_below(mount.source):
+    if mount.writable or KERNEL < (5, 12):
+        return config
+    if host.has_mounts_below(mount.source, mount_table or host.mount_table()):
         config["options"].append("rro")
     return config
 

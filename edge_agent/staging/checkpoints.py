@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -200,12 +201,12 @@ class Snapshotter:
             if os.path.lexists(self._notice):
                 continue  # A writer may just have been killed. `upload_final` handles that.
             try:
-                selection = await asyncio.to_thread(
-                    policy.while_running,
-                    self._own(observation),
-                    observation.at_ms,
-                    observation.removed_ms,
+                own = self._own(observation)
+                select = partial(
+                    policy.while_running, own, observation.at_ms, observation.removed_ms
                 )
+                # Most tasks write no checkpoint, and a thread would cost more than the work.
+                selection = await asyncio.to_thread(select) if own else select()
                 if saved := await self._upload(request, selection, observation):
                     return saved
                 if selection.files is not None:

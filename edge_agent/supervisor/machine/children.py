@@ -499,7 +499,10 @@ class Children:
         return [proc for proc in map(procfs.read_proc, sorted(pids)) if proc is not None]
 
     def _pids(self, child_run: RunProcess) -> list[int]:
-        return [proc.pid for proc in self._processes(child_run)]
+        """Return the processes whose open files count. A launcher has those of the supervisor."""
+        is_launching = child_run.lifeline is not None and child_run.init is None
+        launcher = child_run.pid if is_launching else None
+        return [proc.pid for proc in self._processes(child_run) if proc.pid != launcher]
 
     def sweep(self, key: PlacementKey, *, may_wait: bool = False, may_drain: bool = False) -> Swept:
         """Send SIGKILL once to all processes of a run, and count them.

@@ -30,6 +30,8 @@ _CPU_TIMES = slice(11, 15)  # utime, stime, cutime and cstime
 _START_TIME = 19
 _RSS = 21
 
+_SMALL_BYTES: Final = 4096
+"""Most files fit. A large buffer costs an mmap(2) and page faults for each read."""
 _PF_FORKNOEXEC: Final = 0x40
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
@@ -64,7 +66,8 @@ def read(path: str) -> bytes:
     except OSError:
         return b""
     try:
-        return os.read(fd, 1 << 20)
+        data = os.read(fd, _SMALL_BYTES)
+        return data if len(data) < _SMALL_BYTES else data + os.read(fd, 1 << 20)
     except OSError:
         return b""
     finally:

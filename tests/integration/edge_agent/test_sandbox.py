@@ -338,7 +338,7 @@ async def test_task_cannot_overwrite_crun(own_crun: Path, node: Node) -> None:
         pids = procfs.children(node.agent.supervisor())
         return [pid for pid in pids if procfs.read(f"/proc/{pid}/comm") == b"attack\n"]
 
-    await eventually(attackers, what="crun runs inside the sandbox", within_s=5)
+    await eventually(attackers, what="crun runs inside the sandbox")
     handle = os.open(f"/proc/{attackers()[0]}/exe", os.O_PATH)
     try:
         await node.stop(command)
