@@ -21,6 +21,7 @@ import os
 import signal
 import socket
 import stat
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -31,9 +32,10 @@ from edge_agent.supervisor.container.reusable_network import (
     NewNetwork,
 )
 from edge_agent.supervisor.container.spec import NAME, ContainerSpec, runtime_command
-from edge_agent.supervisor.machine import linux, programs
+from edge_agent.supervisor.machine import linux, procfs, programs
 
 _READY_FD: Final = 3
+_EXEC_POLL_S: Final = 0.001
 _CGROUPS: Final = "/sys/fs/cgroup"
 
 
@@ -115,6 +117,7 @@ def launch(
     if annotation := spec.config.get("annotations", {}).get(links.ANNOTATION):
         links.hand_over(annotation, init)
     _check_command(command, init, "in the image" if spec.image else "on the node")
+    _wait_for_exec(init)
     for pid in (*helpers, 0):
         join(pid)
     process = memory_file(json.dumps(process_config(spec.config, command)))
@@ -170,6 +173,12 @@ def _start_init(spec: ContainerSpec, command: ContainerCommand, lifeline: int) -
     fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGTERM)
     fcntl.fcntl(lifeline, fcntl.F_SETFL, os.O_ASYNC)
     return init
+
+
+def _wait_for_exec(init: int) -> None:
+    """`crun run` can return before the init's exec. Until then, `crun exec` may not join it."""
+    while (process := procfs.read_proc(init)) and not (process.executed or process.dead):
+        time.sleep(_EXEC_POLL_S)
 
 
 def _crun(spec: ContainerSpec, arguments: Sequence[str], streams: Mapping[int, int]) -> int:
