@@ -34,7 +34,6 @@ from federation.domain.effects import ExternalEffect
 from federation.domain.events import AdmitRegion, PolicyChanged, WeightsChanged
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.routing.latency import UNMEASURED
-from federation.domain.routing.observation import count_task, observe_federation
 from federation.domain.routing.prices import Prices
 from federation.domain.rows import REGION
 from federation.server.billing.metering.archiver import Archiver
@@ -341,7 +340,6 @@ class Application(BaseApplication):
             Sweeper("secrets of tasks", deps.secrets.sweep),
             Sweeper("deletions at regions", resend, RESEND_DELETIONS_S),
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
-            Sweeper("learned policy", self._learning.sweep, 1.0),
             Sweeper("rating", deps.billing.sweep, RATING_INTERVAL_S),
             Sweeper("spending", deps.spending.sweep, SPENDING_INTERVAL_S),
             Sweeper("credential metrics", self._exporter.read_credentials, CREDENTIALS_INTERVAL_S),
@@ -457,26 +455,17 @@ class Application(BaseApplication):
             on_taken=lambda: self._alarm("replica_session_taken"),
         )
 
-    def _steer(self, action: tuple[float, ...] = ()) -> None:
+    def _on_settings_change(self, config: Config) -> None:
         if self._commit_loop is not None:
-            weights = self._settings.config.router.as_weights()
-            self._commit_loop.post(WeightsChanged(weights, action))
-
-    def _observe(self) -> tuple[float, ...] | None:
-        core = self._commit_loop and self._commit_loop.runtime.core
-        if not isinstance(core, FederationCore):
-            return None
-        summaries = [m.summary for m in core.fleet.members.values() if m.summary and m.session]
-        return observe_federation(summaries, core.queue.pending)
+            self._commit_loop.post(WeightsChanged(config.router.as_weights()))
 
     async def _make_commit_loop(self, store: Store, keys: Keys) -> CommitLoop:
         self._settings = RuntimeSettings(
-            GateStore(store), self.config, ("router",), lambda _: self._steer()
+            GateStore(store), self.config, ("router",), self._on_settings_change
         )
         await self._settings.load()
-        self._learning = LearningController(
-            "router", self._settings, self._clock, self._observe, self._steer, self._alarm
-        )
+        self._learning = LearningController(self._settings, self._clock, self._alarm)
+        self._learning.report_retired_policy()
         reader = self._grant_reader = GrantReader(store, lambda read: commit_loop.post(read))
         reader.start()
         scanner = self._task_scanner = EndedTaskScanner(lambda: commit_loop)
@@ -546,8 +535,7 @@ class Application(BaseApplication):
             default_max_priority=self.config.queue.default_max_priority,
             is_clock_confirmed=self._is_clock_trusted,
         )
-        core.router.configure(self._settings.config.router.as_weights())
-        core.tasks.watch(partial(count_task, self._learning.outcomes))
+        core.router.weights = self._settings.config.router.as_weights()
         core.tasks.watch(self._exporter.on_task_change)
         return core
 

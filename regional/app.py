@@ -66,7 +66,7 @@ from regional.domain.effects import (
 )
 from regional.domain.events import GridChanged, SchedulerChanged
 from regional.domain.rows import RUN, SHARD
-from regional.domain.scheduler.observation import count_run
+from regional.domain.scheduler.learned_order import count_run
 from regional.metering.publisher import Publisher
 from regional.metering.replay import LogReplayer
 from regional.metering.sequencer import Sequencer
@@ -333,12 +333,13 @@ class Application(BaseApplication):
 
     async def _make_commit_loop(self, store: Store) -> CommitLoop:
         self._settings = RuntimeSettings(
-            GateStore(store), self.config, ("placement", "queue"), lambda _: self._steer()
+            GateStore(store), self.config, ("placement", "queue"), self._on_settings_change
         )
         await self._settings.load()
         self._learning = LearningController(
-            "scheduler", self._settings, self._clock, self._observe, self._steer, self._alarm
+            self._settings, self._clock, self._alarm, self._shadow_counts
         )
+        self._learning.report_retired_policy()
         return CommitLoop(
             Runtime(
                 self._make_core,
@@ -356,17 +357,17 @@ class Application(BaseApplication):
             on_replaced=partial(self._alarm, INPUT_REPLACED),
         )
 
-    def _steer(self, action: tuple[float, ...] = ()) -> None:
+    def _on_settings_change(self, config: Config) -> None:
         if self._commit_loop is not None:
-            self._commit_loop.post(SchedulerChanged(self._settings.config.as_scheduler(), action))
+            self._commit_loop.post(SchedulerChanged(config.as_scheduler(), *self._learning.scores))
 
     def _on_grid_change(self, data: GridData) -> None:
         if self._commit_loop is not None:
             self._commit_loop.post(GridChanged(data))
 
-    def _observe(self) -> tuple[float, ...] | None:
+    def _shadow_counts(self) -> tuple[int, int]:
         core = self._commit_loop and self._commit_loop.runtime.core
-        return core.observe() if isinstance(core, RegionCore) else None
+        return core.shadow_counts() if isinstance(core, RegionCore) else (0, 0)
 
     def _on_reload(self) -> None:
         """Make all peers reconnect, because a reloaded core has no sessions."""
@@ -379,6 +380,7 @@ class Application(BaseApplication):
         config = self._settings.config
         site = config.as_site(self.incarnation, software())
         core = RegionCore(loaded, now, site=site, timing=config.as_timing())
+        core.set_scores(*self._learning.scores)
         core.grid = self._grid.data
         self._exporter.watch(core)
         core.runs.state_watchers.append(partial(count_run, self._learning.outcomes))

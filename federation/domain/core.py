@@ -597,7 +597,7 @@ class FederationCore:
                 self.copies.review()
                 self.queue.wake(self.effects.now.boot_ns)
             case events.WeightsChanged():
-                self.router.configure(event.weights, event.action)
+                self.router.weights = event.weights
                 self.queue.wake(self.effects.now.boot_ns)
             case events.EtcdObserved():
                 self.circuit_breaker.on_etcd_observed(event)

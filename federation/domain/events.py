@@ -306,10 +306,9 @@ class PolicyChanged(Value, frozen=True, kw_only=True):
 
 
 class WeightsChanged(Value, frozen=True):
-    """The router is to use other weights, scaled by a learned action. Neither is stored."""
+    """The router is to use other weights. The core does not store them."""
 
     weights: RouterWeights
-    action: tuple[float, ...] = ()
 
 
 class EtcdObserved(Value, frozen=True, kw_only=True):

@@ -69,7 +69,7 @@ class FederationSnapshots:
         arrivals = (
             a if not a.region or a.region in members else queued(a) for a in snapshot.arrivals
         )
-        return changed(snapshot, arrivals=tuple(arrivals), router=core.router.configured_weights)
+        return changed(snapshot, arrivals=tuple(arrivals), router=core.router.weights)
 
     async def _read(self, workload: Workload, projects: list[str]) -> None:
         store, view = self.commit_loop.store, self.commit_loop.runtime.view

@@ -51,7 +51,7 @@ from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.service_routes import ServiceRoutes
 from intertie.model.states import RunState
-from intertie.rules.scheduling.learned import scale_scheduler
+from intertie.rules.scheduling.learned import QueueScore
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.assignments import Assignments
 from regional.domain.admission.lending import Lender
@@ -130,7 +130,6 @@ from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.apply import PlanApplier
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.loop import SchedulingLoop
-from regional.domain.scheduler.observation import observe_region
 from regional.domain.scheduler.offers import Offers
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.scheduler.running import RunningJobs
@@ -361,15 +360,19 @@ class RegionCore:
         self.queue_reporter.update_timer()
         return self._effects.finish()
 
-    def observe(self) -> tuple[float, ...]:
-        """Return what a learned policy sees of the region."""
-        return observe_region(self._scheduling.cluster_state())
+    def shadow_counts(self) -> tuple[int, int]:
+        """Return in how many passes a score in shadow mode chose differently, and of how many."""
+        return self._scheduling.shadow.different, self._scheduling.shadow.passes
 
-    def set_scheduler(self, settings: SchedulerSettings, action: Sequence[float] = ()) -> None:
+    def set_scores(self, active: QueueScore | None, shadow: QueueScore | None) -> None:
+        """Use a learned score from the next scheduling pass, without storing it."""
+        self._scheduling.set_scores(active, shadow)
+
+    def set_scheduler(self, settings: SchedulerSettings) -> None:
         """Apply scheduler settings without storing them. Call this only while handling an event."""
-        self.scheduler_settings, scaled = settings, scale_scheduler(settings, action)
-        self._estimator.policy = scaled.queue
-        self._scheduling.set_settings(scaled)
+        self.scheduler_settings = settings
+        self._estimator.policy = settings.queue
+        self._scheduling.set_settings(settings)
 
     # --- dispatch --------------------------------------------------------------------------------
 
@@ -419,7 +422,8 @@ class RegionCore:
             case ProviderObserved():
                 self.pilot_controller.reconcile(event)
             case SchedulerChanged():
-                self.set_scheduler(event.settings, event.action)
+                self.set_scheduler(event.settings)
+                self.set_scores(event.active_score, event.shadow_score)
             case GridChanged():
                 self.grid = event.data
                 self.session.send_summary_soon()

@@ -4,7 +4,7 @@ See docs/operate/learned-policies.md.
 """
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -15,7 +15,7 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model.changes import LEARNING_MODE, Setting
-from intertie.rules.scheduling.learned import factors, parse_policy
+from intertie.rules.scheduling.learned import RETIRED, QueueScore, parse_policy
 from intertie.rules.scheduling.rehearsal import Change, RehearsalReport
 from serverlib.gate.gate import ChangeGate, Rules
 from serverlib.gate.settings import Learned, RuntimeSettings
@@ -23,66 +23,70 @@ from serverlib.scheduling.capture import DEFAULT_SINCE_MS
 from serverlib.scheduling.promotion import Outcomes, baseline_of, review_promotion
 
 MODES = ("off", "shadow", "active")
-MAX_EVALUATION_MS = 100
+_RETIRED_NOTICE = f"the stored policy is not used: {RETIRED}. Reset {LEARNING_MODE} to remove it"
 _log = logger(__name__)
 
 
 @dataclass
 class LearningController:
-    """Evaluates the stored policy of one `part`. The server counts `outcomes`.
+    """Controls the stored policy of a region. The server counts `outcomes`.
 
-    `observe` returns None while the core is not loaded. `steer` passes an action to the core.
+    `shadow_counts` returns in how many passes the policy chose differently, and of how many. It is
+    None in the federation, which can only report and remove a policy of version 1.
     """
 
-    part: str
     settings: RuntimeSettings[Any]
     clock: Clock
-    observe: Callable[[], Sequence[float] | None]
-    steer: Callable[[tuple[float, ...]], None]
     alarm: Callable[[str], None]
+    shadow_counts: Callable[[], tuple[int, int]] | None = None
     outcomes: Outcomes = field(default_factory=Outcomes)
 
     def __post_init__(self) -> None:
         self._learned = Learned()
-        self._due_ns = 0
-        self._problem = ""
-        self._factors: dict[str, float] = {}
+        self._swept_ns = self.clock.now().boot_ns
+
+    @property
+    def scores(self) -> tuple[QueueScore | None, QueueScore | None]:
+        """The active score and the score in shadow mode. At most one is set."""
+        learned = self._current()
+        by_mode = {learned.mode: learned.policy.score} if learned.policy else {}
+        return by_mode.get("active"), by_mode.get("shadow")
+
+    def report_retired_policy(self) -> None:
+        """Raise the alarm if a policy of version 1 was in use before an upgrade."""
+        learned = self._current()
+        if learned.retired and learned.mode != "off":
+            self._raise_alarm(_RETIRED_NOTICE)
 
     def describe(self) -> Iterator[Setting]:
         """Yield the mode, and the read-only state of the policy."""
         learned = self._current()
-        source = "default" if learned.mode == "off" else "override"
-        yield Setting(name=LEARNING_MODE, value=learned.mode, source=source)
-        state = {"policy": learned.policy.fingerprint[:12] if learned.policy else ""}
-        state["fallback"] = learned.fallback or self._problem
-        state |= {name: f"x{factor:.2f}" for name, factor in self._factors.items()}
+        policy = learned.policy or learned.retired
+        mode = learned.mode if learned.policy else "off"
+        if policy or self.shadow_counts:
+            source = "default" if mode == "off" else "override"
+            yield Setting(name=LEARNING_MODE, value=mode, source=source)
+        state = {"policy": policy.fingerprint[:12] if policy else ""}
+        state["fallback"] = _RETIRED_NOTICE if learned.retired else learned.fallback
+        if mode == "shadow" and self.shadow_counts:
+            different, passes = self.shadow_counts()
+            state["different_choices"] = f"{different} of {passes}"
         for name, value in state.items():
             if value:
                 yield Setting(name=f"learning.{name}", value=value, source="status")
 
     async def sweep(self) -> int:
-        """Evaluate the policy if that is due. Call this `Sweep` every second."""
+        """Put an active policy into shadow mode if its outcomes are bad. This is a `Sweep`."""
         learned, now = self._current(), self.clock.now()
-        policy = learned.policy
-        if learned.mode == "off" or policy is None:
+        self.outcomes.decay((now.boot_ns - self._swept_ns) / NS_PER_MS)
+        self._swept_ns = now.boot_ns
+        if learned.policy is None or learned.baseline is None:
             return 0
-        if learned.baseline is not None and (problem := self.outcomes.regression(learned.baseline)):
-            self._apply((), problem, is_new=True)
+        if problem := self.outcomes.regression(learned.baseline):
             revision = self.settings.overrides.revision + 1
             claim = NameClaim("request", f"fallback-{revision}-{now.utc_ms}", "", "", now.utc_ms)
-            await self._save(Learned("shadow", policy, fallback=problem), revision, claim)
-        elif now.boot_ns >= self._due_ns and (observation := self.observe()) is not None:
-            self._due_ns = now.boot_ns + policy.period_ms * NS_PER_MS
-            self.outcomes.decay(policy.period_ms)
-            started_ns = self.clock.now().boot_ns
-            action, problem = policy.decide(self.part, observation)
-            took_ms = (self.clock.now().boot_ns - started_ns) // NS_PER_MS
-            if took_ms > MAX_EVALUATION_MS:
-                action, problem = (), f"the evaluation took {took_ms} ms"
-            if learned.mode == "active":
-                self._apply(action, problem, is_new=not self._problem)
-            self._factors, self._problem = factors(self.part, action), problem
-            _log.info("learned policy", mode=learned.mode, factors=self._factors, problem=problem)
+            self._raise_alarm(problem)
+            await self._save(Learned("shadow", learned.policy, fallback=problem), revision, claim)
         return 0
 
     async def update(
@@ -95,11 +99,12 @@ class LearningController:
             raise invalid(LEARNING_MODE, "must be off, shadow or active, and be changed alone")
         if request.gate.force_reason or (request.HasField("gate") and mode != "active"):
             raise invalid("gate", "only the mode active is rehearsed, and it cannot be forced")
+        if self.shadow_counts is None and (request.policy or mode != "off"):
+            remedy = "Set it in a region, with `intertie pool scheduler set`."
+            raise invalid(LEARNING_MODE, "the router has no learned policy", remedy=remedy)
         if request.policy:
             policy = parse_policy(request.policy, "policy")
-            own = {part: seen for part, seen in policy.ranges.items() if part == self.part}
-            policy = changed(policy, ranges=own)
-        if mode != "off" and not (policy and policy.ranges):
+        if mode != "off" and policy is None:
             raise invalid("policy", "there is none", remedy="Pass --learned FILE.")
         revision = self.settings.overrides.revision + 1
         if policy is None or mode != "active":
@@ -125,17 +130,12 @@ class LearningController:
         await self.settings.save(overrides, claim)
 
     def _current(self) -> Learned:
-        """Return the stored mode and policy. If they changed, reset the status and outcomes."""
+        """Return the stored mode and policy. If they changed, reset the outcomes."""
         if (learned := self.settings.overrides.learned) != self._learned:
             self._learned = learned
-            self._due_ns = 0
-            self._problem = ""
-            self._factors = {}
             self.outcomes.decay(math.inf)
         return learned
 
-    def _apply(self, action: tuple[float, ...], problem: str, *, is_new: bool) -> None:
-        self.steer(action)
-        if problem and is_new:
-            _log.error("ALARM: the learned policy fell back", error=problem)
-            self.alarm("policy_fallback")
+    def _raise_alarm(self, problem: str) -> None:
+        _log.error("ALARM: the learned policy fell back", error=problem)
+        self.alarm("policy_fallback")

@@ -31,7 +31,7 @@ def review_promotion(report: RehearsalReport) -> RehearsalReport:
 
 
 class Baseline(Value, frozen=True, kw_only=True):
-    """What the configured weights achieved in the rehearsal of a promotion."""
+    """What the configured order achieved in the rehearsal of a promotion."""
 
     tasks: int
     wait_s: float

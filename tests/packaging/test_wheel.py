@@ -17,10 +17,8 @@ pytestmark = pytest.mark.timeout(500)  # building and installing downloads the d
 
 IMPORT_PACKAGES = """
 import importlib, pkgutil, sys
-EXTRA = (  # These need the extras `postgres`, `learning` and `twin`.
+EXTRA = (  # These need the extras `postgres` and `twin`.
     "serverlib.store.sql.postgres.",
-    "twin.learning.environment",
-    "twin.learning.training",
     "twin.rehearsal.html",
 )
 for package in sys.argv[1:]:

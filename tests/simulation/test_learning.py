@@ -1,40 +1,42 @@
-"""Learned policies: their files and limits, the environment, training and rehearsal."""
+"""Learned policies: their files and limits, episodes, training and rehearsal."""
 
 import json
-import os
-import subprocess
-import sys
-from functools import partial
 from itertools import product
 from pathlib import Path
+from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
-import numpy as np
 import pytest
-from gymnasium.utils.env_checker import check_env
 from typer.testing import CliRunner
 
-from federation.domain.routing.observation import count_task
 from intertie.base.values import changed
 from intertie.cli.app import app
 from intertie.errors import IntertieError
 from intertie.formats.snapshot_file import save_snapshot
-from intertie.model.spec import Placement, RunSpec, TaskSpec, Tolerance
-from intertie.model.states import RunState
+from intertie.model.pool import ResourceRequest
+from intertie.model.queueing import QueueInfo
+from intertie.model.spec import Priority, Tolerance
+from intertie.model.units import DAY_MS, HOUR_MS
 from intertie.rules.scheduling import learned
+from intertie.rules.scheduling.learned import QueueScore
+from intertie.rules.scheduling.order import MAX_DELAY_MS
 from intertie.rules.scheduling.rehearsal import Change
-from intertie.rules.scheduling.settings import ROUTER_BOUNDS, RouterWeights, SchedulerSettings
+from intertie.rules.scheduling.settings import SchedulerSettings
+from regional.domain.scheduler.cursor import QueueCursor
+from regional.domain.scheduler.jobs import Job
 from serverlib.scheduling.promotion import Outcomes, baseline_of, review_promotion
-from tests.support.federation import CoreHarness
-from tests.support.learning import MINUTE_MS, constant_policy, report_with, short_behind_long
-from twin.learning.environment import MISS_HOURS, SchedulingEnv
-from twin.learning.steering import Steering
+from tests.support.learning import MINUTE_MS, VERSION_1, policy_with, report_with, short_behind_long
+from twin.learning.episodes import Episode, EpisodeSimulation, cut_episode
+from twin.learning.training import MISS_MS, Trainer, episode_cost
 from twin.rehearsal.compare import rehearse
+from twin.rehearsal.sampling import with_jitter
+from twin.workload.cluster import SimulatedCluster
 from twin.workload.federation import FederationSimulation
 
-EAGER = constant_policy(levels=-1, quantum=-1)
-GOOD = msgspec.json.encode(EAGER)
+POLICY = policy_with(deadline=4)
+GOOD = msgspec.json.encode(POLICY)
 
 
 def edited(**fields: Any) -> bytes:
@@ -47,102 +49,110 @@ def edited(**fields: Any) -> bytes:
         (GOOD[:-20], "truncated"),
         (b"\x80\x04pickle", "malformed"),
         (GOOD + b" " * learned.MAX_POLICY_BYTES, "256 KiB"),
-        (edited(layers=[[[float("nan")] * 12] * 9]), "malformed"),
-        (GOOD.replace(b"-1", b"-1e999"), "out of range"),
-        (edited(layers=[[[0] * 11] * 9]), "shape"),
-        (edited(layers=[[[0] * 12] * 8]), "shape"),
-        (edited(layers=[]), "shape"),
-        (edited(ranges={"router": [[0, 1]]}), "ranges"),
-        (edited(period_ms=0), "period_ms"),
-        (edited(version=2), "version"),
+        (edited(score={"size": float("nan")}), "malformed"),
+        (edited(score={"size": 1e308}), "score.size"),
+        (edited(score={"price": 1}), "no input 'price'"),
+        (edited(version=3), "version"),
+        (json.dumps(VERSION_1).encode(), "no longer supported"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_corrupt_policy_file_is_refused(data: bytes, problem: str) -> None:
-    assert learned.parse_policy(GOOD, "p.json") == EAGER
+    assert learned.parse_policy(GOOD, "p.json") == POLICY
     with pytest.raises(IntertieError, match=f"p.json: is not a valid policy: .*{problem}"):
         learned.parse_policy(data, "p.json")
 
 
-def test_faulty_output_or_unfamiliar_state_changes_nothing() -> None:
-    seen = (1.0, 1.0, 1.0, 1.0, 1.0)
-    overflows = tuple((*[1e308] * 9, -1e308 * 10, 0.0, 0.0) for _ in learned.ACTIONS)
-    for policy, problem in (
-        (changed(EAGER, layers=(overflows,)), "is nan"),
-        (constant_policy(risk_penalty=5), "risk_penalty is 5"),
-        (changed(EAGER, ranges={"router": ((0.0, 0.5),) * 5}), "allocated is 1.00"),
-    ):
-        action, reason = policy.decide("router", seen)
-        assert problem in reason
-        assert learned.scale_router(RouterWeights(), action) == RouterWeights()
-        assert learned.scale_scheduler(SchedulerSettings(), action) == SchedulerSettings()
+NOW_MS = 100 * DAY_MS
+EXTREMES = [QueueScore(*weights) for weights in product((-100.0, 100.0), repeat=7)]
 
 
-def test_no_action_leaves_the_bounds_or_changes_another_setting() -> None:
-    configured = SchedulerSettings()
-    old = configured.queue.order
-    extreme = RouterWeights(full_share=1.0, risk_penalty=1.0)
-    for action in product((-9.0, 9.0), repeat=len(learned.ACTIONS)):
-        queue = learned.scale_scheduler(configured, action).queue
-        assert changed(queue, order=old, quantum_ms=600_000) == configured.queue
-        assert queue.order.usage_half_life_ms == old.usage_half_life_ms
-        delay_ms = queue.order.ageing_factor * queue.order.level_limits_ms[-1]
-        assert delay_ms <= 4 * old.ageing_factor * old.level_limits_ms[-1]
-        weights = learned.scale_router(extreme, action)
-        assert all(low <= getattr(weights, n) <= high for n, (low, high) in ROUTER_BOUNDS.items())
+def random_queue(count: int, days: int) -> SimulatedCluster:
+    """Return jobs of up to `days` of age. The project `greedy` has used far more than `modest`."""
+    cluster, rng = SimulatedCluster(SchedulerSettings()), Random(0)
+    cluster.running.shares.restore("greedy", 1e12, NOW_MS)
+    for number in range(count):
+        job = Job(
+            key=str(number),
+            project=rng.choice(["greedy", "modest"]),
+            priority=rng.choice([1, 2]),
+            resources=ResourceRequest(cpu=1, memory=1, disk=1, devices=rng.choice([1, 8, 256])),
+            queued_ms=NOW_MS - rng.randrange(days * DAY_MS),
+            info=QueueInfo(slack_ms=rng.choice([None, DAY_MS])),
+        )
+        cluster.enqueue(job)
+    return cluster
 
 
-def test_environment_passes_the_checks_of_gymnasium() -> None:
-    check_env(SchedulingEnv(short_behind_long(regions=2)), skip_render_check=True)
+def order_of(cluster: SimulatedCluster, score: QueueScore | None) -> list[Job]:
+    cluster.score = score
+    return [job for _, job in QueueCursor(cluster.state(NOW_MS))]
 
 
-@pytest.mark.parametrize("deadline_ms", [0, 5 * MINUTE_MS])
-def test_reward_is_the_wait_and_the_misses(deadline_ms: int) -> None:
+def test_no_score_overrides_priority_fair_share_or_the_bound_on_starvation() -> None:
+    cluster = random_queue(120, days=15)
+    configured = order_of(cluster, None)
+    assert order_of(cluster, QueueScore()) == configured
+    for score in EXTREMES:
+        jobs = order_of(cluster, score)
+        assert jobs != configured
+        groups = [(job.priority, job.project == "greedy") for job in jobs]
+        assert groups == sorted(groups)
+        newest_ms = dict.fromkeys(groups, 0)
+        for group, job in zip(groups, jobs, strict=True):
+            assert newest_ms[group] <= job.queued_ms + MAX_DELAY_MS
+            newest_ms[group] = max(newest_ms[group], job.queued_ms)
+
+
+def test_a_pass_scores_only_the_head_of_a_blocked_class(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, of = random_queue(1_000, days=1), Mock(return_value=1.0)
+    monkeypatch.setattr(QueueScore, "of", of)
+    cluster.score = QueueScore()
+    cursor = QueueCursor(cluster.state(NOW_MS))
+    for group, _ in cursor:
+        cursor.skip(group)
+    assert of.call_count == len(cluster.queue.classes) == 12
+
+
+@pytest.mark.parametrize("kind", ["default", "native", "preempted"])
+def test_an_episode_has_the_waits_of_the_whole_twin(kind: str) -> None:
     snapshot = short_behind_long()
-    (spec,) = snapshot.specs
-    urgent = changed(spec, tolerance=changed(spec.tolerance, deadline=deadline_ms))
-    arrivals = tuple(changed(a, spec=int(a.work_ms == MINUTE_MS)) for a in snapshot.arrivals)
-    env = SchedulingEnv(changed(snapshot, specs=(spec, urgent), arrivals=arrivals))
-    env.reset(seed=0)
-    total, ends = 0.0, [False]
-    while not any(ends):
-        _, reward, *ends, _ = env.step(np.zeros(len(learned.ACTIONS), np.float32))
-        total += reward
-    results = env._steering.simulation.results()
-    misses = sum(task.deadline_ms is not None and task.ended_ms is None for task in results)
-    assert bool(misses) == bool(deadline_ms)
-    hours = sum(task.waited_ms for task in results) / 3_600_000
-    assert -total == pytest.approx(hours + MISS_HOURS * misses, abs=0.2)
+    tasks, (short, long) = snapshot.arrivals, snapshot.specs
+    if kind == "native":
+        tasks = tuple(changed(task, is_native=True, region="r0") for task in tasks)
+    elif kind == "preempted":
+        long = changed(long, priority=Priority.OPPORTUNISTIC)
+        tasks = (*tasks, changed(tasks[0], name="late", submit_ms=35 * MINUTE_MS))
+    snapshot = changed(snapshot, arrivals=tasks, specs=(short, long))
+    whole = FederationSimulation(with_jitter(snapshot, Random(1)), Change(learned=POLICY), seed=1)
+    whole.run_until()
+    assert any(len(task.runs) > 1 for task in whole.results()) == (kind == "preempted")
+    waits = [task.waited_ms for task in EpisodeSimulation(Episode(snapshot), POLICY.score, 1).run()]
+    assert waits == pytest.approx([task.waited_ms for task in whole.results()], abs=5_000)
 
 
-def test_observation_does_not_depend_on_the_size_of_the_pool() -> None:
-    seen = []
-    for nodes in (1, 4):
-        snapshot = short_behind_long(nodes=nodes)
-        steering = Steering(FederationSimulation(snapshot, seed=0), snapshot, Change())
-        steering.simulation.run_until(20 * MINUTE_MS)
-        seen.append([value for name in steering.parts for value in steering.observe(name)])
-    assert seen[0] == pytest.approx(seen[1], abs=0.01)
-    assert sum(0 < value < 1 for value in seen[0]) >= 3
+def test_an_episode_starts_with_the_running_tasks_and_knows_only_the_ended_ones() -> None:
+    episode = cut_episode(short_behind_long(), 30 * MINUTE_MS, HOUR_MS)
+    running, *arriving = episode.snapshot.arrivals
+    assert (running.is_running, running.work_ms) == (True, 10 * MINUTE_MS + 1_000)
+    assert [task.name for task in arriving] == [f"t1-{n}" for n in range(6)]
+    assert [task.work_ms for task in episode.history] == [2 * MINUTE_MS] * 5
 
 
-@pytest.mark.parametrize("output", [-1.0, 1.0])
-def test_policy_cannot_send_a_task_to_a_region_that_it_excludes(output: float) -> None:
-    snapshot = short_behind_long(regions=2, hours=1)
-    snapshot = changed(
-        snapshot, specs=(changed(snapshot.specs[0], placement=Placement(never=("r0",))),)
-    )
-    steering = Steering(FederationSimulation(snapshot, seed=0), snapshot, Change())
-    steering.follow(constant_policy(600_000, **dict.fromkeys(learned.ACTIONS, output)), sys.maxsize)
-    results = steering.simulation.results()
-    assert all(task.ended_ms for task in results)
-    assert {run.region for task in results for run in task.runs} == {"r1"}
+def test_a_missed_deadline_adds_to_the_cost() -> None:
+    snapshot = short_behind_long()
+    urgent = changed(snapshot.specs[0], tolerance=Tolerance(deadline=MINUTE_MS))
+    alone = changed(snapshot, specs=(urgent,), arrivals=snapshot.arrivals[:1])
+    assert episode_cost(Episode(alone), None, 0) == MISS_MS
 
 
-def test_only_a_better_policy_wins_a_rehearsal() -> None:
-    snapshot = short_behind_long(nodes=2, hours=4)
-    for policy, verdict in ((EAGER, "wins"), (constant_policy(), "not clearly lower")):
-        report = rehearse(snapshot, Change(learned=policy), 4)
+def test_only_a_trained_policy_wins_a_rehearsal() -> None:
+    trainer = Trainer([Episode(short_behind_long(hours=2))], seed=0)
+    for pairs, verdict in ((0, "not clearly lower"), (32, "wins")):
+        while trainer.pairs < pairs:
+            trainer.run_pair()
+        change = Change(learned=changed(POLICY, score=trainer.score))
+        report = rehearse(short_behind_long(hours=6), change, 4)
         assert verdict in review_promotion(changed(report, tasks=100)).summary
 
 
@@ -168,17 +178,6 @@ def test_only_clearly_worse_outcomes_are_a_regression() -> None:
     assert "mean wait is 300 s" in Outcomes(100, 30_000).regression(baseline)
 
 
-def test_federation_counts_first_starts_and_deadline_misses() -> None:
-    harness, outcomes = CoreHarness(), Outcomes()
-    harness.core.tasks.watch(partial(count_task, outcomes))
-    harness.submit(TaskSpec(run=RunSpec(command=("true",)), tolerance=Tolerance(deadline=1_000)))
-    harness.advance(2)
-    task = harness.run_task()
-    for _ in range(2):
-        harness.update(task, RunState.RUNNING, started_ms=task.created_ms)
-    assert (outcomes.starts, outcomes.misses) == (1, 1)
-
-
 def test_offline_rehearsal_warns_about_the_training_period(tmp_path: Path) -> None:
     save_snapshot(snapshot := short_behind_long(), tmp_path / "s.json")
     for period, is_seen in (((0, snapshot.start_ms), False), (learned.period_of(snapshot), True)):
@@ -191,67 +190,26 @@ def test_offline_rehearsal_warns_about_the_training_period(tmp_path: Path) -> No
         assert ("trained on this period" in result.stdout) == is_seen
 
 
-def test_training_names_the_missing_extra(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "stable_baselines3", None)
-    save_snapshot(short_behind_long(), tmp_path / "s.json")
-    failure = CliRunner().invoke(
-        app, ["admin", "twin", "train", f"{tmp_path}/s.json", f"{tmp_path}/p"]
-    )
-    assert failure.exit_code == 2
-    assert "[learning]" in failure.stderr
-
-
-MAIN = "from intertie.cli import main; main()"
-TRAIN = """
-import sys, msgspec, numpy, torch
-from intertie.rules.scheduling.learned import INPUTS, features
-from twin.learning.training import Trainer
-from tests.support.learning import short_behind_long
-
-trainer = Trainer(short_behind_long(hours=12), 600_000, seed=0)
-policy = trainer.train(lambda: trainer.env.steps < 12_000)
-cases = []
-for part, ranges in policy.ranges.items():
-    seen = numpy.random.default_rng(0).uniform(*zip(*ranges), (20, len(ranges))).tolist()
-    inputs = numpy.array([features(part, each) for each in seen], numpy.float32)
-    actions = trainer.model.predict(inputs, deterministic=True)[0].tolist()
-    cases += [(part, *case) for case in zip(seen, actions)]
-sys.stdout.buffer.write(msgspec.json.encode([msgspec.json.encode(policy).decode(), cases]))
-"""
-
-
-def with_torch(*arguments: str) -> bytes:
-    """Run this Python with the packages of the ML environment after its own."""
-    version = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    python = Path(os.environ.get("INTERTIE_TEST_ML_PYTHON", "/none/bin/python"))
-    if not (packages := python.parents[1] / "lib" / version / "site-packages").is_dir():
-        pytest.skip(f"INTERTIE_TEST_ML_PYTHON names no {version} with Stable-Baselines3")
-    path = os.pathsep.join([str(Path(__file__).parents[2]), *sys.path, str(packages)])
-    return subprocess.check_output(
-        [sys.executable, *arguments], env=os.environ | {"PYTHONPATH": path}
-    )
-
-
-@pytest.mark.heavy
-@pytest.mark.timeout(900)
-def test_trained_policy_wins_and_has_the_same_outputs_without_torch() -> None:
-    text, cases = json.loads(with_torch("-c", TRAIN))
-    policy = learned.parse_policy(text.encode(), "policy")
-    assert "torch" not in sys.modules
-    for part, seen, expected in cases:
-        assert np.clip(policy.decide(part, seen)[0], -1, 1) == pytest.approx(expected, abs=1e-5)
-    unseen = short_behind_long(nodes=2, hours=20)
-    assert not review_promotion(rehearse(unseen, Change(learned=policy))).harms
-
-
-@pytest.mark.heavy
-@pytest.mark.timeout(900)
-def test_train_command_writes_a_policy(tmp_path: Path) -> None:
-    save_snapshot(snapshot := short_behind_long(), tmp_path / "s.json")
-    files = (f"{tmp_path}/s.json", f"{tmp_path}/p.json")
-    summary = with_torch(
-        "-c", MAIN, "admin", "twin", "train", *files, "--time", "45s", "-o", "json"
-    )
+def test_train_command_writes_a_policy_or_says_why_not(tmp_path: Path) -> None:
+    snapshot = short_behind_long()
+    command = [
+        "admin",
+        "twin",
+        "train",
+        f"{tmp_path}/s.json",
+        f"{tmp_path}/p.json",
+        "--time",
+        "1ms",
+    ]
+    regions = (*snapshot.regions, changed(snapshot.regions[0], name="r1"))
+    for unusable, problem in (
+        (changed(snapshot, arrivals=snapshot.arrivals[:1]), "no task waits"),
+        (changed(snapshot, regions=regions), "exactly one region"),
+    ):
+        save_snapshot(unusable, tmp_path / "s.json")
+        assert problem in " ".join(CliRunner().invoke(app, command).stderr.split())
+    save_snapshot(snapshot, tmp_path / "s.json")
+    summary = json.loads(CliRunner().invoke(app, [*command, "-o", "json"]).stdout)
     policy = learned.parse_policy((tmp_path / "p.json").read_bytes(), "p.json")
-    assert policy.fingerprint == json.loads(summary)["data"]
+    assert policy.fingerprint == summary["data"]
     assert policy.trained_ms == learned.period_of(snapshot)

@@ -1,52 +1,66 @@
 """Hand-made learned policies, and a small workload in which a policy can win."""
 
+import json
+
+from intertie.base.interfaces import Put
+from intertie.base.values import changed
 from intertie.model.pool import NodeCapability
-from intertie.model.spec import CheckpointSpec, Resources, RunSpec, TaskSpec, Tolerance
-from intertie.rules.scheduling.learned import ACTIONS, FEATURES, INPUTS, LearnedPolicy
+from intertie.model.spec import Resources, RunSpec, TaskSpec, Tolerance
+from intertie.rules.scheduling.learned import LearnedPolicy, QueueScore
 from intertie.rules.scheduling.rehearsal import RehearsalMetric, RehearsalReport
 from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
+from serverlib.gate.settings import OVERRIDES
+from serverlib.gate.store import GateStore
 
 MINUTE_MS = 60_000
+VERSION_1 = {
+    "version": 1,
+    "period_ms": 600_000,
+    "trained_ms": [0, 1],
+    "fingerprint": "cd" * 32,
+    "ranges": {"router": [[0.0, 1.0]] * 5},
+    "layers": [[[0.5] * 12] * 9],
+}
 
 
-def constant_policy(period_ms: int = 600_000, **outputs: float) -> LearnedPolicy:
-    """Return a policy that trusts every observation and always has these outputs."""
-    assert set(outputs) <= set(ACTIONS)
-    return LearnedPolicy(
-        version=1,
-        period_ms=period_ms,
-        trained_ms=(0, 1),
-        fingerprint="ab" * 32,
-        ranges={part: ((0.0, 1.0),) * len(names) for part, names in INPUTS.items()},
-        layers=(tuple((*[0.0] * len(FEATURES), outputs.get(name, 0.0)) for name in ACTIONS),),
-    )
+def policy_with(**weights: float) -> LearnedPolicy:
+    """Return a policy whose score has these weights."""
+    score = QueueScore(**weights)
+    return LearnedPolicy(version=2, trained_ms=(0, 1), fingerprint="ab" * 32, score=score)
 
 
-def short_behind_long(regions: int = 1, nodes: int = 1, hours: int = 3) -> TwinSnapshot:
-    """Long tasks fill each node, and short ones wait until the service rule preempts them."""
+async def store_version_1(store: GateStore) -> None:
+    """Write the row that release 0.2 stored for an active policy."""
+    baseline = {"tasks": 100, "wait_s": 1, "misses": 0}
+    row = {"revision": 1, "learned": {"mode": "active", "policy": VERSION_1, "baseline": baseline}}
+    await store.commit(Put(OVERRIDES, OVERRIDES, json.dumps(row).encode()))
+
+
+def short_behind_long(hours: int = 3) -> TwinSnapshot:
+    """Each hour, a long task with a distant deadline goes before four short ones on one node."""
     node = NodeCapability(cpu=8_000, memory=1 << 36, disk=1 << 40, architecture="x86_64")
-    spec = TaskSpec(
-        run=RunSpec(command=("true",)),
-        resources=Resources(cpu=8_000, memory=1 << 30, disk=1 << 30),
-        checkpoint=CheckpointSpec(),
-        tolerance=Tolerance(interruptible=True),
-    )
-    jobs = [(120 * MINUTE_MS * n, 100 * MINUTE_MS) for n in range((hours + 1) // 2)]
-    jobs += [(MINUTE_MS * minute, MINUTE_MS) for minute in range(10, 60 * hours, 20)]
+    resources = Resources(cpu=6_000, memory=1 << 30, disk=1 << 30)
+    short = TaskSpec(run=RunSpec(command=("true",)), resources=resources)
+    tolerance = Tolerance(deadline=23 * 60 * MINUTE_MS)
+    long = changed(short, resources=changed(resources, cpu=8_000), tolerance=tolerance)
+    hourly = [(0, 0, 2), (1, 1, 30), *[(0, 2, 2)] * 4]
+    nodes = (NodeGroup(count=1, capability=node),)
     return TwinSnapshot(
         source="test",
         start_ms=1_780_000_000_000,
         duration_ms=60 * hours * MINUTE_MS,
-        regions=tuple(
-            RegionSnapshot(
-                name=f"r{n}", jurisdiction="DE", nodes=(NodeGroup(count=nodes, capability=node),)
-            )
-            for n in range(regions)
-        ),
-        specs=(spec,),
+        regions=(RegionSnapshot(name="r0", jurisdiction="DE", nodes=nodes),),
+        specs=(short, long),
         arrivals=tuple(
-            Arrival(name=f"t{n}", project="p", spec=0, submit_ms=submit_ms, work_ms=work_ms)
-            for n, (submit_ms, work_ms) in enumerate(jobs * regions * nodes)
+            Arrival(
+                name=f"t{hour}-{n}",
+                project="p",
+                spec=spec,
+                submit_ms=(60 * hour + 10) * MINUTE_MS + 1_000 * second,
+                work_ms=minutes * MINUTE_MS,
+            )
+            for hour in range(hours)
+            for n, (spec, second, minutes) in enumerate(hourly)
         ),
     )
 

@@ -1,5 +1,6 @@
-"""`intertie admin twin train`: learn a policy for the weights of schedulers and the router."""
+"""`intertie admin twin train`: learn a score for a region's queue order."""
 
+import hashlib
 from pathlib import Path
 from typing import Annotated
 
@@ -12,48 +13,60 @@ from intertie.base.clock import SystemClock
 from intertie.base.interfaces import NS_PER_MS
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_fields, print_structured, should_show_progress
-from intertie.cli.setup.extras import require_twin_extra
 from intertie.errors import invalid
 from intertie.formats.snapshot_file import load_snapshot, write_file
 from intertie.model.units import parse_millis
+from intertie.rules.scheduling.learned import LearnedPolicy, period_of
+
+_MAX_EPISODES = 1_000
 
 
 def train(
     file: Annotated[Path, Argument(metavar="SNAPSHOT", help="From `snapshot` or `import`.")],
     out: Annotated[Path, Argument(metavar="POLICY_FILE", help="The JSON file to write.")],
-    time: Annotated[str, Option(help="How long to train, on one core.")] = "10m",
-    period: Annotated[str, Option(help="How often the policy sets the weights.")] = "10m",
+    time: Annotated[str, Option(help="How long to train on one core; at least one step.")] = "10m",
+    episode: Annotated[str, Option(help="The period that one simulation covers.")] = "2d",
     seed: Annotated[int, Option(min=0, max=2**32 - 1, help="The random seed.")] = 0,
     output: Output = Format.TABLE,
 ) -> None:
-    """Train a scheduling policy by reinforcement learning. Needs the extra `learning`.
+    """Train a policy for a region's queue order by reinforcement learning.
 
     Example: intertie admin twin train week.json policy.json --time 30m
     """
-    budget_ms, period_ms = parse_millis(time, "--time"), parse_millis(period, "--period")
-    if not 1_000 <= period_ms <= 3_600_000:
-        raise invalid("--period", "must be between 1s and 1h")
+    budget_ms, episode_ms = parse_millis(time, "--time"), parse_millis(episode, "--episode")
     if not out.parent.is_dir() or out.is_dir() or out == file:
         raise invalid(str(out), "must be a file in an existing directory, and not the snapshot")
     snapshot = load_snapshot(file)
     if not snapshot.arrivals:
         raise invalid(str(file), "has no tasks", remedy="Capture a longer period.")
-    require_twin_extra("stable_baselines3", "gymnasium", extra="learning")
-    from twin.learning.training import Trainer
+    if len(snapshot.regions) != 1:
+        remedy = "Take the snapshot with --pool, or import a trace."
+        raise invalid(str(file), "must have exactly one region", remedy=remedy)
+    if episode_ms * _MAX_EPISODES <= snapshot.duration_ms:
+        raise invalid("--episode", f"must be more than 1/{_MAX_EPISODES} of the snapshot's period")
+    from twin.learning.episodes import cut_episode
+    from twin.learning.training import PAIRS_PER_STEP, Trainer
 
-    trainer, clock = Trainer(snapshot, period_ms, seed), SystemClock()
+    episode_ms = min(episode_ms, snapshot.duration_ms + 1)
+    starts = range(0, snapshot.duration_ms + 1, episode_ms)
+    trainer = Trainer([cut_episode(snapshot, start, episode_ms) for start in starts], seed)
+    clock = SystemClock()
     started_ns = clock.now().boot_ns
     with Progress(console=Console(stderr=True), disable=not should_show_progress()) as progress:
-        bar = progress.add_task("", total=1)
-
-        def has_time_left() -> bool:
-            share = (clock.now().boot_ns - started_ns) / NS_PER_MS / max(1, budget_ms)
-            progress.update(bar, completed=share, description=f"{trainer.env.steps} steps")
-            return share < 1
-
-        policy = trainer.train(has_time_left)
+        bar = progress.add_task("", total=budget_ms)
+        elapsed_ms = 0
+        while elapsed_ms < budget_ms or trainer.pairs < PAIRS_PER_STEP:
+            trainer.run_pair()
+            elapsed_ms = (clock.now().boot_ns - started_ns) // NS_PER_MS
+            progress.update(bar, completed=elapsed_ms, description=f"{trainer.pairs} pairs")
+    policy = LearnedPolicy(
+        version=2,
+        trained_ms=period_of(snapshot),
+        fingerprint=hashlib.sha256(msgspec.json.encode(snapshot)).hexdigest(),
+        score=trainer.score,
+    )
     write_file(out, msgspec.json.encode(policy))
-    summary = {"policy": str(out), "steps": trainer.env.steps, "data": policy.fingerprint}
+    summary = {"policy": str(out), "pairs": trainer.pairs, "data": policy.fingerprint}
     if output.is_structured:
         print_structured(summary, output)
     else:

@@ -1,4 +1,4 @@
-"""Reinforcement learning of scheduler and router weights in the twin.
+"""Reinforcement learning of a region's queue order in the twin.
 
 See docs/operate/learned-policies.md.
 """

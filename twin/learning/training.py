@@ -1,79 +1,76 @@
-"""Train a policy with PPO (Schulman et al., 2017), and export it as plain arrays."""
+"""Train a queue score by direct policy search, a form of reinforcement learning.
 
-import hashlib
-from collections.abc import Callable
+The method is Augmented Random Search (ARS V1; Mania et al., NeurIPS 2018). Arrivals affect waits
+far more than the order does, so only runs with the same arrivals are compared.
+"""
 
-import msgspec
+from collections.abc import Sequence
+from random import Random
+from statistics import fmean
+
 import numpy as np
-import torch
-from stable_baselines3 import PPO
+from numpy.typing import NDArray
 
 from intertie.errors import invalid
-from intertie.rules.scheduling.learned import LearnedPolicy, period_of
-from intertie.rules.scheduling.snapshot import TwinSnapshot
-from twin.learning.environment import Info, SchedulingEnv, Vector
+from intertie.model.units import HOUR_MS
+from intertie.rules.scheduling.learned import MAX_WEIGHT, QueueScore
+from twin.learning.episodes import Episode, EpisodeSimulation
 
-ROLLOUT_STEPS = 1024
+MISS_MS = 10 * HOUR_MS
+"""A missed deadline costs as much as this wait."""
+PAIRS_PER_STEP = 8
+_NOISE = 1.5
+_STEP_SIZE = 1.0
+_Weights = NDArray[np.float64]
 
 
-class RelativeEnv(SchedulingEnv):
-    """Rewards the gain over the configured weights on the same arrivals, in every episode.
-
-    Arrivals affect waits far more than weights do, and would hide them (Mao et al., ICLR 2019).
-    `steps` includes those of the reference, and `ranges` covers all observations.
-    """
-
-    def __init__(self, snapshot: TwinSnapshot, period_ms: int, seed: int) -> None:
-        super().__init__(snapshot, period_ms)
-        self.steps = 0
-        self._seed = seed
-        self._index = 0
-        self._rewards = list[float]()
-        self.ranges: dict[str, Vector] = {}
-        self._reference = SchedulingEnv(snapshot, period_ms)
-        self._reference.reset(seed=seed)
-
-    def reset(self, **_: object) -> tuple[Vector, Info]:
-        """Start the same episode again."""
-        self._index = 0
-        return super().reset(seed=self._seed)
-
-    def step(self, action: Vector) -> tuple[Vector, float, bool, bool, Info]:
-        """Take a step, and in the first episode also one of the reference."""
-        if self._index == len(self._rewards):
-            self._rewards.append(self._reference.step(np.zeros_like(action))[1])
-            self.steps += 1
-        observation, reward, is_done, is_over, info = super().step(action)
-        gain = (reward - self._rewards[self._index]) / (1 - float(np.mean(self._rewards)))
-        self.steps, self._index = self.steps + 1, self._index + 1
-        values: Vector = info["values"]
-        seen = np.vstack([self.ranges.get(info["part"], values), values])
-        self.ranges[info["part"]] = np.stack([seen.min(axis=0), seen.max(axis=0)])
-        return observation, gain, is_done, is_over, info
+def episode_cost(episode: Episode, score: QueueScore | None, seed: int) -> float:
+    """Return the mean wait in milliseconds, with `MISS_MS` for each missed deadline."""
+    tasks = EpisodeSimulation(episode, score, seed).run()
+    return fmean([task.waited_ms + MISS_MS * task.has_missed_deadline for task in tasks] or [0])
 
 
 class Trainer:
-    """Trains one small network for the router and all regions, on one core."""
+    """Starts at the configured order. `pairs` counts the comparisons so far."""
 
-    def __init__(self, snapshot: TwinSnapshot, period_ms: int, seed: int) -> None:
-        torch.set_num_threads(1)
-        self.env = RelativeEnv(snapshot, period_ms, seed)
-        network = {"net_arch": {"pi": [32], "vf": [64]}, "log_std_init": -0.7}
-        options = {"n_steps": ROLLOUT_STEPS, "batch_size": 256, "policy_kwargs": network}
-        self.model = PPO("MlpPolicy", self.env, 1e-3, seed=seed, device="cpu", **options)
+    def __init__(self, episodes: Sequence[Episode], seed: int) -> None:
+        self.pairs = 0
+        self._episodes = list(episodes)
+        self._rng = Random(seed)
+        self._steps: list[_Weights] = [np.zeros(len(QueueScore.__struct_fields__))]
+        self._gains: list[float] = []
+        self._gradient = np.zeros_like(self._steps[0])
 
-    def train(self, has_time_left: Callable[[], bool]) -> LearnedPolicy:
-        """Continue training while `has_time_left`. Return the policy that takes the mean action."""
-        self.model.learn(1 << 60, lambda *_: has_time_left(), reset_num_timesteps=False)
-        if self.model.num_timesteps <= ROLLOUT_STEPS:
-            raise invalid("--time", f"is too short for {ROLLOUT_STEPS} steps in this snapshot")
-        layers = (self.model.policy.mlp_extractor.policy_net[0], self.model.policy.action_net)
-        fields = {
-            "version": 1,
-            "period_ms": self.env.period_ms,
-            "trained_ms": period_of(self.env.snapshot),
-            "fingerprint": hashlib.sha256(msgspec.json.encode(self.env.snapshot)).hexdigest(),
-            "ranges": {part: seen.T.tolist() for part, seen in self.env.ranges.items()},
-            "layers": [torch.column_stack([each.weight, each.bias]).tolist() for each in layers],
-        }
-        return msgspec.convert(fields, LearnedPolicy)
+    @property
+    def score(self) -> QueueScore:
+        """The mean weights of the later half of the steps, which are less noisy than the last."""
+        return _as_score(np.mean(self._steps[len(self._steps) // 2 :], axis=0))
+
+    def run_pair(self) -> None:
+        """Compare a random change of the weights with its opposite, on the same arrivals.
+
+        An episode in which no task waits is dropped. Raises INVALID_FIELD if none is left.
+        """
+        if not self._episodes:
+            remedy = "Use a busier period, or import the trace with fewer --nodes."
+            raise invalid("snapshot", "no task waits, so there is no order to learn", remedy=remedy)
+        index, seed = self._rng.randrange(len(self._episodes)), self._rng.getrandbits(32)
+        episode, weights = self._episodes[index], self._steps[-1]
+        direction = np.array([self._rng.gauss() for _ in weights])
+        forward = episode_cost(episode, _as_score(weights + _NOISE * direction), seed)
+        backward = episode_cost(episode, _as_score(weights - _NOISE * direction), seed)
+        if not forward + backward:
+            del self._episodes[index]
+            return
+        self._gains.append((backward - forward) / (backward + forward))
+        self._gradient += self._gains[-1] * direction / PAIRS_PER_STEP
+        self.pairs += 1
+        if self.pairs % PAIRS_PER_STEP == 0:
+            spread = np.sqrt(np.mean(np.square(self._gains))) or 1.0
+            self._steps.append(weights + _STEP_SIZE * self._gradient / spread)
+            self._gradient.fill(0)
+            self._gains.clear()
+
+
+def _as_score(weights: _Weights) -> QueueScore:
+    return QueueScore(*weights.clip(-MAX_WEIGHT, MAX_WEIGHT).round(3).tolist())

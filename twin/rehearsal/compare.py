@@ -19,7 +19,6 @@ from intertie.rules.scheduling.rehearsal import (
     StrandedTasks,
 )
 from intertie.rules.scheduling.snapshot import TwinSnapshot
-from twin.learning.steering import Steering
 from twin.rehearsal.metrics import Figures, MetricKey, measure, storm_size
 from twin.rehearsal.sampling import with_jitter
 from twin.workload.federation import FederationSimulation, check_region
@@ -130,8 +129,6 @@ def _simulate(
     end_ms = base.duration_ms + max(base.duration_ms, 3_600_000, *change.drains.values())
     baseline = FederationSimulation(base, Change(), seed=seed)
     candidate = FederationSimulation(demand(base, rng) if demand else base, change, seed=seed)
-    if change.learned is not None:
-        Steering(candidate, base, change).follow(change.learned, end_ms)
     period_ms, tail_ms = base.duration_ms, end_ms - base.duration_ms
     stops = [period_ms * (step + 1) // _PERIOD_STEPS for step in range(_PERIOD_STEPS)]
     stops += [period_ms + tail_ms * (step + 1) // _TAIL_STEPS for step in range(_TAIL_STEPS)]

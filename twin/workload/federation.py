@@ -29,7 +29,6 @@ from intertie.model.units import WEEK_MS
 from intertie.model.validate import resource_requests
 from intertie.rules.residency.parser import decode_policy
 from intertie.rules.scheduling.rehearsal import Change
-from intertie.rules.scheduling.settings import RouterWeights, SchedulerSettings
 from intertie.rules.scheduling.snapshot import TwinSnapshot
 from regional.domain.scheduler.interface import ClusterState
 from serverlib.runtime.effects import Fail, Tick
@@ -57,9 +56,7 @@ class FederationSimulation:
 
     def __init__(self, snapshot: TwinSnapshot, change: Change = _NO_CHANGE, *, seed: int) -> None:
         _check_regions(snapshot, change)
-        self._epoch_ms = snapshot.start_ms
-        if self._epoch_ms < _MIN_EPOCH_MS:
-            self._epoch_ms += _MIN_EPOCH_MS
+        self._epoch_ms = epoch_of(snapshot)
         self._timeline = Timeline(self._epoch_ms)
         self._tasks = {task.id: task for task in tasks_of(snapshot, change.surge, seed)}
         self._inbox: deque[events.Event] = deque()
@@ -82,8 +79,6 @@ class FederationSimulation:
         }
         self._idle = IdleRounds(core, self.regions, seed)
         self._unfinished = set(self._tasks)
-        self.deadline_misses = 0
-        """The number of tasks that were stopped at their deadline so far."""
         self._progress_ms = max([0, *(task.arrival.submit_ms for task in self._tasks.values())])
         self._timeout_ms = WEEK_MS + max([0, *(task.work_ms for task in self._tasks.values())])
         core.tasks.watch(self._on_task_change)
@@ -102,11 +97,6 @@ class FederationSimulation:
     def is_done(self) -> bool:
         """Whether all tasks have ended, or none has made progress for over a week."""
         return not self._unfinished or self.now_ms >= self._progress_ms + self._timeout_ms
-
-    @property
-    def pending(self) -> int:
-        """The number of tasks in the federation's queue."""
-        return self._core.queue.pending
 
     def run_until(self, until_ms: int = sys.maxsize) -> None:
         """Advance to a time, or until `is_done`."""
@@ -154,17 +144,6 @@ class FederationSimulation:
             results.append(result)
         return results
 
-    def set_scheduler(self, region: str, settings: SchedulerSettings) -> None:
-        """Change the settings of a region's scheduler."""
-        self.regions[region].set_scheduler(settings)
-        self._settle()
-
-    def set_router(self, weights: RouterWeights) -> None:
-        """Change the router's weights."""
-        if weights != self.router.weights:
-            self.router.weights = weights
-            self._idle.on_change(self.regions)
-
     def cluster_state(self, region: str) -> ClusterState:
         """Return a view of a region's state. Its times are UTC milliseconds."""
         return self.regions[region].pool.cluster_state()
@@ -203,6 +182,7 @@ class FederationSimulation:
             if name in change.added_nodes and region.snapshot.nodes:
                 group = max(region.snapshot.nodes, key=lambda group: group.count)
                 region.pool.add_nodes(group, change.added_nodes[name])
+            region.pool.score = change.learned.score if change.learned else None
             region.set_scheduler(change.scheduler.get(name, region.snapshot.scheduler))
             lending = change.lending.get(name)
             region.lend(changed(lending, revision=1) if lending else region.snapshot.lending)
@@ -282,8 +262,6 @@ class FederationSimulation:
         self._progress_ms = max(self._progress_ms, self.now_ms)
         if task.left_ms is not None and task.id in self._unfinished:
             self._unfinished.remove(task.id)
-            age_ms = task.left_ms - task.arrival.submit_ms
-            self.deadline_misses += 0 < task.spec.tolerance.deadline <= age_ms
 
     def _settle(self) -> None:
         """Process everything that is due now."""
@@ -372,6 +350,11 @@ class FederationSimulation:
 
     def _now(self) -> Now:
         return Now((self.now_ms + WEEK_MS) * NS_PER_MS, _ACTOR, self._timeline.now_ms)
+
+
+def epoch_of(snapshot: TwinSnapshot) -> int:
+    """Return the simulated UTC time of a snapshot's start."""
+    return snapshot.start_ms + (_MIN_EPOCH_MS if snapshot.start_ms < _MIN_EPOCH_MS else 0)
 
 
 def _new_core(snapshot: TwinSnapshot, change: Change, now: Now, seed: int) -> FederationCore:

@@ -22,6 +22,7 @@ from regional.domain.admission.lending_rules import (
 )
 from regional.domain.nodes.classes import NodeClasses
 from regional.domain.scheduler.backfill import BackfillScheduler
+from regional.domain.scheduler.cursor import is_first_of_project
 from regional.domain.scheduler.interface import ClusterState, SchedulingPlan
 from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job
 from regional.domain.scheduler.placement import Placer
@@ -158,7 +159,7 @@ class SimulatedPool(SimulatedCluster):
         if (
             held
             and held[0].job.priority <= priority
-            and self.queue.is_first_of_project(held[0].job)
+            and is_first_of_project(self.cluster_state(), held[0].job)
         ):
             ahead.append(held[0])
         return frozenset(node for each in ahead for node in each.nodes)

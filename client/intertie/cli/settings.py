@@ -49,7 +49,9 @@ def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
     def update(
         ctx: typer.Context,
         settings: _Items,
-        learned: Annotated[Path | None, typer.Option(help="A policy for learning.mode.")] = None,
+        learned: Annotated[
+            Path | None, typer.Option(help="A policy for a region's learning.mode.")
+        ] = None,
         reason: AuditReason = "",
         rehearse: Rehearse = False,
         force: Force = None,

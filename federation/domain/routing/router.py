@@ -50,8 +50,7 @@ from intertie.model.task import CheckpointRef, Task, Verdict
 from intertie.model.units import HOUR_MS
 from intertie.model.variants import declared_speed
 from intertie.rules.residency import EMPTY_POLICY, Hop, Policy, check_egress, constraints_of, day_of
-from intertie.rules.scheduling.learned import scale_router
-from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS, RouterWeights
+from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS
 
 _MAX_EXPLAINED_REGIONS = 8
 _MAX_COMPARISONS, _MIN_COMPARED_VARIANTS = 600, 3
@@ -82,7 +81,7 @@ class Router:
         self.latencies: Latencies = UNMEASURED
         self.prices = Prices()
         self.policy: Policy = EMPTY_POLICY
-        self.weights = self.configured_weights = DEFAULT_WEIGHTS
+        self.weights = DEFAULT_WEIGHTS
         self.device_quota: DeviceQuota = no_quota
         self.rejections = Rejections()
         self.places: dict[str, str] = {}
@@ -92,10 +91,6 @@ class Router:
         self._rng = rng
         self._columns = Columns(timing.summary_max_age_ms)
         self.candidates = Candidates(self._columns)
-
-    def configure(self, weights: RouterWeights, action: Sequence[float] = ()) -> None:
-        """Use the administrator's weights, scaled by the action of a learned policy."""
-        self.configured_weights, self.weights = weights, scale_router(weights, action)
 
     # --- queries ---
 

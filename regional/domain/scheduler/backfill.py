@@ -18,7 +18,7 @@ from intertie.base.values import changed
 from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
 from regional.domain.admission.lending_rules import restrict_to_lent_models
-from regional.domain.scheduler.cursor import QueueCursor
+from regional.domain.scheduler.cursor import QueueCursor, is_first_of_project
 from regional.domain.scheduler.interface import (
     ClusterState,
     PlaceRun,
@@ -131,7 +131,8 @@ class _Pass:
                 first.setdefault(reservation.job.priority, queue.jobs[key])
         limit_ms = self._now_ms - self._policy.max_bypass_ms
         starved = [queue.jobs[key] for key, at_ms in self._bypassed.items() if at_ms <= limit_ms]
-        pinned += [*starved, *filter(queue.is_first_of_project, first.values())]
+        pinned += starved
+        pinned += (job for job in first.values() if is_first_of_project(self._state, job))
         return sorted({job.key: job for job in pinned}.values(), key=lambda job: job.priority)
 
     def _visit_pinned(self, job: Job) -> bool:

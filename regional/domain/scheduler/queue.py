@@ -52,6 +52,7 @@ class RunQueue:
         """The fair-share weight of each project, from its latest job or the latest lease."""
         self.order = order
         self._classes: dict[JobClass, list[QueueEntry]] = {}
+        self._since_ms: dict[JobClass, list[int]] = {}
         self.run_times = RunTimes()
         self._kinds: Counter[JobKind] = Counter()
         self._predicted_ms: dict[JobKind, int] = {}
@@ -71,8 +72,11 @@ class RunQueue:
         if order != self.order:
             self.order = order
             self._classes.clear()
+            self._since_ms.clear()
             for job in self.jobs.values():
-                self._classes.setdefault(self.class_of(job), []).append(self.entry_of(job))
+                group = self.class_of(job)
+                self._classes.setdefault(group, []).append(self.entry_of(job))
+                bisect.insort(self._since_ms.setdefault(group, []), job.waiting_since_ms)
             for entries in self._classes.values():
                 entries.sort()
 
@@ -101,6 +105,10 @@ class RunQueue:
         """Return whether the predicted run time of a job affects its place."""
         is_exempt = job.is_preemptible or job.info.interactive or job.info.slack_ms is not None
         return self.order.mode is OrderMode.SHORT_FIRST and not is_exempt
+
+    def waiting_since_ms(self, group: JobClass) -> int:
+        """Return the earliest `Job.waiting_since_ms` of a class."""
+        return self._since_ms[group][0]
 
     def expected_ms(self, job: Job) -> int:
         """Return the predicted run time of a job, which is at most its timeout."""
@@ -146,7 +154,9 @@ class RunQueue:
         self._kinds[kind] += 1
         if kind not in self._predicted_ms:
             self._predicted_ms[kind] = self.run_times.predict_ms(kind)
-        entries, entry = self._classes.setdefault(self.class_of(job), []), self.entry_of(job)
+        group = self.class_of(job)
+        bisect.insort(self._since_ms.setdefault(group, []), job.waiting_since_ms)
+        entries, entry = self._classes.setdefault(group, []), self.entry_of(job)
         index = bisect.bisect_left(entries, entry)
         entries.insert(index, entry)
         return index
@@ -159,8 +169,10 @@ class RunQueue:
         index = bisect.bisect_left(entries, entry)
         removed = entries.pop(index)
         assert removed == entry, "the queue index is inconsistent"
+        since_ms = self._since_ms[group]
+        del since_ms[bisect.bisect_left(since_ms, job.waiting_since_ms)]
         if not entries:
-            del self._classes[group]
+            del self._classes[group], self._since_ms[group]
         kind = JobKind.of(job)
         self._kinds[kind] -= 1
         if not self._kinds[kind]:
@@ -177,12 +189,3 @@ class RunQueue:
         finally:
             for job in jobs:
                 self.remove(job.key)
-
-    def is_first_of_project(self, job: Job) -> bool:
-        """Return whether no job of the same project and priority is due before this one."""
-        entry = self.entry_of(job)
-        return all(
-            entry <= entries[0]
-            for group, entries in self._classes.items()
-            if group.priority == job.priority and group.project == job.project
-        )

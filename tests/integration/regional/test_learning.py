@@ -10,18 +10,18 @@ from intertie.api.federation.v1.change_service_pb2_grpc import ChangeServiceStub
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.spec import TaskSpec
-from intertie.rules.scheduling.learned import LearnedPolicy
+from intertie.rules.scheduling.learned import LearnedPolicy, QueueScore
 from intertie.rules.scheduling.rehearsal import RehearsalReport, RehearsalRequest
 from regional.app import Application
 from regional.domain.core import RegionCore
-from serverlib.gate import gate, learning
+from serverlib.gate import gate
 from serverlib.telemetry.metrics import ALARMS
 from tests.support.federation_harness import make_request_id, refusal_of
-from tests.support.learning import constant_policy, report_with
+from tests.support.learning import policy_with, report_with, store_version_1
 from tests.support.regional_harness import REGION, RegionHarness, commit_loop_of
 from tests.support.waiting import eventually
 
-POLICY = constant_policy(1_000, quantum=0.5)
+POLICY = policy_with(size=1)
 
 
 def stub(harness: RegionHarness) -> ChangeServiceStub:
@@ -36,15 +36,14 @@ def mode(n: int, name: str, policy: LearnedPolicy | None = None, **more: Any) ->
     )
 
 
-def quantum_ms(application: Application) -> int:
+def active_score(application: Application) -> QueueScore | None:
     core = commit_loop_of(application).runtime.core
     assert isinstance(core, RegionCore)
-    return core._scheduling.running._policy.quantum_ms
+    return core._scheduling.cluster_state().score
 
 
 async def step(application: Application, harness: RegionHarness) -> dict[str, str]:
-    """Evaluate the policy now, and return the settings."""
-    application._learning._due_ns = 0
+    """Check the outcomes now, and return the settings."""
     await application._learning.sweep()
     shown = await stub(harness).GetSettings(pb.GetSettingsRequest())
     return {each.name: each.value for each in shown.settings}
@@ -60,20 +59,18 @@ def rehearsed(monkeypatch: pytest.MonkeyPatch) -> list[RehearsalRequest]:
         return report_with(50)
 
     monkeypatch.setattr(gate, "_simulate", simulate)
-    monkeypatch.setattr(learning, "MAX_EVALUATION_MS", 60_000)
     return requests
 
 
 async def test_shadow_changes_nothing_and_a_new_region_cannot_promote(
-    harness: RegionHarness, monkeypatch: pytest.MonkeyPatch
+    harness: RegionHarness,
 ) -> None:
-    monkeypatch.setattr(learning, "MAX_EVALUATION_MS", 60_000)
     region = await harness.start()
     update = stub(harness).UpdateSettings
     for request, problem in (
         (mode(1, "shadow"), "there is none"),
         (mode(1, "on", POLICY), "must be off"),
-        (mode(1, "shadow", changed(POLICY, layers=())), "not a valid policy"),
+        (mode(1, "shadow", policy_with(size=1e9)), "not a valid policy"),
         (mode(1, "active", POLICY, gate=pb.GateOptions(force_reason="now")), "cannot be forced"),
         (mode(1, "active", changed(POLICY, trained_ms=(0, 1 << 50))), "no history"),
     ):
@@ -83,15 +80,14 @@ async def test_shadow_changes_nothing_and_a_new_region_cannot_promote(
     assert refusal.reason is Reason.REHEARSAL_REFUSED
     assert "needs 100 tasks" in refusal.message
     shown = await step(region, harness)
-    assert (shown["learning.mode"], shown["learning.quantum"]) == ("shadow", "x2.00")
-    assert quantum_ms(region) == 600_000
+    assert (shown["learning.mode"], shown["learning.different_choices"]) == ("shadow", "0 of 0")
+    assert active_score(region) is None
 
 
-async def test_active_policy_steers_until_it_falls_back(
+async def test_active_policy_applies_until_it_falls_back(
     harness: RegionHarness,
     rehearsed: list[RehearsalRequest],
     spec: TaskSpec,
-    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     first = await harness.start()
     trained_ms = first._clock.now().utc_ms - 3_600_000
@@ -99,20 +95,12 @@ async def test_active_policy_steers_until_it_falls_back(
     await stub(harness).UpdateSettings(mode(1, "active", policy))
     snapshot = rehearsed[0].snapshot
     assert 0 <= snapshot.start_ms - trained_ms < 1_800_000, "it replays only unseen history"
+    await eventually(lambda: active_score(first) == POLICY.score)
     await first.stop()
 
     region = await harness.start()
     await step(region, harness)
-    await eventually(lambda: quantum_ms(region) == 1_200_000)
-    await stub(harness).UpdateSettings(mode(2, "active"))
-    assert rehearsed[1].snapshot.regions[0].scheduler.queue.quantum_ms == 600_000
-
-    monkeypatch.setattr(learning, "MAX_EVALUATION_MS", -1)
-    assert "evaluation took" in (await step(region, harness))["learning.fallback"]
-    await eventually(lambda: quantum_ms(region) == 600_000)
-    monkeypatch.setattr(learning, "MAX_EVALUATION_MS", 60_000)
-    assert "learning.fallback" not in await step(region, harness)
-    await eventually(lambda: quantum_ms(region) == 1_200_000)
+    await eventually(lambda: active_score(region) == POLICY.score)
 
     await harness.wait_connected()
     await harness.agent()
@@ -120,9 +108,26 @@ async def test_active_policy_steers_until_it_falls_back(
     await eventually(lambda: region._learning.outcomes.starts > 0)
     region._learning.outcomes.add_start(100 * 3_600_000)
     await step(region, harness)
-    await eventually(lambda: quantum_ms(region) == 600_000)
-    assert region.metrics.counter(ALARMS, "policy_fallback")._value.get() >= 2
+    await eventually(lambda: active_score(region) is None)
+    assert region.metrics.counter(ALARMS, "policy_fallback")._value.get() >= 1
     await region.stop()
     shown = await step(await harness.start(), harness)
     assert shown["learning.mode"] == "shadow"
     assert "mean wait" in shown["learning.fallback"]
+
+
+async def test_a_stored_policy_of_version_1_is_reported_until_it_is_replaced(
+    harness: RegionHarness,
+) -> None:
+    first = await harness.start()
+    await store_version_1(first._settings.store)
+    await first.stop()
+    region = await harness.start()
+    assert region.metrics.counter(ALARMS, "policy_fallback")._value.get() == 1
+    other = pb.UpdateSettingsRequest(values={"queue.quantum": "5m"}, request_id=make_request_id(1))
+    await stub(harness).UpdateSettings(other)
+    shown = await step(region, harness)
+    assert (shown["learning.mode"], shown["learning.policy"]) == ("off", "cd" * 6)
+    assert "version 1" in shown["learning.fallback"]
+    await stub(harness).UpdateSettings(mode(2, "shadow", POLICY))
+    assert "learning.fallback" not in await step(region, harness)

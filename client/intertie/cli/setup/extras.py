@@ -14,13 +14,13 @@ def require_server() -> None:
         raise missing_server()
 
 
-def require_twin_extra(*modules: str, extra: str = "twin") -> None:
-    """Raise CONFIG_INVALID unless these modules of an extra of intertie-server are installed."""
+def require_twin_extra(*modules: str) -> None:
+    """Raise CONFIG_INVALID unless these modules of the extra `twin` are installed."""
     if missing := [module for module in modules if find_spec(module) is None]:
         raise error(
             Reason.CONFIG_INVALID,
             f"This command needs {missing[0]}, which is not installed.",
-            remedy=f"Install it from a checkout: pip install ./client '.[{extra}]'.",
+            remedy="Install it from a checkout: pip install ./client '.[twin]'.",
         )
 
 

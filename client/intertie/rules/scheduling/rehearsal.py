@@ -19,7 +19,7 @@ class Change(Value, frozen=True, kw_only=True):
         lost: Regions that fail and do not return.
         added_nodes: How many nodes to add. They are like the region's most common node.
         surge: The factor by which the arrivals of guest tasks grow.
-        learned: A policy that sets the weights of the parts in its `ranges`.
+        learned: A policy that orders the queue of every region.
     """
 
     policy: str | None = None
