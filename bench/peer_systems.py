@@ -17,10 +17,10 @@ from functools import partial
 from importlib import import_module, metadata
 
 WORKERS = 2
-CALLS = 3_000
+CALLS = 2_000
 BATCHED_CALLS = 100_000
 BATCH_SIZE = 1_000
-WINDOW = 4 * WORKERS
+WINDOW = 64 * WORKERS
 """How many unfinished calls Intertie's `map` allows without batching."""
 COMMANDS = 2_000
 SINGLE_CALLS = 300

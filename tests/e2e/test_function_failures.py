@@ -192,6 +192,64 @@ print(failure(small(lambda: len(b"x" * (1 << 30)), retries=0).remote))
     assert "memory" in out
 
 
+async def test_pipelined_calls_run_once_and_in_order(cluster: RealCluster) -> None:
+    source = """
+@small(max_workers=1, timeout=3)
+def step(n):
+    with open("seen", "a+") as seen:
+        if n is None:
+            seen.seek(0)
+            return [int(line) for line in seen]
+        print(n, file=seen)
+    if n == 100:
+        os._exit(3)
+    time.sleep({200: 2, 201: 2, 300: 600}.get(n, 0))
+    return n
+
+results = list(step.map(range(400), batch_size=1, return_exceptions=True))
+assert isinstance(results.pop(300), TimeoutError)
+assert "exit code 3" in str(results.pop(100))
+assert results == [n for n in range(400) if n not in (100, 300)], results
+assert step.remote(None) == list(range(400))
+"""
+    await run(cluster, source)
+
+
+async def test_pipelined_calls_do_not_wait_behind_a_slow_one(cluster: RealCluster) -> None:
+    source = """
+@small(max_workers=2)
+def where(seconds):
+    time.sleep(seconds)
+    return os.environ["INTERTIE_TASK"]
+
+while len(set(where.map([0] * 100, batch_size=1))) < 2:
+    pass
+slow, *later = list(where.map([0] * 300 + [8] + [0] * 40, batch_size=1))[300:]
+assert slow not in later
+"""
+    await run(cluster, source)
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+async def test_an_unbatched_call_that_kills_workers_fails_no_other(
+    cluster: RealCluster, retries: int
+) -> None:
+    source = f"""
+@small(max_workers=1, retries={retries})
+def hog(n):
+    if n == 50:
+        os.kill(os.getppid(), 9)
+        time.sleep(600)
+    return n
+
+results = list(hog.map(range(100), batch_size=1, return_exceptions=True))
+assert "Its worker was lost" in str(results.pop(50))
+assert results == [n for n in range(100) if n != 50], results
+"""
+    _, err = await run(cluster, source)
+    assert err.count("hog lost a worker") == 1 + retries
+
+
 async def test_idle_workers_stop_and_make_way_for_another_function(
     cluster: RealCluster, user: User
 ) -> None:

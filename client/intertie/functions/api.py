@@ -15,7 +15,7 @@ from typing import Any, Generic, ParamSpec, TypeVar, cast, overload
 
 from intertie.errors import IntertieError, invalid
 from intertie.functions import preflight, tasks
-from intertie.functions.calls import CallGroup, QueuedCall, decode, encode_batch
+from intertie.functions.calls import PIPELINE_DEPTH, CallGroup, QueuedCall, decode, encode_batch
 from intertie.functions.exceptions import WorkerError
 from intertie.functions.options import FunctionOptions, whole_number
 from intertie.functions.pool import WorkerPool, background
@@ -209,6 +209,7 @@ class Function(Generic[P, R]):
             raise TypeError("map() needs at least one iterable")
         calls, size_bytes = deque[QueuedCall](), 0
         batches = _BATCHES_AHEAD * self._pool.options.max_workers
+        max_size = max(group.max_batch, PIPELINE_DEPTH)
         for index, args in enumerate(zip(*iterables, strict=False)):
             calls.append(call := QueuedCall(group, args=args, index=index))
             try:
@@ -217,7 +218,7 @@ class Function(Generic[P, R]):
             except IntertieError as exc:
                 call.fail(exc)
             size_bytes += len(call.data)
-            limit = batches * max(list(group.sizes.values()), default=1)
+            limit = batches * min(max_size, max(list(group.sizes.values()), default=1))
             while calls:
                 is_full = len(calls) >= limit or size_bytes > MAX_VALUE_BYTES
                 if not (is_full or calls[0].future.done()):

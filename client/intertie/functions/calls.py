@@ -17,13 +17,17 @@ from intertie.functions.sources import SourceSnapshot
 from intertie.functions.streams import ItemBuffer, RemoteGenerator
 from intertie.terminal import escape
 
+PIPELINE_DEPTH = 16
+"""The most unanswered batches of one worker. On a local network, more are no faster."""
+
 
 @dataclass(slots=True, eq=False)
 class CallGroup:
     """Calls that may share a batch, such as those of one `map`.
 
-    `sizes` has the size of each worker's next batch. `context` has the caller's variables, by
-    which a notebook assigns output to a cell. Nobody waits for the results of an abandoned group.
+    `sizes` has how many unanswered calls each worker may have, in batches of up to `max_batch`.
+    `context` has the caller's variables, by which a notebook assigns output to a cell. Nobody waits
+    for the results of an abandoned group.
     """
 
     name: str
@@ -34,8 +38,8 @@ class CallGroup:
     is_abandoned: bool = False
 
     def adapt(self, worker: object, calls: int, elapsed_s: float, target_s: float) -> None:
-        """Size a worker's next batch to take about `target_s`, growing at most fourfold."""
-        limit = min(self.max_batch, max(self.sizes.get(worker, 1), 4 * calls))
+        """Allow a worker the calls that take about `target_s`, growing at most fourfold."""
+        limit = min(PIPELINE_DEPTH * self.max_batch, max(self.sizes.get(worker, 1), 4 * calls))
         self.sizes[worker] = max(1, min(limit, int(calls * target_s / max(elapsed_s, 1e-6))))
 
 
@@ -77,7 +81,8 @@ class QueuedCall:
     def start(self) -> bool:
         """Count an attempt. Return False if the caller has cancelled the call."""
         self.attempts += 1
-        return self.attempts > 1 or self.future.set_running_or_notify_cancel()
+        is_running = self.attempts > 1 or self.future.running()  # A revoked call stays running.
+        return is_running or self.future.set_running_or_notify_cancel()
 
     def fail(self, exc: Exception) -> None:
         """Give the caller an error. A `WorkerError` names the input in its message."""

@@ -49,15 +49,18 @@ class CallRunner:
         sys.modules["__main__"] = self._script
         sys.path.insert(1, str(Path.cwd()))
         stream = self._parent.makefile("rb")
+        definition = b""
         while stream.peek(1):
             if (batch := pickle.load(stream)) is None:
                 continue
-            import_path, definition, calls = batch
+            import_path, new_definition, calls = batch
+            definition = new_definition or definition
             if import_path is not None:  # There are new files.
                 sys.path[1:1] = [entry for entry in import_path if entry not in sys.path]
                 importlib.invalidate_caches()
+            calls.reverse()
             while calls:
-                self._send(self._call(definition, calls.popleft()))
+                self._send(self._call(definition, calls.pop()))
         sys.exit()
 
     def _call(self, definition: bytes, call: bytes) -> bytes:

@@ -97,9 +97,19 @@ class WorkerPool:
     def submit(self, call: QueuedCall) -> None:
         """Queue a call."""
         self._queue.append(call)
+        self._notify()
+
+    def _notify(self) -> None:
         if not self._is_notified:  # Waking the loop costs more than a whole call in a batch.
             self._is_notified = True
-            background().loop.call_soon_threadsafe(self._reconcile)
+            background().loop.call_soon_threadsafe(self._on_new_calls)
+
+    def _on_new_calls(self) -> None:
+        self._is_notified = False
+        if sum(not worker.is_stopping for worker in self._jobs) == self.options.max_workers:
+            self._has_calls.set()  # No worker can be added, and the timer does the rest.
+        else:
+            self._reconcile()
 
     async def close(self) -> None:
         """Fail all unfinished calls, and wait until all workers are disconnected or cancelled."""
@@ -109,32 +119,72 @@ class WorkerPool:
         if self._jobs:
             await asyncio.wait(self._jobs.values(), timeout=_CLOSE_TIMEOUT_S)
 
-    async def _take(self, worker: Worker) -> None:
-        """Wait for calls, and give a worker its share of those at the head of the queue."""
-        queue, batch = self._queue, worker.batch
+    async def _take(self, worker: Worker) -> list[QueuedCall]:
+        """Wait for calls, and give a worker its share of those at the head of the queue.
+
+        Returns:
+            The next batch. It is empty if the worker must first answer earlier calls.
+        """
+        batch: list[QueuedCall] = []
         while not batch:
-            while not queue:
+            while not self._queue:
                 self._has_calls.clear()
                 await self._has_calls.wait()
+            if not self._may_send(worker):
+                return []
             if worker.task_files_version != self._task_files_version:
                 self._stop(worker)
                 await asyncio.Event().wait()  # until the job is cancelled
-            group, size_bytes = queue[0].group, 0
-            count = min(group.sizes.get(worker, 1), 1 + len(queue) // len(self._jobs))
-            while queue and queue[0].group is group and len(batch) < count:
-                # A last attempt runs alone, so that an input that kills workers fails no other.
-                is_last = 0 < queue[0].attempts >= self.options.retries
-                size_bytes += len(queue[0].data)
-                if batch and (is_last or size_bytes > MAX_BATCH_BYTES):
-                    break
-                if (call := queue.popleft()).start() and not call.is_abandoned:
-                    batch.append(call)
-                    count = 1 if is_last else count
+            batch = self._pop_batch(worker)
+        worker.calls += batch
         worker.needed_at = perf_counter()
+        return batch
+
+    def _may_send(self, worker: Worker) -> bool:
+        """Return whether a worker is idle, or may get a batch behind its unanswered calls."""
+        if not worker.pipeline.is_open(perf_counter()):
+            return False
+        if not worker.calls:
+            return True
+        previous = worker.calls[-1]
+        call = self._queue[0]
+        group = call.group
+        # If one call kills the worker, those before and behind it must have a retry left.
+        has_retries = max(previous.attempts, call.attempts + 1) <= self.options.retries
+        return (
+            has_retries
+            and group is previous.group
+            and len(self._queue) >= group.max_batch
+            and len(worker.calls) + group.max_batch <= group.sizes.get(worker, 1)
+            and worker.pipeline.size_bytes + len(call.data) <= MAX_BATCH_BYTES
+            and worker.task_files_version == self._task_files_version
+        )
+
+    def _pop_batch(self, worker: Worker) -> list[QueuedCall]:
+        queue = self._queue
+        group = queue[0].group
+        size_bytes = worker.pipeline.size_bytes
+        count = min(group.max_batch, group.sizes.get(worker, 1), 1 + len(queue) // len(self._jobs))
+        batch: list[QueuedCall] = []
+        while queue and queue[0].group is group and len(batch) < count:
+            # A last attempt runs alone, so that an input that kills workers fails no other.
+            is_last = 0 < queue[0].attempts >= self.options.retries
+            size_bytes += len(queue[0].data)
+            if (batch or worker.calls) and (is_last or size_bytes > MAX_BATCH_BYTES):
+                break
+            if (call := queue.popleft()).start() and not call.is_abandoned:
+                batch.append(call)
+                count = 1 if is_last else count
+        return batch
+
+    def _requeue(self, call: QueuedCall) -> None:
+        """Put a revoked call at the head of the queue. It has not used an attempt."""
+        call.attempts -= 1
+        self._queue.appendleft(call)
+        self._notify()
 
     def _reconcile(self) -> None:
         """Start workers for waiting calls, and stop those that are no longer needed."""
-        self._is_notified = False
         queue = self._queue
         now = perf_counter()
         while queue and (queue[0].is_abandoned or queue[0].future.cancelled()):
@@ -143,19 +193,20 @@ class WorkerPool:
         # Idle workers may hold the very resources that another function of this process needs.
         must_yield = any(pool.is_starved for pool in background().pools)
         for worker in self._jobs:
-            limit_s = _GRACE_S if worker.batch or must_yield else self.options.idle_s
-            is_needed = not worker.batch[0].is_abandoned if worker.batch else bool(queue)
+            worker.revoke_if_slow(now)
+            limit_s = _GRACE_S if worker.calls or must_yield else self.options.idle_s
+            is_needed = not worker.calls[0].is_abandoned if worker.calls else bool(queue)
             if is_needed:
                 worker.needed_at = now
             elif now - worker.needed_at > limit_s:
                 self._stop(worker)
         active = [worker for worker in self._jobs if not worker.is_stopping]
         self._limit = self._limit if active else self.options.max_workers
-        unfinished = len(queue) + sum(bool(worker.batch) for worker in active)
+        unfinished = len(queue) + sum(bool(worker.calls) for worker in active)
         try:
             for _ in range(min(unfinished, self._limit) - len(active)):
                 client = background().client(self.options.context)
-                worker = Worker(client, self.options, self.shipment, self._output)
+                worker = Worker(client, self.options, self.shipment, self._output, self._requeue)
                 worker.task_files_version = self._task_files_version
                 self._jobs[worker] = asyncio.create_task(self._run(worker))
         except Exception as exc:  # noqa: BLE001 - the callers get it
@@ -177,25 +228,25 @@ class WorkerPool:
         try:
             await worker.run(self._take)
         except LostError as exc:
-            if worker.batch:
+            if worker.calls:
                 log.warning("%s lost a worker: %s", self.options.name, exc)
-            retried = [call for call in worker.batch if call.may_retry(self.options.retries)]
-            worker.batch = deque(c for c in worker.batch if not c.may_retry(self.options.retries))
+            retried = [call for call in worker.calls if call.may_retry(self.options.retries)]
+            worker.calls = deque(c for c in worker.calls if not c.may_retry(self.options.retries))
             self._queue.extendleft(reversed(retried))
             _fail_all(
-                worker.batch, WorkerError(f"Its worker was lost, and it is not retried: {exc}")
+                worker.calls, WorkerError(f"Its worker was lost, and it is not retried: {exc}")
             )
         except Exception as exc:  # noqa: BLE001 - the callers get it
             # The worker did not start. Continue with the others, if there are any.
             self._limit = sum(not other.is_stopping for other in self._jobs) - 1
-            _fail_all(worker.batch, exc)
+            _fail_all(worker.calls, exc)
             if self._limit <= 0:
                 _fail_all(self._queue, exc)
             elif any(other.is_connected for other in self._jobs):
                 log.warning("%s continues with fewer workers: %s", self.options.name, exc)
         finally:
             worker.is_stopping = True
-            _fail_all(worker.batch, WorkerError("The workers were stopped."))
+            _fail_all(worker.calls, WorkerError("The workers were stopped."))
             await worker.close()
             del self._jobs[worker]
             self._reconcile()

@@ -3,6 +3,9 @@
 A frame is a kind (1 byte), a length (4 bytes) and a body. The client sends a batch: the FILES and
 DEFINE frames that the worker lacks, the CALLs, and RUN. The worker answers each CALL in order.
 
+The client may send further batches before the answers arrive. After REVOKE, the worker drops the
+batches that it has not started, except for their FILES and DEFINE, and answers REVOKED.
+
 A generator that streams sends STREAM and its ITEMs before its answer. Meanwhile, the client sends
 CREDIT for the items that the caller has read, or CLOSE. Any other generator is answered by ITEMS.
 """
@@ -39,6 +42,8 @@ class Frame(IntEnum):
     CLOSE = 13
     ITEMS = 14  # ITEM frames, and then the frame of the returned value
     ITEMS_RAISED = 15  # ITEM frames, and then a RAISED frame
+    REVOKE = 16
+    REVOKED = 17  # the number of dropped batches
 
 
 _MAX_BYTES: dict[int, int] = {

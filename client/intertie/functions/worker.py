@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from select import select
 from time import perf_counter
+from types import SimpleNamespace
 from typing import Any
 
 from intertie.functions import protocol
@@ -59,7 +60,11 @@ class _Worker:
     def __init__(self, timeout_s: float, idle_s: float) -> None:
         self.last_answer = 0
         self._idle_s = idle_s
+        self._read_buffer = memoryview(bytearray(_READ_BYTES))
         self._input = bytearray()
+        self._waiting = deque[tuple[int, bytes]]()
+        """The frames of the batches that have not started."""
+        self._next_calls: list[bytes] = []
         self._calls = deque[bytes]()
         self._import_path: list[str] = []
         self._has_new_files = False
@@ -78,31 +83,55 @@ class _Worker:
         client.sendall(frame(Frame.STDOUT))
         while (remaining_s := idle_since + self._idle_s - perf_counter()) > 0:
             if client in select([client, *self._outputs], [], [], remaining_s)[0]:
-                self.receive(client.recv(_READ_BYTES), client.sendall)
+                self.receive(self._read(client), client.sendall)
                 idle_since = perf_counter()
             elif output := self._read_output():
                 client.sendall(output)
 
     def receive(self, data: bytes, write: Callable[[Any], object]) -> None:
-        """Handle bytes from the client. If they complete a batch, write its answers."""
-        if not data:
-            raise ConnectionError
-        self._input += data
-        for kind, body in take_frames(self._input):
+        """Handle bytes from the client. Run each complete batch, and write its answers."""
+        self._read_frames(data, write)
+        while self._waiting:
+            kind, body = self._waiting.popleft()
             if kind == Frame.FILES:
                 self._update_files(*pickle.loads(body))
             elif kind == Frame.DEFINE:
                 self._definition = body
+                self._has_new_definition = True
             elif kind == Frame.CALL:
-                self._calls.append(body)
+                self._next_calls.append(body)
             elif kind == Frame.RUN:
                 self._run_batch(write)
-            elif kind == Frame.CREDIT:
+
+    def _read(self, source: socket.socket) -> bytes:
+        # `recv` would map and unmap a buffer of the full size for each small message.
+        return bytes(self._read_buffer[: source.recv_into(self._read_buffer)])
+
+    def _read_frames(self, data: bytes, write: Callable[[Any], object]) -> None:
+        """Queue the frames of batches. Handle the others at once, even during a call."""
+        if not data:
+            raise ConnectionError
+        self._input += data
+        for kind, body in take_frames(self._input):
+            if kind == Frame.CREDIT:
                 self._credit_bytes += int.from_bytes(body)
                 self._read_at = perf_counter()
             elif kind == Frame.CLOSE:
                 self._credit_bytes = math.inf
                 self._send_to_child(None)
+            elif kind == Frame.REVOKE:
+                write(frame(Frame.REVOKED, self._drop_batches().to_bytes(4)))
+            else:
+                self._waiting.append((kind, body))
+
+    def _drop_batches(self) -> int:
+        """Drop the batches that have not started, and return their number."""
+        count = sum(kind == Frame.RUN for kind, _ in self._waiting)
+        self._waiting = deque(
+            each for each in self._waiting if each[0] not in (Frame.CALL, Frame.RUN)
+        )
+        self._next_calls.clear()
+        return count
 
     def _update_files(self, roots: list[str], files: dict[str, tuple[bytes, int] | None]) -> None:
         # Only a new process is sure to keep nothing of an old file or an old directory listing.
@@ -124,21 +153,26 @@ class _Worker:
 
     def _run_batch(self, write: Callable[[Any], object]) -> None:
         self._credit_bytes = protocol.STREAM_WINDOW_BYTES
+        self._calls += self._next_calls
+        self._next_calls.clear()
         while self._calls:
             if self._child.poll() is not None:
                 self._start_child()
             import_path = self._import_path if self._has_new_files else None
-            self._send_to_child((import_path, self._definition, self._calls))
+            definition = self._definition if self._has_new_definition else None
+            self._send_to_child((import_path, definition, list(self._calls)))
+            self._has_new_definition = False
             self._has_new_files = False
             self._is_child_used = True
             self._collect(write)
 
     def _send_to_child(self, message: object) -> None:
-        with suppress(ConnectionError), self._socket.makefile("wb") as child:
-            pickle.dump(message, child)
+        with suppress(ConnectionError):
+            pickle.dump(message, SimpleNamespace(write=self._socket.sendall))
 
     def _start_child(self) -> None:
         self._has_new_files = True
+        self._has_new_definition = True
         self._socket, theirs = socket.socketpair()
         argv, (out, err) = [sys.executable, *sys.argv, str(theirs.fileno())], self._child_outputs
         with theirs:
@@ -185,11 +219,11 @@ class _Worker:
         ready = select([*child, *self._client, *self._outputs], [], [], _FLUSH_S)[0]
         for client in self._client:
             if client in ready:
-                self.receive(client.recv(_READ_BYTES), write)
+                self._read_frames(self._read(client), write)
         if self._socket not in ready:
             return None if was_dead and not is_paused else b""
         with suppress(ConnectionError):
-            return self._socket.recv(_READ_BYTES) or None
+            return self._read(self._socket) or None
         return None
 
     def _forward(self, received: bytearray) -> bytes:

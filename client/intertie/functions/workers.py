@@ -12,6 +12,7 @@ from intertie.functions import tasks
 from intertie.functions.calls import CallGroup, QueuedCall, encode_batch
 from intertie.functions.exceptions import WorkerError
 from intertie.functions.options import FunctionOptions
+from intertie.functions.pipeline import BatchPipeline
 from intertie.functions.protocol import Frame, frame, take_frames
 from intertie.functions.shipping import Shipment
 from intertie.functions.sources import log
@@ -31,8 +32,8 @@ GATEWAY_TIMEOUT_S = 15.0
 """How long to try a gateway before falling back. It outlasts a short outage."""
 _EXIT_TIMEOUT_S = 5.0
 
-Take = Callable[["Worker"], Awaitable[None]]
-"""Waits for calls, and adds some of them to the worker's batch."""
+Take = Callable[["Worker"], Awaitable[list[QueuedCall]]]
+"""Waits for calls, adds a batch to `Worker.calls`, and returns it. A busy worker may get none."""
 
 
 class LostError(WorkerError):
@@ -40,12 +41,18 @@ class LostError(WorkerError):
 
 
 class Worker:
-    """Runs batches. `batch` has the unanswered calls. A queued worker is waiting for a node."""
+    """Runs batches. `calls` has the unanswered calls. A queued worker is waiting for a node."""
 
     def __init__(
-        self, client: Client, options: FunctionOptions, shipment: Shipment, output: tasks.Output
+        self,
+        client: Client,
+        options: FunctionOptions,
+        shipment: Shipment,
+        output: tasks.Output,
+        requeue: Callable[[QueuedCall], None],
     ) -> None:
-        self.batch: deque[QueuedCall] = deque()
+        self.calls: deque[QueuedCall] = deque()
+        self.pipeline = BatchPipeline()
         self.is_queued = self.is_connected = self.is_stopping = False
         self.needed_at = perf_counter()
         self.task_files_version: object = None
@@ -53,6 +60,8 @@ class Worker:
         self._shipment, self._output = shipment, output
         self._creation: asyncio.Future[Task] | None = None
         self._group = CallGroup("")
+        self._requeue = requeue
+        self._outgoing = asyncio.Queue[bytes]()
 
     async def run(self, take: Take) -> None:
         """Work until cancelled. Raises WorkerError or IntertieError. Call `close` afterwards."""
@@ -60,8 +69,16 @@ class Worker:
             await self._run_warm(take)
             await self.close()
         while True:
-            await take(self)
-            await self._timed(self._run_as_task(), TASK_BATCH_S)
+            count = len(await take(self))
+            self._group = self.calls[0].group
+            started = perf_counter()
+            await self._run_as_task()
+            self._group.adapt(self, count, perf_counter() - started, TASK_BATCH_S)
+
+    def revoke_if_slow(self, now: float) -> None:
+        """Ask the worker to return the batches that wait behind a slow call."""
+        if self.pipeline.start_revoking(now):
+            self._outgoing.put_nowait(frame(Frame.REVOKE))
 
     async def close(self) -> None:
         """Cancel the current task. A connected worker instead exits when its connection closes."""
@@ -76,30 +93,27 @@ class Worker:
         self._creation = asyncio.create_task(creation)
         return await asyncio.shield(self._creation)  # `close` needs the task's name.
 
-    async def _timed(self, batch: Awaitable[object], target_s: float) -> None:
-        self._group = self.batch[0].group
-        count = len(self.batch)
-        started = perf_counter()
-        await batch
-        self._group.adapt(self, count, perf_counter() - started, target_s)
-
     def _receive(self, kind: int, body: bytes) -> None:
         if kind in (Frame.STDOUT, Frame.STDERR):
             self._group.context.run(self._output.write, body, is_stdout=kind == Frame.STDOUT)
-        elif self.batch:
-            self.batch.popleft().resolve(kind, body, self._shipment, self._options.results)
+        elif self.calls:
+            self.calls.popleft().resolve(kind, body, self._shipment, self._options.results)
 
-    def _receive_warm(self, kind: int, body: bytes, outgoing: asyncio.Queue[bytes]) -> None:
-        if kind not in (Frame.STREAM, Frame.ITEM) or not self.batch:
+    def _receive_warm(self, kind: int, body: bytes) -> None:
+        if kind == Frame.REVOKED:
+            count = self.pipeline.finish_revoking(int.from_bytes(body), len(self.calls))
+            for _ in range(0 if self.is_stopping else count):  # A closed pool must stay empty.
+                self._requeue(self.calls.pop())
+        elif kind not in (Frame.STREAM, Frame.ITEM) or not self.calls:
             self._receive(kind, body)
         elif kind == Frame.ITEM:
-            self.batch[0].open_stream().put_item(body)
+            self.calls[0].open_stream().put_item(body)
         else:
-            stream = self.batch[0].open_stream()
+            stream = self.calls[0].open_stream()
 
             def send(data: bytes) -> None:
-                if self.batch and self.batch[0].stream is stream:  # It must not reach a later call.
-                    outgoing.put_nowait(data)
+                if self.calls and self.calls[0].stream is stream:  # It must not reach a later call.
+                    self._outgoing.put_nowait(data)
 
             loop = asyncio.get_running_loop()
             stream.send = lambda data: loop.call_soon_threadsafe(send, data)
@@ -107,11 +121,11 @@ class Worker:
                 send(frame(Frame.CLOSE))
 
     async def _run_as_task(self) -> None:
-        data = encode_batch(self._shipment.sources, self.batch[0].group.definition, self.batch)
+        data = encode_batch(self._shipment.sources, self.calls[0].group.definition, self.calls)
         task = await self._submit(data, spawned=False)
-        for answer in await tasks.read_answers(self._client, task, self._output, len(self.batch)):
+        for answer in await tasks.read_answers(self._client, task, self._output, len(self.calls)):
             self._receive(*answer)
-        if self.batch:
+        if self.calls:
             raise LostError(await tasks.describe_end(self._client, task))
 
     async def _run_warm(self, take: Take) -> None:
@@ -166,8 +180,9 @@ class Worker:
 
     async def _exchange_batches(self, task: Task, take: Take) -> None:
         """Exchange batches and answers until the connection ends."""
-        is_free = asyncio.Event()
-        outgoing = asyncio.Queue[bytes]()
+        has_answered = asyncio.Event()
+        pipeline = self.pipeline
+        outgoing = self._outgoing = asyncio.Queue[bytes]()
         started = perf_counter()
 
         async def requests() -> AsyncIterator[bytes]:
@@ -181,25 +196,33 @@ class Worker:
                     self.is_connected = True
                     buffer += chunk
                     for kind, body in take_frames(buffer):
-                        self._receive_warm(kind, body, outgoing)
-                    if not self.batch:
-                        is_free.set()
+                        self._receive_warm(kind, body)
+                    while batch := pipeline.pop_answered(len(self.calls)):
+                        count = batch.calls_ahead + batch.calls
+                        elapsed_s = perf_counter() - batch.sent_at
+                        self._group.adapt(self, count, elapsed_s, pipeline.target_s)
+                    has_answered.set()
 
         async def send() -> None:
-            await is_free.wait()
-            target_s = BATCH_S + min(perf_counter() - started, 1.0)
+            await has_answered.wait()
+            pipeline.target_s = BATCH_S + min(perf_counter() - started, 1.0)
             sent = None
             definition = b""
             while True:
-                await take(self)
+                if not (batch := await take(self)):
+                    has_answered.clear()
+                    await has_answered.wait()
+                    continue
+                self._group = batch[0].group
                 sources = self._shipment.sources
-                wanted = self.batch[0].group.definition
+                wanted = self._group.definition
                 update = b"" if wanted == definition else wanted
-                outgoing.put_nowait(encode_batch(sources, update, self.batch, sent))
+                outgoing.put_nowait(encode_batch(sources, update, batch, sent))
+                pipeline.add(batch, perf_counter())
                 sent = sources
                 definition = wanted
-                is_free.clear()
-                await self._timed(is_free.wait(), target_s)
+                del batch  # An idle worker must not keep arguments and results in memory.
+                await asyncio.sleep(0)  # Let the other workers take their turn.
 
         try:
             await wait_first(receive(), send())
