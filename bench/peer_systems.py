@@ -122,7 +122,8 @@ def start_hyperqueue() -> Iterator[Measurements]:
                 job.program([TRUE], stdout=None, stderr=None)
             client.wait_for_jobs([client.submit(job)])
 
-        yield {"commands_per_s": partial(per_second, run, COMMANDS)}
+        # Its client polls once a second, which would distort a short measurement.
+        yield {"commands_per_s": partial(per_second, run, 8 * COMMANDS)}
 
 
 PEERS = {"ray": start_ray, "distributed": start_dask, "hyperqueue": start_hyperqueue}
