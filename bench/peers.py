@@ -137,7 +137,7 @@ def compare_with_ray(out: Report, work: intertie.Function[..., Any], ray: Peer) 
     }
     rounds = []
     for number in range(1 + ROUNDS):
-        names = reversed(MEASUREMENTS) if number % 2 else iter(MEASUREMENTS)
+        names = list(MEASUREMENTS)[::-1] if number % 2 else list(MEASUREMENTS)
         rounds.append({n: own[n]() if n in own else ray(n.removeprefix("ray_")) for n in names})
     del rounds[0]  # It only warms up.
 
