@@ -80,6 +80,7 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.identity.load import IdentityDirectory
 from intertie.model.agent_session import AgentHello, AgentRun, PurgeCache, StartRun, UsageSample
+from intertie.model.feature_level import LEVEL_2
 from intertie.model.health import DEVICE_CHECKS
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import LINKS
@@ -625,7 +626,7 @@ class Application:
             capability=capability,
             runs=tuple(listed),
             supervisor_incarnation=self.supervisor.incarnation,
-            features=(DEVICE_CHECKS,),
+            features=(DEVICE_CHECKS, LEVEL_2),
             address=self._advertised_address,
             service_port=self._proxy.port,
             machine=machine_id(self.supervisor.journal),

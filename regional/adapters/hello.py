@@ -1,5 +1,6 @@
 """Build the first message of a federation session."""
 
+from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import GATED_DRAINS, RESTORES, RegionHello
 from intertie.model.gateway import Gateway
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
@@ -10,7 +11,7 @@ from regional.adapters.rows import high_water
 from regional.config import Config
 from serverlib.runtime.commit_loop import CommitLoop
 
-FEATURES = ("read_bytes", "run_inventory", "policy", BEACONS, BANS, RESTORES)
+FEATURES = ("read_bytes", "run_inventory", "policy", BEACONS, BANS, RESTORES, LEVEL_2)
 
 
 def region_hello(

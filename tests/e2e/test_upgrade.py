@@ -86,7 +86,7 @@ async def test_rolling_restart_fails_no_call_and_stops_no_run(own_cluster: RealC
         description = own_cluster.description
         leader = (await user.client.status()).id
         replicas = sorted(description.replicas, key=lambda name: replica_id(name) == leader)
-        for name in (*description.agents, *description.regions, *replicas):
+        for name in (*replicas, *description.regions, *description.agents):
             await asyncio.to_thread(restart, own_cluster, name)
             have = len(caller.acked)
             while len(caller.acked) == have:

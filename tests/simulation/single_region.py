@@ -24,6 +24,7 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
+from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import (
     Assignment,
     FederationHello,
@@ -176,6 +177,7 @@ class SingleRegion:
         self.last_session += 1
         self.is_connected, self.federation_session = True, self.last_session
         hello = RegionHello(
+            features=(LEVEL_2,),
             region="suzhou",
             incarnation=f"r{self.region_incarnation}",
             jurisdiction="CN/CN-JS/park",

@@ -29,6 +29,7 @@ from intertie.billing.pricing.ceiling import NO_CEILING, PriceCeiling
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.arrays import array_id_of, uncreated_member
 from intertie.model.dependencies import upstreams_of
+from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import (
     AssignAck,
     FederationHello,
@@ -111,6 +112,7 @@ class CoreHarness:
     ceiling: PriceCeiling = NO_CEILING
     effects: list[object] = field(default_factory=list)
     features: tuple[str, ...] = ()
+    old_regions: tuple[str, ...] = ()
     serves: bool = False
     public_regions: tuple[str, ...] = ()
     copy_bytes: int | None = None
@@ -274,7 +276,7 @@ class CoreHarness:
             software="0.1.0",
             protocol_min=1,
             protocol_max=1,
-            features=self.features,
+            features=self.features if region in self.old_regions else (*self.features, LEVEL_2),
             copy_bytes=self.copy_bytes,
             gateway=Gateway(
                 address=f"{region}:1",

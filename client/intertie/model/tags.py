@@ -102,6 +102,9 @@ TAGS: Mapping[str, Tag] = {
         Flag(), "The node runs replicas of services: its gateway can reach it.", default="false"
     ),
     "links": Tag(Flag(), "The node can link tasks with each other (`connect`).", default="false"),
+    "outdated_agent": Tag(
+        Flag(), "The node's agent is too old for workspaces and `service.models`.", default="false"
+    ),
     "shared_ports": Tag(
         Flag(),
         "Replicas would share the node's ports, so they need `run.network: none`.",
@@ -162,10 +165,11 @@ SANDBOX_TAGS = (
     "python_builds",
     "services",
     "links",
+    "outdated_agent",
     "shared_ports",
     "guests",
 )
-"""The tags that an agent reports itself, in `NodeCapability.sandbox_tags`."""
+"""The tags in `NodeCapability.sandbox_tags`. The agent reports all but `outdated_agent`."""
 
 
 _MAX_SUGGESTED_CHARS = 64

@@ -11,6 +11,7 @@ from federation.domain.rows import REGION
 from intertie.base.values import Value, changed
 from intertie.billing.metering.log.rotation import follow_rotations
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import GATED_DRAINS, RegionHello
 from intertie.model.gateway import Gateway
 from intertie.model.states import RegionState
@@ -32,6 +33,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
         gates_drains: Whether its operator has made rehearsal mandatory for their own drains.
         coordinates: The `latitude,longitude` that it last declared, if any.
         reported_state_ms: Equals `state_ms` once every task whose data it took along has an event.
+        has_level_2: Whether its last hello announced that feature level.
     """
 
     id: str
@@ -53,6 +55,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     gates_drains: bool = False
     coordinates: str = ""
     reported_state_ms: int = 0
+    has_level_2: bool = False
 
 
 RegionWatcher = Callable[[RegionRecord | None, RegionRecord], None]
@@ -154,6 +157,7 @@ def record_after_hello(
         gateway=hello.gateway,
         coordinates=hello.coordinates,
         gates_drains=GATED_DRAINS in hello.features,
+        has_level_2=LEVEL_2 in hello.features,
     )
 
 

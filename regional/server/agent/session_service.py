@@ -25,7 +25,8 @@ from intertie.model.agent_session import (
     CheckpointOffer,
     UsageSample,
 )
-from intertie.model.requires import SERVICES
+from intertie.model.feature_level import LEVEL_2
+from intertie.model.requires import OUTDATED_AGENT, SERVICES
 from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
 from regional.server.agent.sessions import AgentSession, AgentSessions
 from regional.server.agent.validation import check_hello, check_message, check_telemetry
@@ -92,6 +93,9 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
             tags = {k: v for k, v in hello.capability.sandbox_tags.items() if k != SERVICES}
             capability = changed(hello.capability, sandbox_tags=tags)
             hello = changed(hello, capability=capability, service_port=0)
+        if LEVEL_2 not in hello.features:
+            tags = {**hello.capability.sandbox_tags, OUTDATED_AGENT: "true"}
+            hello = changed(hello, capability=changed(hello.capability, sandbox_tags=tags))
         self._core.check_peer(hello.node)
         session = self._sessions.open(hello)
         _log.info("node attached", node=hello.node, incarnation=hello.incarnation)

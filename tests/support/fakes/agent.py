@@ -33,6 +33,7 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
+from intertie.model.feature_level import LEVEL_2
 from intertie.model.pool import NodeCapability
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
@@ -233,6 +234,7 @@ class FakeAgent(Peer[FromRegionToAgent]):
 
     def _hello(self) -> AgentHello:
         return AgentHello(
+            features=(LEVEL_2,),
             node=self.node,
             incarnation=self.incarnation,
             boot_id=self.boot_id,

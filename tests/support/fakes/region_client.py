@@ -20,6 +20,7 @@ from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessio
 from intertie.base.clock import SystemClock
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.grant import SignedGrant, verify_grant
+from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import (
     Assign,
     AssignAck,
@@ -252,7 +253,7 @@ class FakeRegion(Peer[FromFederation]):
             protocol_max=self.protocol[1],
             log_vkey=self.log_vkey,
             log_key_rotations=self.log_key_rotations,
-            features=self.features,
+            features=(*self.features, LEVEL_2),
             high_water=self.high_water,
             gateway=self.gateway,
         )

@@ -89,7 +89,10 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
         "files": _total_size,
     },
     Variant: {
-        **dict.fromkeys(("command", "setup", "env")),
+        "command": None,
+        # Routing must know that these are set, because an older region cannot read them.
+        "setup": lambda setup: setup and "-",
+        "env": lambda env: env and {"WITHHELD": ""},
         "image": _any_image,
         "python": _any_python,
     },

@@ -17,6 +17,7 @@ from intertie.billing.metering.verify import HiddenLeaf, Leaf
 from intertie.billing.pricing.invoice import Invoice, decode_invoice
 from intertie.billing.pricing.prices import PAYLOAD_TYPE, PriceList
 from intertie.errors import Reason, error
+from intertie.model.feature_level import FEATURE_LEVEL
 from intertie.sdk.connection import Connection
 
 MAX_GRANTS = 1_000
@@ -92,7 +93,9 @@ class MeteringClient:
         at = start
 
         async def reopen() -> AsyncGenerator[pb.PullEntriesResponse, None]:
-            request = pb.PullEntriesRequest(origin=origin, start=at, end=end)
+            request = pb.PullEntriesRequest(
+                origin=origin, start=at, end=end, feature_level=FEATURE_LEVEL
+            )
             opened = self._connection.stream(MeteringServiceStub, "PullEntries", request)
             async with aclosing(opened) as responses:
                 async for response in responses:
@@ -117,7 +120,8 @@ class MeteringClient:
 
     async def receipt(self, origin: str, seq: int) -> bytes:
         """Return the receipt of one record (C2SP tlog-proof)."""
-        response = await self._unary("GetReceipt", pb.GetReceiptRequest(origin=origin, seq=seq))
+        request = pb.GetReceiptRequest(origin=origin, seq=seq, feature_level=FEATURE_LEVEL)
+        response = await self._unary("GetReceipt", request)
         return bytes(response.receipt)
 
     async def trust_file(self) -> bytes:

@@ -1,0 +1,154 @@
+"""Install an earlier commit beside the working tree, and replace its processes one by one."""
+
+import os
+import signal
+import subprocess
+import sys
+import sysconfig
+import venv
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from devcluster.processes import wait_exited
+from tests.support.cluster import RealCluster
+from tests.support.waiting import eventually_sync
+from tools.environment import ROOT
+
+OLD_COMMIT = "f99fa7aabeb740064d5cdfca757d6a127e063d96"
+"""The oldest commit from which an upgrade is tested. It lies between the releases 0.2 and 0.3."""
+
+TIMEOUT_S = 120
+PLAN = """
+federation = "east"
+region = [
+    {id = "east", jurisdiction = "DE/DE-BE", coordinates = [52.5, 13.4], agents = 2},
+    {id = "west", jurisdiction = "DE/DE-NW", coordinates = [50.9, 7.0], agents = 1},
+]
+rtt = [{between = ["east", "west"], ms = 10, source = "assumed"}]
+"""
+START = """
+import sys
+from pathlib import Path
+from devcluster.plan import read_plan
+from tests.support.cluster import RealCluster
+
+cluster = RealCluster(Path(sys.argv[1]))
+plan = read_plan(Path(sys.argv[2]))
+cluster.describe(plan=plan)
+cluster.simulate_gpus("H100:1")
+cluster.change("federation", "timing", lease="10m")
+for region in cluster.description.regions:
+    cluster.change(region, "timing", agent_lease="90s")
+cluster.up(plan=plan)
+"""
+"""The old code writes every identity and configuration file. Its leases outlast a restart."""
+RECORD_IMPORTS = """
+import os, sys
+
+def record(event, arguments):
+    path = getattr(arguments[0], "co_filename", "") if event == "exec" else ""
+    if path.startswith({packages!r}):
+        with open(f"{directory}/{{os.getpid()}}", "a") as file:
+            print(path, file=file)
+
+if {{"federation", "regional", "edge_agent"}} & set(sys.orig_argv):
+    sys.addaudithook(record)
+"""
+"""Makes each old service record the files of Intertie that it executes, from either tree."""
+PACKAGES = ("client", "serverlib", "federation", "regional", "edge_agent", "twin", "devcluster")
+
+
+class MixedFederation:
+    """The regions east (two nodes) and west (one node). Each node has one simulated GPU."""
+
+    def __init__(self, cluster: RealCluster, directory: Path) -> None:
+        self.cluster = cluster
+        self.files = cluster.layout.root / "files"
+        """The working directory of clients. Tasks can read and write it."""
+        self._directory = directory
+        self._source = directory / "source"
+        self._imports = directory / "imports"
+        self._old_python = str(directory / "venv/bin/python")
+
+    def start_old(self) -> None:
+        """Install and start the old version, or skip the test if git does not have it."""
+        self._install()
+        self.files.mkdir()
+        self.files.chmod(0o777)
+        plan = self._directory / "plan.toml"
+        plan.write_text(PLAN)
+        command = [self._old_python, "-c", START, str(self.cluster.layout.root), str(plan)]
+        subprocess.run(command, cwd=self._source, check=True)
+
+    def _install(self) -> None:
+        command = ["git", "archive", OLD_COMMIT, *PACKAGES, "tests/support"]
+        archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+        if archive.returncode:
+            pytest.skip(
+                f"needs commit {OLD_COMMIT[:8]}, which a shallow clone or an export lacks "
+                f"(git fetch --unshallow): {archive.stderr.decode().strip()}"
+            )
+        self._source.mkdir()
+        subprocess.run(["tar", "-x"], cwd=self._source, input=archive.stdout, check=True)
+        venv.create(self._directory / "venv", symlinks=True)
+        (site,) = self._directory.glob("venv/lib/*/site-packages")
+        self._imports.mkdir()
+        packages = tuple(f"{tree / name}/" for tree in (ROOT, self._source) for name in PACKAGES)
+        recorder = RECORD_IMPORTS.format(packages=packages, directory=self._imports)
+        (site / "record_imports.py").write_text(recorder)
+        # Python reads no .pth files in these directories, so only the dependencies are shared.
+        paths = (self._source, self._source / "client", sysconfig.get_path("purelib"))
+        (site / "old.pth").write_text("\n".join([*map(str, paths), "import record_imports"]))
+        compile_all = [self._old_python, "-m", "compileall", "-q", str(self._source)]
+        subprocess.run(compile_all, check=True)
+
+    def upgrade(self, name: str) -> None:
+        """Check that a service has run only old code, and restart it with the new code."""
+        processes = self.cluster.processes
+        old = processes.alive()[name]
+        executed = (self._imports / str(old.pid)).read_text().splitlines()
+        assert len(executed) > 100
+        assert all(Path(path).is_relative_to(self._source) for path in executed)
+        module = _command_line(old.pid)[2]
+        command = [sys.executable, "-m", module, "--config", str(self.cluster.layout.config(name))]
+        processes.stop(name)
+        processes.wait_healthy(processes.start(name, command, old.health))
+
+    def replace_supervisor(self, agent: str) -> None:
+        """Stop the old supervisor of an empty node. Its agent starts a new one."""
+        (pid,) = self.cluster.supervisors(agent)
+        assert str(self._source / "edge_agent/supervisor/__main__.py") in _command_line(pid)
+        os.kill(pid, signal.SIGTERM)
+        wait_exited([pid])
+        (pid,) = eventually_sync(lambda: self.cluster.supervisors(agent), what="a new supervisor")
+        assert str(ROOT / "edge_agent/supervisor/__main__.py") in _command_line(pid)
+
+    def cli(self, *arguments: str, old: bool = False) -> str:
+        """Run the old or the new `intertie` command, which must succeed, and return its output."""
+        result = self._run(arguments, old=old)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
+    def refusal(self, *arguments: str, old: bool = False) -> str:
+        """Run a command that must fail, and return its message."""
+        result = self._run(arguments, old=old)
+        assert result.returncode != 0, result.stdout + result.stderr
+        return result.stderr
+
+    def _run(self, arguments: Sequence[str], *, old: bool) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            [self._old_python if old else sys.executable, "-m", "intertie.cli", *arguments],
+            env={**os.environ, "INTERTIE_CONFIG": str(self.cluster.layout.context_file)},
+            cwd=self.files,
+            input="",
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+
+
+def _command_line(pid: int) -> list[str]:
+    return Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1]
