@@ -246,6 +246,8 @@ class Application:
         assert self._links is not None, "not started"
         await self._commit_loop.start()
         self._links.start(self._runs())
+        # The node's tags depend on these features, and only a new hello reports them.
+        self.supervisor.on_features_change = self.session.reconnect
         self.supervisor.start()
         await self.supervisor.wait_ready()
         # The core must reconcile with the supervisor before the hello lists its runs.

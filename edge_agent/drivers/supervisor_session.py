@@ -54,6 +54,8 @@ class SupervisorSession:
         """The runs that the supervisor listed at the last connect."""
         self.hello: Hello | None = None
         self.is_up = asyncio.Event()
+        self.on_features_change: Callable[[], None] = lambda: None
+        """Called when a supervisor with other features has replaced the previous one."""
 
     @property
     def incarnation(self) -> str:
@@ -154,11 +156,14 @@ class SupervisorSession:
             async with asyncio.timeout(_TIMEOUT_S):
                 body = await client.request("list")
             processes = [self._to_process(RunView.from_body(each)) for each in body["runs"]]
+            previous = self.hello or hello
             self._client, self.hello = client, hello
             self.listed_runs = frozenset(process.key for process in processes)
             listed = tuple(changed(p, slot=self._directories.slot(p.key)) for p in processes)
             self._post(SupervisorUp(incarnation=self.incarnation, processes=listed))
             self.is_up.set()
+            if hello.features != previous.features:
+                self.on_features_change()
             _log.info(
                 "supervisor connected", pid=hello.pid, backend=hello.backend, runs=len(processes)
             )

@@ -38,12 +38,12 @@ cluster = RealCluster(Path(sys.argv[1]))
 plan = read_plan(Path(sys.argv[2]))
 cluster.describe(plan=plan)
 cluster.simulate_gpus("H100:1")
-cluster.change("federation", "timing", lease="10m")
+cluster.change("federation", "timing", lease="10m", unknown_after="30s")
 for region in cluster.description.regions:
-    cluster.change(region, "timing", agent_lease="90s")
+    cluster.change(region, "timing", agent_lease="90s", unknown_after="30s")
 cluster.up(plan=plan)
 """
-"""The old code writes every identity and configuration file. Its leases outlast a restart."""
+"""The old code writes every identity and configuration file. Its timeouts outlast a restart."""
 RECORD_IMPORTS = """
 import os, sys
 

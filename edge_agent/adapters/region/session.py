@@ -145,7 +145,7 @@ class SessionToRegion:
             await self._dial_backs.stop()
 
     def reconnect(self) -> None:
-        """Close the current session and open a new one, for a core that was just reloaded."""
+        """Close the current session and open a new one, which starts with a new hello."""
         if self._outbox is not None:
             self._outbox.close(error(Reason.SHUTTING_DOWN, "The agent is reloading its state."))
 
