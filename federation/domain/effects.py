@@ -43,6 +43,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     grant: bytes
     offer: str
     local_retries: int
+    max_share: int = 0
     shard_epoch: int
     places: Mapping[str, str] = field(default_factory=dict)
     deadline_ms: int = 0
@@ -67,6 +68,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             offer=self.offer,
             variant=run.variant,
             local_retries=self.local_retries,
+            max_share=self.max_share,
             index=task.index,
             spec=spec,
             principal=task.principal,

@@ -145,6 +145,7 @@ class FederationSnapshots:
         for task in map(core.tasks.live.__getitem__, core.tasks.ids_at(name) if project else ()):
             if task.project == project and task.spec and task.run and task.run.state in _ON_NODE:
                 r = resource_requests(task.spec)[max(task.run.variant, 0)]
+                r = changed(r, max_share=task.run.max_share)
                 each = Quantity(cpu=r.cpu, memory=r.memory, devices=r.device_millis)
                 known = known.plus(each.share(1000 * r.nodes))
         snapshot = changed(snapshot, notes=(*snapshot.notes, *notes))

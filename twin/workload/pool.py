@@ -25,6 +25,7 @@ from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.cursor import is_first_of_project
 from regional.domain.scheduler.interface import ClusterState, SchedulingPlan
 from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job
+from regional.domain.scheduler.lent_shares import with_lent_share
 from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.preemption import Preemption
 from regional.domain.scheduler.resources import Hardware, NodeResources
@@ -99,6 +100,10 @@ class SimulatedPool(SimulatedCluster):
         """Return the limits and the usage of guests, or None if lending is unrestricted."""
         return self._quota
 
+    def counted(self, request: ResourceRequest, project: str) -> ResourceRequest:
+        """Return a guest's request with the share of a device that the lending limits count."""
+        return with_lent_share(request, project, self._quota, self.empty_nodes, self.nodes)
+
     def may_start(self, tasks: SchedulingClass) -> bool:
         """Return False if such a task could certainly not start now. This needs no pass."""
         quota = self._quota
@@ -109,7 +114,7 @@ class SimulatedPool(SimulatedCluster):
         may_backfill = tasks.timeout_ms or tasks.interruptible or priority == OPPORTUNISTIC
         reserved = frozenset() if may_backfill else self._reserved(priority, project)
         return any(
-            (not quota or quota.units(project, request, 1))
+            (not quota or quota.units(project, self.counted(request, project), 1))
             and self._fits(request, project if request.sharing else "", reserved)
             for request in tasks.requests
         )

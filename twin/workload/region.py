@@ -158,6 +158,7 @@ class SimulatedRegion:
         if assignment.task.checkpoint is None:
             task.saved_ms = 0
         request = resource_requests(task.spec, task.project)[max(run.variant, 0)]
+        request = changed(request, max_share=assignment.max_share)
         enqueue = partial(
             self.enqueue, task, request, assignment.queue, name, run.token, run.variant
         )
@@ -267,6 +268,11 @@ class SimulatedRegion:
         """Queue a run. Without a `token`, it belongs to the owner."""
         spec, now_ms = with_variant(task.spec, variant), self._timeline.now_ms
         checkpoint = spec.checkpoint
+        if token is not None:
+            request = self.pool.counted(request, task.project)
+        if request.sharing and not (request.fraction or request.max_share):
+            shares = self.pool.capacity().occupied_shares(request)
+            request = changed(request, max_share=max(shares, default=0))
         job = Job(
             key=task.id,
             project=task.project,
@@ -436,6 +442,8 @@ class SimulatedRegion:
         if self._prices is not NO_PRICES and not run.job.is_native:
             held_ms, priority = now_ms - run.placed_ms, run.task.spec.priority
             classes = self._priced_classes
+            if request.sharing and not request.fraction:
+                request = changed(request, fraction=request.max_share)
             cost = quote(request, self._prices, held_ms, classes, priority, run.placed_ms).total
         return SimulatedRunResult(
             region=self.name,

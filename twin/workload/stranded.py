@@ -11,6 +11,7 @@ from intertie.model.pool import ResourceRequest
 from intertie.model.units import WEEK_MS
 from intertie.model.validate import resource_requests
 from regional.domain.admission import lending_rules as rules
+from regional.domain.scheduler.lent_shares import with_lent_share
 from twin.workload.region import SimulatedRegion
 from twin.workload.tasks import SimulatedTask
 
@@ -54,6 +55,8 @@ def _refusal(
     lent = rules.restrict_to_lent_models(quota.policy, request)
     if lent is None or not region.pool.capacity().fits(lent):
         return _NO_NODE
+    empty = region.pool.capacity()
+    lent = with_lent_share(lent, project, quota, empty, empty)
     return "" if quota.could_admit(project, lent) else "it needs more than the region lends"
 
 

@@ -343,6 +343,8 @@ class Assignment(Value, frozen=True, kw_only=True):
     image_digests: Mapping[int, str] = field(default_factory=dict)
     relays: tuple[str, ...] = ()
     queue: QueueInfo = QueueInfo()
+    max_share: int = 0
+    """See `ResourceRequest.max_share`."""
 
 
 class Assign(Value, frozen=True, kw_only=True):

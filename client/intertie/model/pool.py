@@ -118,6 +118,8 @@ class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
     Attributes:
         sharing: Empty for whole devices. For a share of one device, the value of `Isolation`.
         fraction: The share in thousandths, or 0 if `device_memory` determines it.
+        max_share: The thousandths that a quota has counted for a share, or 0. The share does not
+            fit a device of which it would occupy more.
         link_bandwidth: The minimum GB/s between the devices of a rank.
         native: Whether the pool's own operator submitted the task. All others are guests.
         topology: The level of the domain that all ranks must share, if any.
@@ -141,11 +143,12 @@ class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
     preferred_topology: str = ""
     rdma: bool = False
     native: bool = False
+    max_share: int = 0
 
     @property
     def device_millis(self) -> int:
         """The most thousandths of a device that one rank can hold, on any hardware."""
-        return self.fraction or self.devices * WHOLE
+        return self.max_share or self.fraction or self.devices * WHOLE
 
 
 class NodeClass(Value, frozen=True, kw_only=True):
@@ -236,6 +239,8 @@ class LendingTerms(Value, frozen=True, kw_only=True):
     left_cpu: int = 0
     left_memory: int = 0
     left_devices: int = 0
+    left_share: int = 0
+    """Thousandths of a device, in addition to `left_devices`."""
     notice_ms: int = 0
     network: str = ""
     forbids_exec: bool = False

@@ -200,6 +200,8 @@ class Run(Value, frozen=True, kw_only=True):
     move_to: str = ""
     """The cheaper or greener region for which the federation has asked to stop the run."""
     move_reason: str = ""
+    max_share: int = 0
+    """For a share of a device, the thousandths that count against the project's quota."""
 
     @property
     def moved_to(self) -> str:

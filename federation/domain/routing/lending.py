@@ -74,5 +74,7 @@ def lendable_units(request: ResourceRequest, terms: LendingTerms) -> float:
         terms.left_memory // (request.memory * nodes),
     ]
     if request.devices:
-        bounds.append(terms.left_devices * WHOLE // (request.device_millis * nodes))
+        # The region knows how large a share is that is given as memory, and decides in its offer.
+        needed = max(1, request.fraction) if request.sharing else request.device_millis
+        bounds.append((terms.left_devices * WHOLE + terms.left_share) // (needed * nodes))
     return float(max(0, min(bounds)))

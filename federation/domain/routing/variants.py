@@ -22,6 +22,7 @@ from federation.domain.routing.filters import BY_NAME, FilterInput
 from federation.domain.routing.lending import lendable_units
 from federation.domain.routing.quote import Quote, quote_class
 from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.shares import counted_request
 from intertie.base.values import Value
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.spec import Objective
@@ -46,6 +47,7 @@ class VariantOption(Value, frozen=True, kw_only=True):
     node: NodeClass | None
     failed: tuple[Check, ...]
     quota: QuotaFit
+    device_millis: int
     estimate: TimeEstimate
     price: Quote
     free: float
@@ -128,7 +130,7 @@ def variant_verdict(scheduling_class: SchedulingClass, option: VariantOption) ->
         reasons = ["no nodes fit"]
     elif option.quota is not QuotaFit.NOW:
         reasons.append("quota: needs more devices than the project has left")
-    count = request.device_millis / WHOLE
+    count = option.device_millis / WHOLE
     return VariantVerdict(
         variant=option.variant,
         name=scheduling_class.names[option.variant],
@@ -179,11 +181,14 @@ def _evaluate(
         free = fitting.free_units(request, member.classes)
         if member.summary.lending is not None:
             free = min(free, lendable_units(request, member.summary.lending))
+    quota = facts.device_quota(single.project)
+    counted = counted_request(request, member, quota)
     return VariantOption(
         variant=variant,
         node=node,
         failed=tuple(check for check in checks if not check.passed),
-        quota=_quota_fit(request, *facts.device_quota(single.project)),
+        quota=_quota_fit(counted, *quota),
+        device_millis=counted.device_millis,
         estimate=estimate,
         price=quote_class(single, 0, member, facts, estimate.run_ms),
         free=free,

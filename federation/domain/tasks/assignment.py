@@ -14,6 +14,7 @@ from federation.domain.restore.region_resync import last_seen_run
 from federation.domain.routing.prices import NO_PRICES
 from federation.domain.routing.quote import granted
 from federation.domain.routing.router import Router
+from federation.domain.routing.shares import counted_request
 from federation.domain.rows import GRANT
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.billing.funds import Funds
@@ -111,6 +112,8 @@ class Assigner:
         if shortfall := self._ledger.shortfall(task, hourly_nanos, prices):
             self._wait_for_budget_or_fail(task, shortfall)
             return False
+        quota = self._quotas.device_quota(task.project)
+        request = counted_request(request, self._fleet.members[region], quota, offer.units)
         if detail := self._quotas.device_shortfall(task.project, request):
             self._queue.block(task.id, WaitReason.QUOTA, detail)
             return False
@@ -129,7 +132,8 @@ class Assigner:
         self._ledger.open(after, grant, sha256, hourly_nanos, now, placements=placements)
         if hold is not None:
             self._funds.put(changed(hold, grant=sha256, granted_ms=budget_ms))
-        after = lifecycle.with_decision(lifecycle.with_grant(after, sha256), decision)
+        after = lifecycle.with_grant(after, sha256, request.max_share)
+        after = lifecycle.with_decision(after, decision)
         self._tasks.update(task, after, "ASSIGNED", _assigned_message(after))
         encoded = grant.encode()
         store_grant(self._effects, task.id, encoded)
@@ -226,6 +230,7 @@ class Assigner:
             return
         if task.run is not None and required_variant(task) not in (None, task.run.variant):
             checkpoint = None  # An earlier run reported it after this one was assigned.
+        has_quota = self._quotas.limits(task.project).device_millis is not None
         self._effects.emit(
             SendAssignment(
                 task=task if checkpoint == task.checkpoint else changed(task, checkpoint=None),
@@ -237,6 +242,7 @@ class Assigner:
                 places=self._router.places_of(task),
                 deadline_ms=remaining_ms(task, now.utc_ms),
                 last_seen=last_seen,
+                max_share=task.run.max_share if task.run and has_quota else 0,
                 image_digests=self._image_digests(task),
                 queue=self._projects.queue_info(task, self._router.classes.work_ms(task)),
                 session=self._fleet.session_of(task.region),

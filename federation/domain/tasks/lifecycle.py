@@ -171,11 +171,10 @@ def give_up_checkpoint(task: Task, now_ms: int) -> Task:
     )
 
 
-def with_grant(task: Task, grant_sha256: str) -> Task:
-    """Set the grant digest of the primary run."""
-    return changed(
-        task, runs=(*task.runs[:-1], changed(_primary_run(task), grant_sha256=grant_sha256))
-    )
+def with_grant(task: Task, grant_sha256: str, max_share: int = 0) -> Task:
+    """Set the grant digest of the primary run, and the share of a device that it may occupy."""
+    run = changed(_primary_run(task), grant_sha256=grant_sha256, max_share=max_share)
+    return changed(task, runs=(*task.runs[:-1], run))
 
 
 def with_decision(task: Task, decision: str) -> Task:

@@ -256,7 +256,7 @@ def _check_summary(summary: Summary) -> None:
         raise _protocol_error("summary.cached: too many keys, or an invalid key or size")
     terms = summary.lending
     if terms is not None:
-        left = (terms.left_cpu, terms.left_memory, terms.left_devices)
+        left = (terms.left_cpu, terms.left_memory, terms.left_devices, terms.left_share)
         if min(*left, terms.closes_in_ms, terms.longest_run_ms, terms.notice_ms) < 0:
             raise _protocol_error("summary.lending: numbers must not be negative")
     for c in summary.classes:

@@ -39,6 +39,7 @@ from regional.domain.runs.run import (
     ranks_of,
 )
 from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.lent_shares import with_lent_share
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.session import FederationSession
 from regional.domain.settings import Site
@@ -153,16 +154,23 @@ class Assignments:
 
     def _new_run(self, event: Assigned) -> RegionRun:
         assignment, now_ms = event.assignment, self.effects.now.utc_ms
-        variants = resource_requests(event.spec, TaskName.parse(event.assignment.task).project)
+        project = TaskName.parse(assignment.task).project
+        variants = resource_requests(event.spec, project)
         assert -1 <= assignment.variant < len(variants), "the adapter validates the variant"
         assert assignment.deadline_ms >= 0, "the adapter validates the deadline"
         resources = variants[max(assignment.variant, 0)]
         offline = self.lender.policy.network == "none"
         if offline:
             resources = changed(resources, requires=(*resources.requires, SANDBOX))
+        if resources.sharing:
+            pool = self.lender.pool
+            resources = changed(resources, max_share=max(0, assignment.max_share))
+            resources = with_lent_share(
+                resources, project, self.lender.quota(), pool.capacity(), pool.available()
+            )
         return RegionRun(
             task=assignment.task,
-            project=TaskName.parse(assignment.task).project,
+            project=project,
             token=Token(assignment.epoch, 0),
             native=False,
             request=RunRequest(

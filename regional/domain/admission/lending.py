@@ -223,7 +223,8 @@ class Lender:
         return len(victims)
 
     def _as_guest(self, run: RegionRun) -> Guest:
-        quantity, placement = total_quantity(run.resources), run.placement
+        resources = changed(run.resources, max_share=run.counted_resources.max_share)
+        quantity, placement = total_quantity(resources), run.placement
         if run.stop is not None:  # It is stopping anyway, so prefer it to any other victim.
             return Guest(run.key, run.project, quantity, unsaved_ms=0, interruptible=True)
         running_ms = self.effects.now.utc_ms - placement.started_ms if placement.started_ms else 0

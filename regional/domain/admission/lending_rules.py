@@ -160,6 +160,11 @@ class Quota(Value, frozen=True):
         ]
         return min(max_units, *bounds)
 
+    def devices_left(self, project: str) -> int:
+        """Return the thousandths of a device that a project may still take."""
+        thousandth = ResourceRequest(cpu=0, memory=0, disk=0, devices=1, fraction=1)
+        return self.units(project, thousandth, self.limit.devices)
+
     def terms(self, utc_ms: int) -> LendingTerms:
         """Return the terms for the region's summary."""
         policy, left = self.policy, self.limit.minus(self.used)
@@ -174,6 +179,7 @@ class Quota(Value, frozen=True):
             left_cpu=left.cpu,
             left_memory=left.memory,
             left_devices=left.devices // WHOLE,
+            left_share=left.devices % WHOLE,
             notice_ms=policy.notice,
             network=policy.network,
             forbids_exec=not policy.allow_exec,

@@ -436,7 +436,7 @@ class NodePool:
                 del self.endpoints[endpoint]
         if not run.native:
             used = self.guest_usage.pop(run.project, Quantity())
-            if (used := used.plus(rank_quantity(run.held_resources, sign))) != Quantity():
+            if (used := used.plus(rank_quantity(run.counted_resources, sign))) != Quantity():
                 self.guest_usage[run.project] = used
 
     def send(self, node_id: str, message: FromRegionToAgent) -> None:

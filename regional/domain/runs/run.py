@@ -318,6 +318,14 @@ class RegionRun(Value, frozen=True, kw_only=True):
         return self.resources
 
     @property
+    def counted_resources(self) -> ResourceRequest:
+        """`held_resources`, in which a share that is given as memory has its real size."""
+        held = self.held_resources
+        if held.sharing and not held.fraction:
+            return changed(held, max_share=self.placement.share)
+        return held
+
+    @property
     def held_devices(self) -> tuple[int, ...]:
         """The indices of the devices that a placed rank has allocated now."""
         return () if self.holds_only_disk else self.placement.devices

@@ -29,6 +29,7 @@ from regional.domain.scheduler.interface import (
     SchedulingPlan,
 )
 from regional.domain.scheduler.jobs import Job
+from regional.domain.scheduler.lent_shares import with_lent_share
 from regional.domain.scheduler.placement import Placer, describe_saturation
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.scheduler.start_estimates import StartEstimator
@@ -160,12 +161,14 @@ class Offers:
     def _offer_variant(self, request: OfferRequest, resources: ResourceRequest) -> Offer:
         """Return how many units the region accepts, and how soon they start."""
         quota, available = self.lender.quota(), self.pool.available()
+        capacity = self.pool.capacity()
+        resources = with_lent_share(resources, request.queue.project, quota, capacity, available)
         lent = request.count
         if quota is not None:
             lent = quota.units(request.queue.project, resources, request.count)
         # A short queue keeps the nodes busy between two routing rounds of the federation.
         slots, pilots = (
-            self.pool.capacity().count(resources, _MAX_COUNTED_UNITS),
+            capacity.count(resources, _MAX_COUNTED_UNITS),
             self.outlook(resources, request.queue.project, None),
         )
         queue_target = min(2 * max(slots, pilots.slots), self.site.max_queue)
@@ -177,7 +180,11 @@ class Offers:
             limit, saturated = self._avoid_saturation(resources, lent)
         if not slots:  # The estimator leaves out the runs that fit no connected node.
             classes = self.loop.queue.classes.items()
-            trial.ahead = sum(len(jobs) for group, jobs in classes if group.resources == resources)
+            trial.ahead = sum(
+                len(jobs)
+                for group, jobs in classes
+                if changed(group.resources, max_share=0) == resources
+            )
             trial.wait_ms = pilots.wait_ms
         elif pilots.wait_ms:
             trial.wait_ms = min(trial.wait_ms, pilots.wait_ms)

@@ -111,6 +111,14 @@ class Placer:
         else:
             self.saturated.pop(node_id, None)
 
+    def occupied_shares(self, request: ResourceRequest) -> set[int]:
+        """Return the thousandths that a share would occupy of each kind of unused device."""
+        return {
+            bucket.kind.partition or share_on(request, bucket.kind) or WHOLE
+            for bucket in self._index.buckets(request, ())
+            if any(entry.node.max_ranks(request, bucket.kind, ()) for entry in bucket.by_cpu)
+        }
+
     # --- what-if ---------------------------------------------------------------------------------
 
     @contextmanager

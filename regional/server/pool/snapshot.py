@@ -42,7 +42,7 @@ class RegionSnapshots:
         workload, site = Workload(now_ms, since_ms, replay=replay), core.site
         weights = dict[str, int]()
         live, classes = sorted(core.runs.values(), key=lambda r: not r.node), core.classes()
-        held = [rank_quantity(run.resources) for run in live if run.node and run.is_live]
+        held = [rank_quantity(run.counted_resources) for run in live if run.node and run.is_live]
 
         def add(run: RegionRun) -> bool:
             if not run.rank and (not run.is_live or workload.reserve()):

@@ -19,7 +19,7 @@ from intertie.billing.metering.dsse import StatementKey, StatementSigner, open_e
 from intertie.billing.metering.log.merkle import inclusion_proofs, leaf_hash, verify_inclusion
 from intertie.errors import IntertieError, PeerError, Reason
 from intertie.model.meters import CU_METER, DEVICE_METER, METERS, TIME_METERS
-from intertie.model.pool import ResourceRequest
+from intertie.model.pool import WHOLE, ResourceRequest
 
 TYPE = "intertie.grant/v2"
 PAYLOAD_TYPE = "application/vnd.intertie.grants+json"
@@ -155,11 +155,12 @@ def resources_of(request: ResourceRequest, compute_units: int = 0) -> dict[str, 
 
     `compute_units` is the number that the federation allows for each whole device.
     """
+    device_millis = request.fraction or request.devices * WHOLE
     per_node = {
         "cpu.held_core_ms": request.cpu,
         "mem.held_mib_ms": 1000 * -(-request.memory // (1 << 20)),
-        "accelerator.held_device_ms": request.device_millis,
-        CU_METER: request.device_millis * compute_units,
+        "accelerator.held_device_ms": device_millis,
+        CU_METER: device_millis * compute_units,
     }
     return {meter: amount * request.nodes for meter, amount in per_node.items() if amount}
 

@@ -1,9 +1,10 @@
 """Match a request against a kind of device. The router and the regions apply the same rules."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
 
+from intertie.base.values import changed
 from intertie.model.pool import WHOLE, ResourceRequest
 
 PCIE_BANDWIDTH = 32
@@ -70,6 +71,9 @@ def device_share(request: ResourceRequest, memory: int, partition: int = 0) -> i
         return 0
     if not request.sharing:
         return WHOLE if partition in (0, WHOLE) else 0
+    max_share = request.max_share or WHOLE
+    if partition > max_share:
+        return 0
     if partition:
         return (request.fraction or partition) if request.fraction <= partition else 0
     if request.sharing == "hw" or not memory:
@@ -77,7 +81,33 @@ def device_share(request: ResourceRequest, memory: int, partition: int = 0) -> i
     needed = -(-request.device_memory * WHOLE // memory)
     if request.fraction:
         return request.fraction if needed <= request.fraction else 0
-    return needed
+    return needed if needed <= max_share else 0
+
+
+def with_max_share(
+    request: ResourceRequest,
+    shares: Collection[int],
+    left: int,
+    has_space: Callable[[ResourceRequest, int], bool],
+) -> ResourceRequest:
+    """Decide how much of a quota a share of a device takes, before its device is known.
+
+    The request is kept to the devices of which it takes least if those have space for all that
+    the quota allows. Otherwise it may use every device that the quota allows.
+
+    Args:
+        request: A request for a share.
+        shares: The thousandths that it would occupy on each kind of device that it fits.
+        left: The thousandths that the quota has left. If no share is that small, the smallest
+            is chosen, and the request must wait.
+        has_space: Whether a number of such requests could start now.
+    """
+    bounded = changed(request, max_share=min(shares, default=request.max_share))
+    for share in sorted(shares)[1:]:
+        if share > left or has_space(bounded, left // bounded.max_share):
+            break
+        bounded = changed(request, max_share=share)
+    return bounded
 
 
 def needs_link(request: ResourceRequest) -> bool:

@@ -7,7 +7,7 @@ import msgspec
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.lifecycle import spec_of
-from intertie.base.values import Value
+from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.pool import ResourceRequest
 from intertie.model.project import Quotas
@@ -85,7 +85,7 @@ class QuotaTracker:
             detail = _too_many_bytes("unfinished specs", used, size, limit)
             return _exceeded(project, detail, "Move long texts into files, or wait", "spec-bytes")
         if (devices := limits.device_millis) is not None:
-            needed = min(map(_millis, resource_requests(spec)))
+            needed = min(map(_min_millis, resource_requests(spec)))
             if needed > devices:
                 detail = f"may use {format_milli(devices)} devices, not {format_milli(needed)}"
                 return _exceeded(project, detail, "Request fewer", "devices")
@@ -124,11 +124,17 @@ def _millis(request: ResourceRequest) -> int:
     return request.device_millis * request.nodes
 
 
+def _min_millis(request: ResourceRequest) -> int:
+    """A share that is given as memory can be very small, on a device that is large enough."""
+    return 1 if request.sharing and not request.fraction else _millis(request)
+
+
 def _held_millis(task: Task | None) -> int:
     if task is None or not task.regions:
         return 0
     requests, runs = resource_requests(spec_of(task)), map(task.run_at, task.regions)
-    return sum(_millis(requests[max(run.variant, 0)]) for run in runs if run is not None)
+    held = (changed(requests[max(run.variant, 0)], max_share=run.max_share) for run in runs if run)
+    return sum(map(_millis, held))
 
 
 def spec_size(spec: TaskSpec) -> int:

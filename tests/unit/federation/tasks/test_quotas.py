@@ -4,6 +4,7 @@ import pytest
 
 from federation.domain.events import PurgeBlob, RetainBlob, SetProject
 from federation.domain.tasks.queue import MAX_ACTIVE_CLASSES
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.project import ProjectSettings, Quotas
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
@@ -92,3 +93,31 @@ def test_distinct_unplaceable_tasks_take_turns_and_delay_no_other_project() -> N
         harness.place()
     assert harness.state(own) is TaskState.ASSIGNED
     harness.check_invariants()
+
+
+TEN_GIB = Accelerators(memory=10 << 30)
+
+
+@pytest.mark.parametrize(
+    ("share", "devices", "limit", "expected"),
+    [
+        (TEN_GIB, [(80, 0)], 1_000, [125] * 4),
+        (TEN_GIB, [(80, 0)], 300, [125] * 2),
+        (TEN_GIB, [(16, 0)], 1_000, [625]),
+        (TEN_GIB, [(16, 0), (80, 0)], 1_000, [125] * 4),
+        (TEN_GIB, [(40, 500)], 1_000, [500] * 2),
+        (Accelerators(fraction=1), [(40, 500)], 1_000, [500] * 2),
+    ],
+)
+def test_a_share_counts_as_what_it_occupies(
+    share: Accelerators, devices: list[tuple[int, int]], limit: int, expected: list[int]
+) -> None:
+    harness = limited(device_millis=limit)
+    node = make_gpu_class()
+    classes = (changed(node, device_memory=gib << 30, partition=mig) for gib, mig in devices)
+    harness.connect(classes=tuple(classes))
+    for _ in range(4):
+        harness.submit(make_spec(resources=Resources(accelerators=share)))
+    assert [assignment.max_share for assignment in harness.place()] == expected
+    harness.restart()
+    assert harness.core.quotas.usage(PROJECT).device_millis == sum(expected)

@@ -145,7 +145,7 @@ class NodeCapability(_message.Message):
     def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[Device, _Mapping]]] = ..., software: _Optional[_Mapping[str, str]] = ..., numa_nodes: _Optional[int] = ..., kernel: _Optional[str] = ..., hostname: _Optional[str] = ..., isolation: _Optional[str] = ..., sandbox_tags: _Optional[_Mapping[str, str]] = ..., probe_details: _Optional[_Mapping[str, str]] = ..., deployment: _Optional[str] = ..., location: _Optional[_Union[Location, _Mapping]] = ..., network_bandwidth: _Optional[float] = ..., storage_bandwidth: _Optional[float] = ..., performance: _Optional[_Iterable[_Union[Performance, _Mapping]]] = ..., problems: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ResourceRequest(_message.Message):
-    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "devices", "device_memory_bytes", "device_models", "device_vendors", "architectures", "software", "requires", "nodes", "sharing", "fraction_millis", "link_bandwidth", "topology", "preferred_topology", "rdma", "native")
+    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "devices", "device_memory_bytes", "device_models", "device_vendors", "architectures", "software", "requires", "nodes", "sharing", "fraction_millis", "link_bandwidth", "topology", "preferred_topology", "rdma", "native", "max_share")
     CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -164,6 +164,7 @@ class ResourceRequest(_message.Message):
     PREFERRED_TOPOLOGY_FIELD_NUMBER: _ClassVar[int]
     RDMA_FIELD_NUMBER: _ClassVar[int]
     NATIVE_FIELD_NUMBER: _ClassVar[int]
+    MAX_SHARE_FIELD_NUMBER: _ClassVar[int]
     cpu_millis: int
     memory_bytes: int
     disk_bytes: int
@@ -182,7 +183,8 @@ class ResourceRequest(_message.Message):
     preferred_topology: str
     rdma: bool
     native: bool
-    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., device_models: _Optional[_Iterable[str]] = ..., device_vendors: _Optional[_Iterable[str]] = ..., architectures: _Optional[_Iterable[str]] = ..., software: _Optional[_Iterable[str]] = ..., requires: _Optional[_Iterable[str]] = ..., nodes: _Optional[int] = ..., sharing: _Optional[str] = ..., fraction_millis: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., topology: _Optional[str] = ..., preferred_topology: _Optional[str] = ..., rdma: bool = ..., native: bool = ...) -> None: ...
+    max_share: int
+    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., device_models: _Optional[_Iterable[str]] = ..., device_vendors: _Optional[_Iterable[str]] = ..., architectures: _Optional[_Iterable[str]] = ..., software: _Optional[_Iterable[str]] = ..., requires: _Optional[_Iterable[str]] = ..., nodes: _Optional[int] = ..., sharing: _Optional[str] = ..., fraction_millis: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., topology: _Optional[str] = ..., preferred_topology: _Optional[str] = ..., rdma: bool = ..., native: bool = ..., max_share: _Optional[int] = ...) -> None: ...
 
 class NodeClass(_message.Message):
     __slots__ = ("architecture", "vendor", "model", "nodes", "max_cpu_millis", "max_memory_bytes", "max_disk_bytes", "max_devices", "device_memory_bytes", "free_cpu_millis", "free_memory_bytes", "free_blocks", "software", "tags", "declared", "partition", "max_linked", "link_bandwidth", "free_shares", "locations", "is_secondary", "saturated", "startable")
@@ -326,7 +328,7 @@ class GridPoint(_message.Message):
     def __init__(self, since_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., g_per_kwh: _Optional[float] = ..., pue: _Optional[float] = ...) -> None: ...
 
 class LendingTerms(_message.Message):
-    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec")
+    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec", "left_share")
     OPEN_FIELD_NUMBER: _ClassVar[int]
     PROJECTS_FIELD_NUMBER: _ClassVar[int]
     KINDS_FIELD_NUMBER: _ClassVar[int]
@@ -340,6 +342,7 @@ class LendingTerms(_message.Message):
     NOTICE_FIELD_NUMBER: _ClassVar[int]
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     FORBIDS_EXEC_FIELD_NUMBER: _ClassVar[int]
+    LEFT_SHARE_FIELD_NUMBER: _ClassVar[int]
     open: bool
     projects: _containers.RepeatedScalarFieldContainer[str]
     kinds: _containers.RepeatedScalarFieldContainer[str]
@@ -353,4 +356,5 @@ class LendingTerms(_message.Message):
     notice: _duration_pb2.Duration
     network: str
     forbids_exec: bool
-    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ...) -> None: ...
+    left_share: int
+    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ..., left_share: _Optional[int] = ...) -> None: ...
