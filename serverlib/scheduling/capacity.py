@@ -7,6 +7,7 @@ from intertie.base.values import Value, changed
 from intertie.model.lending import Lending, Quantity
 from intertie.model.pool import WHOLE, Device, Location, NodeCapability, NodeClass, NodesAt
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
+from intertie.model.units import GIB
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
 
@@ -34,6 +35,7 @@ def with_region(
     total = reduce(Quantity.plus, used, Quantity())
     unknown = total.minus(known)
     specs, anonymous = list(snapshot.specs), list[Arrival]()
+    usage = snapshot.recorded_usage
     for node_class, class_used in zip(classes, used, strict=True):
         # Spread the unknown use over the classes, in proportion to their use.
         share = Quantity(
@@ -58,6 +60,8 @@ def with_region(
             for n in range(count)
         )
         specs.append(_anonymous_spec(share, count, node_class.model))
+        held = {"device": share.devices, "cpu": share.cpu / 1000, "memory": share.memory / GIB}
+        usage = {name: amount + held[name] for name, amount in usage.items()}
     notes = list(snapshot.notes)
     if anonymous and _ANONYMOUS not in notes:
         notes.append(_ANONYMOUS)
@@ -70,6 +74,7 @@ def with_region(
         specs=tuple(specs),
         arrivals=(*anonymous, *snapshot.arrivals),
         notes=tuple(notes),
+        recorded_usage=usage,
     )
 
 

@@ -15,12 +15,15 @@ import msgspec
 from intertie.base.values import Value, changed
 from intertie.model.arrays import array_id_of
 from intertie.model.dependencies import TASK
+from intertie.model.pool import WHOLE
 from intertie.model.project import Project
 from intertie.model.spec import DataItem, PayloadRef, Placement, ServiceSpec, TaskSpec
-from intertie.model.units import HOUR_MS
+from intertie.model.units import GIB, HOUR_MS
+from intertie.model.validate import resource_requests
 from intertie.rules.residency import Policy
 from intertie.rules.residency.payload import ANY_BUCKET, without_payload
 from intertie.rules.scheduling.snapshot import Arrival, TwinSnapshot
+from serverlib.scheduling.figures import RESOURCES, HeldResources, mean_usage, wait_figures
 
 DEFAULT_SINCE_MS = 24 * 3_600_000
 MAX_TASKS = 50_000
@@ -100,6 +103,8 @@ class Workload:
         self._specs: dict[bytes, tuple[int, TaskSpec]] = {}
         self._spec_bytes = Counter[str]()
         self._records: dict[str, tuple[TaskRecord, int, TaskSpec]] = {}
+        self._aliases: dict[tuple[str, str], str] = {}
+        self._display_names: dict[str, str] = {}
         self._newest_ms: list[int] = []
         self._run_times: dict[tuple[str, int], list[int]] = defaultdict(list)
 
@@ -120,6 +125,10 @@ class Workload:
             self.begin_ms = max(self.begin_ms, heapq.heappop(self._newest_ms) + 1)
         if 0 < record.ended_ms < self.begin_ms:
             return
+        if spec.name:  # The queue needs to know only which tasks have the same name.
+            alias = f"name-{len(self._aliases)}"
+            alias = self._aliases.setdefault((record.project, spec.name), alias)
+            self._display_names[record.name] = alias
         spec = for_snapshot(spec)
         if (key := msgspec.json.encode(spec)) not in self._specs:
             self._spec_bytes[record.project] += len(key)
@@ -157,7 +166,45 @@ class Workload:
             projects=tuple(changed(p, usage_ms=0) if self._replay else p for p in projects),
             policy=policy.canonical.decode() if policy.is_set else "",
             notes=tuple(notes),
+            recorded_waits=wait_figures(list(self._waits())),
+            recorded_usage=self._usage(),
         )
+
+    def _waits(self) -> Iterator[tuple[bool, int]]:
+        """Yield whether each task of the period is native, and its time in queues so far."""
+        for r, _, _ in self._records.values():
+            if r.after or 0 < r.ended_ms < self.begin_ms or (r.ended_ms and not r.runs):
+                continue
+            # As in the simulation, a task that had started before the period has not waited yet.
+            has_started = any(run.start_ms < self.begin_ms for run in r.runs)
+            since_ms = self.begin_ms if has_started else r.submit_ms
+            spans = ((run.end_ms or self.now_ms) - max(since_ms, run.start_ms) for run in r.runs)
+            ran_ms = sum(max(0, ms) for ms in spans)
+            yield bool(r.owner), max(0, (r.ended_ms or self.now_ms) - since_ms - ran_ms)
+
+    def _usage(self) -> dict[str, float]:
+        """Return the mean use of those resources whose amounts follow from the specs."""
+        requests = [resource_requests(spec) for _, spec in self._specs.values()]
+        held, unknown = list[HeldResources](), set[str]()
+        for record, index, _ in self._records.values():
+            variants = requests[index]
+            sizes = [
+                (
+                    r.nodes * r.device_millis / WHOLE,
+                    r.nodes * r.cpu / 1000,
+                    r.nodes * r.memory / GIB,
+                )
+                for r in variants
+            ]
+            for run in record.runs:
+                held.append(HeldResources(run.start_ms, run.end_ms or self.now_ms, *sizes[0]))
+                unknown.update(
+                    name for name, *of in zip(RESOURCES, *sizes, strict=True) if len(set(of)) > 1
+                )
+                if any(r.sharing and not r.fraction for r in variants):
+                    unknown.add("device")
+        usage = mean_usage(held, self.begin_ms, self.now_ms)
+        return {name: amount for name, amount in usage.items() if name not in unknown}
 
     @property
     def _period_ms(self) -> int:
@@ -177,6 +224,7 @@ class Workload:
             work_ms = max(1, self._work_ms(r, index, spec))
             new = Arrival(name=r.name, project=r.project, spec=index, submit_ms=0, work_ms=work_ms)
             new = changed(new, region=r.owner, is_native=bool(r.owner))
+            new = changed(new, display_name=self._display_names.get(r.name, ""))
             if r.after:
                 at_ms = max(ends_ms.get(name, HOUR_MS) for name in r.after)
                 ends_ms[r.name] = ends_ms[array_id_of(r.name)] = at_ms + work_ms

@@ -1,13 +1,14 @@
 """Turn the flags of `intertie admin twin rehearse` into a `Change`."""
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from federation.config import RouterSection
 from intertie.base.values import changed
 from intertie.billing.metering import canonical
+from intertie.billing.pricing.prices import PriceList
 from intertie.errors import invalid
 from intertie.formats.lending_file import load_lending
 from intertie.formats.policy_file import load_policy
@@ -26,6 +27,7 @@ from twin.workload.federation import check_region
 
 _FIELDS = {"levels": "level_limits_ms", "reservation_review": "review_ms", "order": "mode"}
 """Configuration keys whose field in the scheduler's settings has another name."""
+_METERS = {"gpu": "device", "core": "cpu", "gib": "memory"}
 _MAX_ADDED_NODES = 100_000
 
 
@@ -53,13 +55,9 @@ def parse_change(snapshot: TwinSnapshot, flags: Mapping[str, Any]) -> Change:
             raise invalid("--share", f"{text} is not between 0 and 1")
         lending[name] = changed(lending.get(name, regions[name].lending), lends=True, share=share)
     tariffs = {name: parse_tariff(read_file(Path(file)), file) for name, file in each("tariff")}
-    for name, text in each("price"):
-        if not (match := money.TEXT.fullmatch(text)):
-            raise invalid("--price", f"{text!r} is not an amount such as 1.50EUR")
-        amount, currency = match.group(1, 2)
-        rate = {"meter": "device" if has_devices(snapshot) else "cpu", "price": amount}
-        flat = {"version": "flat", "currency": currency, "rates": [rate]}
-        tariffs[name] = parse_tariff(json.dumps(flat).encode(), "--price")
+    for name in dict(each("price")):
+        prices = [text for region, text in each("price") if region == name]
+        tariffs[name] = _flat_tariff(prices, "gpu" if has_devices(snapshot) else "core")
     scheduler: dict[str, SchedulerSettings] = {}
     router = None
     for name, text in each("setting", equals_in_value=1):
@@ -87,6 +85,25 @@ def parse_change(snapshot: TwinSnapshot, flags: Mapping[str, Any]) -> Change:
         surge=flags["surge"],
         learned=parse_policy(read_file(Path(learned)), str(learned)) if learned else None,
     )
+
+
+def _flat_tariff(prices: Sequence[str], default_unit: str) -> PriceList:
+    """Return the tariff of prices such as `0.02EUR/core`. The last one of each unit applies."""
+    by_meter = {}
+    for text in prices:
+        amount, _, unit = text.partition("/")
+        meter = _METERS.get(unit.lower() or default_unit)
+        if not (meter and (match := money.TEXT.fullmatch(amount))):
+            raise invalid(
+                "--price", f"{text!r} is not like 1.50EUR/gpu, 0.02EUR/core or 0.01EUR/GiB"
+            )
+        by_meter[meter] = match
+    currency, *others = {match[2] for match in by_meter.values()}
+    if others:
+        raise invalid("--price", "all prices must have the same currency")
+    rates = [{"meter": meter, "price": match[1]} for meter, match in by_meter.items()]
+    flat = {"version": "flat", "currency": currency, "rates": rates}
+    return parse_tariff(json.dumps(flat).encode(), "--price")
 
 
 def _setting(text: str) -> tuple[str, str, object]:

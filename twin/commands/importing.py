@@ -17,7 +17,7 @@ def import_command(
     out: Annotated[Path, Option(help="The snapshot to write.")] = Path("snapshot.json"),
     kind: Annotated[TraceFormat, Option("--format", help="The trace's format.")] = "auto",
     nodes: Annotated[
-        str, Option(metavar="SPEC", help="16xA100:8,4xcpu:64 or a CSV. Default: peak use.")
+        str, Option(metavar="SPEC", help="16xA100:8,4xcpu:64 or a node list. Default: a guess.")
     ] = "",
     since: Annotated[
         str, Option(metavar="TIME", help="A UTC date, or 7d to skip the first 7 days.")
@@ -36,6 +36,15 @@ def import_command(
     jobs = len(snapshot.arrivals)
     period = format_amount(snapshot.duration_ms / 1000, "s")
     if output.is_structured:
-        print_structured({"jobs": jobs, "period": period, "notes": list(snapshot.notes)}, output)
+        print_structured(
+            {
+                "jobs": jobs,
+                "period": period,
+                "notes": list(snapshot.notes),
+                "missing": list(snapshot.missing),
+            },
+            output,
+        )
     else:
-        print_text([*snapshot.notes, f"Wrote {jobs} jobs in {period} to {out}."])
+        missing = (f"Missing input: {text}" for text in snapshot.missing)
+        print_text([*snapshot.notes, *missing, f"Wrote {jobs} jobs in {period} to {out}."])

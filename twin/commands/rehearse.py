@@ -28,7 +28,6 @@ from intertie.rules.scheduling.snapshot import TwinSnapshot
 
 _Many = list[str] | None
 _AddGuests = Callable[[TwinSnapshot, Random], TwinSnapshot]
-_ESTIMATE_MS = 30 * 86_400_000
 _SECONDS_PER_TASK, _LONG_SECONDS = 0.002, 120
 
 
@@ -40,7 +39,7 @@ def rehearse(
     share: Annotated[_Many, Option(metavar="[REGION=]SHARE", help="The part to lend: 0.5.")] = None,
     tariff: Annotated[_Many, Option(metavar="[REGION=]FILE", help="A tariff.")] = None,
     price: Annotated[
-        _Many, Option(metavar="[REGION=]AMOUNT", help="Price of a GPU-hour or core-hour: 1.50EUR.")
+        _Many, Option(metavar="[REGION=]AMOUNT", help="Per hour: 1.50EUR/gpu, /core or /GiB.")
     ] = None,
     setting: Annotated[
         _Many, Option("--set", metavar="[REGION=]KEY=VALUE", help="A setting: queue.quantum=30m.")
@@ -74,30 +73,21 @@ def rehearse(
     """
     require_twin_extra("numpy", "pydantic_settings", *(["matplotlib"] if html else []))
     from twin.commands.change import parse_change
-    from twin.rehearsal import sampling
 
     snapshot = load_snapshot(file)
     notes = _notes(snapshot, allow_stale=stale)
     change = parse_change(snapshot, ctx.params)
     if change.learned and change.learned.was_trained_on(snapshot):
         notes.append("WARNING: the policy was trained on this period, so a gain proves nothing.")
-    add_guests = None
+    snapshot = changed(snapshot, notes=(*notes, *snapshot.notes))
     if not join:
         reject_options(ctx, "--demand", "--guests", why="without --join")
+        report = _simulate(snapshot, change, seeds, jobs, None)
     elif change.tariffs:
         like = load_snapshot(guests) if guests else snapshot
-        policies = (change.lending.get(each.name, each.lending) for each in snapshot.regions)
-        timeout_ms = min((each.longest_run for each in policies if each.longest_run), default=0)
-        add_guests = partial(sampling.with_guests, like=like, load=demand, timeout_ms=timeout_ms)
-        notes.append(
-            f"ASSUMED: guests with jobs like those of {like.source} ask for {demand:.0%} "
-            "of the pool (--demand). Earnings are before fees, credits and electricity."
-        )
+        report = _estimate(snapshot, like, change, demand, seeds, jobs)
     else:
         ctx.fail("--join needs --price or --tariff.")
-    snapshot = changed(snapshot, notes=(*notes, *snapshot.notes))
-    report = _simulate(snapshot, change, seeds, jobs, add_guests)
-    report = _as_estimate(report) if join else report
     print_report(report, output)
     if html:
         _write_html(report, html)
@@ -138,19 +128,26 @@ def _warn_if_long(tasks: int, rounds: int) -> None:
         )
 
 
-def _as_estimate(report: RehearsalReport) -> RehearsalReport:
-    """Replace the verdict: a pool that lends is meant to interrupt guests for its owner."""
-    scale = _ESTIMATE_MS / report.duration_ms
-    parts = ["Estimate:"]
-    if not any(m.name == "earnings" for m in report.metrics):
-        parts.append("No guest runs, so the pool earns nothing.")
-    for m in reversed(report.metrics):  # Earnings go first.
-        if m.name == "earnings":
-            gain, margin = scale * (m.after - m.before), scale * m.margin
-            parts.append(f"{m.region} earns {gain:,.0f} ± {margin:,.0f} {m.unit} per 30 days.")
-        elif m.name == "owner_wait_mean":
-            before, after = format_amount(m.before, "s"), format_amount(m.after, "s")
-            parts.append(f"The owner's mean wait goes from {before} to {after}.")
-            if before != after and not m.is_significant:
-                parts.append("That difference may be chance.")
-    return changed(report, harms=(), summary=" ".join(parts))
+def _estimate(
+    snapshot: TwinSnapshot, like: TwinSnapshot, change: Change, load: float, seeds: int, jobs: int
+) -> RehearsalReport:
+    """Add guests with jobs as in `like`. Without enough input, simulate only the pool's own."""
+    from twin.rehearsal import estimate, sampling
+
+    kinds, left_out = estimate.guest_kinds(snapshot, like, change)
+    add_guests = None
+    if kinds and not any(estimate.input_gaps(snapshot)):
+        policies = (change.lending.get(each.name, each.lending) for each in snapshot.regions)
+        timeout_ms = min((each.longest_run for each in policies if each.longest_run), default=0)
+        add_guests = partial(
+            sampling.with_guests, like=like, kinds=kinds, load=load, timeout_ms=timeout_ms
+        )
+        note = (
+            f"ASSUMED: guests with jobs like those of {like.source} ask for {load:.0%} "
+            "of the pool (--demand). Earnings are before fees, credits and electricity."
+        )
+    else:
+        note = "No guests were simulated, because input is missing."
+    snapshot = changed(snapshot, notes=(*snapshot.notes, note))
+    report = _simulate(snapshot, change, seeds, jobs, add_guests)
+    return estimate.as_estimate(report, snapshot, kinds, left_out)

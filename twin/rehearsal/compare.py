@@ -20,6 +20,7 @@ from intertie.rules.scheduling.rehearsal import (
 )
 from intertie.rules.scheduling.snapshot import TwinSnapshot
 from twin.rehearsal.metrics import Figures, MetricKey, measure, storm_size
+from twin.rehearsal.record import record_warnings, with_record
 from twin.rehearsal.sampling import with_jitter
 from twin.workload.federation import FederationSimulation, check_region
 
@@ -84,6 +85,8 @@ def rehearse(
         summary += _DISPLACED.format(len(displaced))
     figures = [pair.after for pair in pairs] + [pair.before for pair in pairs]
     keys = dict.fromkeys(key for each in figures for key in each.metrics)
+    metrics = with_record((_metric(key, pairs) for key in keys), snapshot)
+    warnings = tuple(record_warnings(metrics, snapshot))
     return RehearsalReport(
         source=snapshot.source,
         duration_ms=snapshot.duration_ms,
@@ -92,7 +95,9 @@ def rehearse(
         changes=changes,
         harms=tuple(harms),
         summary=summary,
-        metrics=tuple(_metric(key, pairs) for key in keys),
+        metrics=metrics,
+        warnings=warnings,
+        missing=snapshot.missing,
         stranded=_grouped(stranded),
         series=tuple(_series(title, pairs) for title in pairs[0].before.series),
         notes=(*snapshot.notes, *left_out),

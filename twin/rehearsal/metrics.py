@@ -3,16 +3,20 @@
 import math
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from statistics import fmean
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from intertie.model.pool import WHOLE
+from intertie.model.units import GIB
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.rules.scheduling.snapshot import NodeGroup, TwinSnapshot
+from serverlib.scheduling.figures import RESOURCES, HeldResources, mean_usage, wait_figures
+from twin.traces.nodes import AMPLE_BYTES, AMPLE_CPU
 from twin.workload.results import TaskResult
 
 STEPS = 120
 STORM_WINDOW_MS, STORM_MIN_RUNS, STORM_MIN_SHARE = 600_000, 10, 0.25
+_PLURALS = {"device": "devices", "cpu": "cores", "memory": "memory"}
 _INTERRUPTED = ("PREEMPTED", "RECLAIMED", "EVICTED", "LOST", "SUPERSEDED")
 
 
@@ -37,21 +41,24 @@ def measure(
     """Measure a simulation that ran until `end_ms`. Utilisation and earnings cover `base` only."""
     period_ms = base.duration_ms
     values = defaultdict[MetricKey, float](float)
-    for prefix, kinds in (("guest_", {False}), ("owner_", {True}), ("", {False, True})):
-        if waits := sorted(_wait_ms(t, end_ms) / 1000 for t in tasks if t.is_native in kinds):
-            values[MetricKey(f"{prefix}wait_mean", "s")] = fmean(waits)
-            if prefix:
-                p95 = waits[math.ceil(0.95 * len(waits)) - 1]
-                values[MetricKey(f"{prefix}wait_p95", "s")] = p95
+    for name, seconds in wait_figures([(t.is_native, _wait_ms(t, end_ms)) for t in tasks]).items():
+        values[MetricKey(name, "s")] = seconds
     late = (t.stranded or (t.ended_ms or end_ms) > t.deadline_ms for t in tasks if t.deadline_ms)
     values[MetricKey("deadline_misses")] = sum(map(bool, late))
     values[MetricKey("unfinished")] = sum(task.ended_ms is None for task in tasks)
     values[MetricKey("migrations")] = len(_interruptions(tasks))
     runs = [run for task in tasks for run in task.runs]
-    by_devices, total = has_devices(base), capacity(base, change)
-    held = ((r.start_ms, r.end_ms, r.devices if by_devices else r.cpu) for r in runs)
-    usage = [100 * amount / total if total else 0.0 for amount in _timeline(held, period_ms)]
-    values[MetricKey("utilisation", "%")] = fmean(usage)
+    held = [HeldResources(r.start_ms, r.end_ms, r.devices, r.cpu, r.memory_gib) for r in runs]
+    totals = capacity(base, change)
+    values.update(usage_metrics(mean_usage(held, 0, period_ms), totals))
+    main = MetricKey(f"{_main_resource(base)}_utilisation", "%")
+    values[MetricKey("utilisation", "%")] = values.get(main, 0.0)
+    series = {}
+    for name, size in capacity(base, Change()).items():
+        if 0 < size < math.inf:
+            amounts = _timeline(((r.start_ms, r.end_ms, getattr(r, name)) for r in held), period_ms)
+            total = totals[name] or math.inf
+            series[f"Utilisation of {_PLURALS[name]} (%)"] = [100 * n / total for n in amounts]
     for run in runs:
         if run.cost is not None:
             amount = float(run.cost.to_decimal())
@@ -62,7 +69,21 @@ def measure(
     # A task waits from its submission to its end, except during its runs.
     alive = [(t.submit_ms, end_ms if t.ended_ms is None else t.ended_ms, 1.0) for t in tasks]
     queue = _timeline(alive + [(run.start_ms, run.end_ms, -1.0) for run in runs], period_ms)
-    return Figures(dict(values), {"Utilisation (%)": usage, "Waiting tasks": queue})
+    return Figures(dict(values), series | {"Waiting tasks": queue})
+
+
+def usage_metrics(used: Mapping[str, float], totals: Mapping[str, float]) -> dict[MetricKey, float]:
+    """Return the utilisation and the idle amount of each resource, or its use if it has no size."""
+    values = {}
+    for name, amount in used.items():
+        total = totals[name]
+        unit = "GiB" if name == "memory" else ""
+        if total == math.inf:
+            values[MetricKey(f"used_{_PLURALS[name]}", unit)] = amount
+        elif total:
+            values[MetricKey(f"{name}_utilisation", "%")] = 100 * amount / total
+            values[MetricKey(f"idle_{_PLURALS[name]}", unit)] = max(0, total - amount)
+    return values
 
 
 def storm_size(before: Sequence[TaskResult], after: Sequence[TaskResult]) -> int:
@@ -88,16 +109,28 @@ def has_devices(snapshot: TwinSnapshot) -> bool:
     return any(group.capability.devices for region in snapshot.regions for group in region.nodes)
 
 
-def capacity(snapshot: TwinSnapshot, change: Change) -> float:
-    """Return the number of devices after a change, or of cores if the snapshot has no devices."""
+def capacity(snapshot: TwinSnapshot, change: Change) -> dict[str, float]:
+    """Return the devices, cores and GiB after a change. An unknown amount is infinite."""
     groups = list[NodeGroup]()
     for region in (r for r in snapshot.regions if r.nodes and r.name not in change.lost):
         common = max(region.nodes, key=lambda group: group.count).capability
         added = NodeGroup(count=change.added_nodes.get(region.name, 0), capability=common)
         groups += [*region.nodes, added]
-    if has_devices(snapshot):
-        return sum(group.count * len(group.capability.devices) for group in groups)
-    return sum(group.count * group.capability.cpu for group in groups) / 1000
+    totals = dict.fromkeys(RESOURCES, 0.0)
+    for group in groups:
+        node = group.capability
+        totals["device"] += group.count * sum(d.partition or WHOLE for d in node.devices) / WHOLE
+        totals["cpu"] += math.inf if node.cpu == AMPLE_CPU else group.count * node.cpu / 1000
+        totals["memory"] += (
+            math.inf if node.memory == AMPLE_BYTES else group.count * node.memory / GIB
+        )
+    return totals
+
+
+def _main_resource(snapshot: TwinSnapshot) -> str:
+    groups = [group for region in snapshot.regions for group in region.nodes]
+    with_devices = sum(group.count for group in groups if group.capability.devices)
+    return "device" if 2 * with_devices >= sum(group.count for group in groups) else "cpu"
 
 
 def _interruptions(tasks: Sequence[TaskResult]) -> list[int]:

@@ -11,20 +11,34 @@ from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, invalid
 from intertie.formats.snapshot_file import read_file
 from intertie.model import spec as model
+from intertie.model.pool import WHOLE
 from intertie.model.units import (
     DAY_MS,
+    GIB,
     parse_millis,
 )
 from intertie.rules.capability.matching import model_matches
 from intertie.rules.residency.payload import without_payload
+from intertie.rules.scheduling.order import OrderMode
+from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
-from twin.traces import public, sacct
-from twin.traces.nodes import infer_nodes, read_nodes
+from serverlib.scheduling.figures import HeldResources, mean_usage, wait_figures
+from twin.traces import coverage, gres, public, sacct
+from twin.traces.nodes import (
+    NODES_REMEDY,
+    TraceNode,
+    infer_nodes,
+    node_groups,
+    parse_nodes,
+)
 from twin.traces.rows import STILL_RUNNING, TraceJob, TraceRow, csv_rows, parse_time
 
 TraceFormat = Literal["auto", "sacct", "philly", "openb"]
 _Request = tuple[model.Resources, int, int]
 """Resources per node, the number of nodes, and the timeout in milliseconds."""
+_ASSUMED_UNITS = {"shard": 8, "mps": 100}
+_MAX_LOST_PART = 0.05
+"""With more of its jobs left out, a trace supports no estimate."""
 
 
 class ImportOptions(Value, frozen=True):
@@ -42,7 +56,8 @@ class ImportOptions(Value, frozen=True):
 def import_trace(path: Path, options: ImportOptions) -> TwinSnapshot:
     """Read a trace. An invalid value raises INVALID_FIELD, naming its line and column."""
     counts = Counter[str]()
-    jobs, last_ms = _read_jobs(path, options, counts)
+    missing: list[str] = []
+    jobs, last_ms, is_slurm = _read_jobs(path, options, counts, missing)
     first_ms = jobs[0].submit_ms
     start_ms = _parse_bound(options.since, "--since", first_ms) if options.since else first_ms
     end_ms = last_ms
@@ -52,12 +67,18 @@ def import_trace(path: Path, options: ImportOptions) -> TwinSnapshot:
     if not inside or end_ms <= start_ms:
         raise invalid("--since, --until", "no job of the trace lies in this period")
     counts["Jobs skipped (outside the period)"] = len(jobs) - len(inside)
+    kinds = parse_nodes(options.nodes) if options.nodes else Counter[TraceNode]()
+    inside = _with_shared_gpus(inside, list(kinds), missing)
     counts["Jobs without GPUs"] = sum(not job.gpus for job in inside)
-    described = options.nodes or infer_nodes(inside)
-    nodes = read_nodes(described)
-    notes = [] if options.nodes else [f"Nodes inferred from peak use (see --nodes): {described}."]
-    if ":" in described:
-        notes.append("Cores and memory that are not given are assumed to be ample.")
+    notes = []
+    if not kinds:
+        kinds = parse_nodes(described := infer_nodes(inside))
+        notes.append(f"Nodes inferred from peak use (see --nodes): {described}.")
+        missing.append(f"The cluster's size, and so its utilisation, is a guess. {NODES_REMEDY}")
+    missing += coverage.node_gaps(inside, list(kinds))
+    nodes = node_groups(kinds, inside)
+    if not all(node.cpu and node.memory for node in kinds):
+        notes.append("Cores and memory that are not given are assumed to be enough.")
     days = (min(job.start_ms + job.work_ms for job in inside) - start_ms) // DAY_MS
     if days > 0:
         notes.append(f"No job ends in the first {days}d. If some are missing, pass --since.")
@@ -79,21 +100,86 @@ def import_trace(path: Path, options: ImportOptions) -> TwinSnapshot:
             region=options.region if ran_ms or not options.as_guests else "",
             is_running=ran_ms > 0,
             is_native=not options.as_guests,
+            display_name=job.display_name,
         )
         arrivals.append(arrival)
     too_large = {index for request, index in specs.items() if not _fits(request, nodes)}
     counts["Jobs too large for --nodes, which never run"] = sum(
         arrival.spec in too_large for arrival in arrivals
     )
-    return TwinSnapshot(
+    if sum(arrival.spec in too_large for arrival in arrivals) > _MAX_LOST_PART * len(arrivals):
+        missing.append(f"Many jobs that really ran fit none of the nodes. {NODES_REMEDY}")
+    snapshot = TwinSnapshot(
         source=path.name,
         start_ms=start_ms,
         duration_ms=end_ms - start_ms,
-        regions=(RegionSnapshot(name=options.region, jurisdiction="", nodes=nodes),),
+        regions=(_region(options.region, nodes, is_slurm=is_slurm),),
         specs=tuple(task_spec(*request, is_guest=options.as_guests) for request in specs),
         arrivals=tuple(arrivals),
         notes=(*notes, *(f"{text}: {count}." for text, count in counts.items() if count)),
+        missing=(*missing, *coverage.period_gaps(inside, start_ms, end_ms)),
     )
+    return _with_record(snapshot, inside, is_native=not options.as_guests)
+
+
+def _region(name: str, nodes: tuple[NodeGroup, ...], *, is_slurm: bool) -> RegionSnapshot:
+    """As in the traced cluster, projects can share a device. Slurm does not prefer short jobs."""
+    settings = SchedulerSettings()
+    queue = settings.queue
+    if is_slurm:
+        queue = changed(queue, order=changed(queue.order, mode=OrderMode.ARRIVAL))
+    settings = changed(
+        settings, queue=queue, placement=changed(settings.placement, share_across_projects=True)
+    )
+    return RegionSnapshot(name=name, jurisdiction="", nodes=nodes, scheduler=settings)
+
+
+def _with_record(
+    snapshot: TwinSnapshot, jobs: Sequence[TraceJob], *, is_native: bool
+) -> TwinSnapshot:
+    if not all(job.has_start for job in jobs):
+        return snapshot
+    start_ms = snapshot.start_ms
+    # As in the simulation, a job that is running at the start has not waited.
+    waits = [(is_native, j.start_ms - j.submit_ms if j.start_ms >= start_ms else 0) for j in jobs]
+    held = (
+        HeldResources(
+            j.start_ms, j.start_ms + j.work_ms, j.gpus, j.cpu_milli / 1000, j.memory / GIB
+        )
+        for j in jobs
+    )
+    usage = mean_usage(held, start_ms, start_ms + snapshot.duration_ms)
+    usage = {name: amount for name, amount in usage.items() if amount}  # Others are not logged.
+    return changed(snapshot, recorded_waits=wait_figures(waits), recorded_usage=usage)
+
+
+def _with_shared_gpus(
+    jobs: Sequence[TraceJob], nodes: Sequence[TraceNode], missing: list[str]
+) -> list[TraceJob]:
+    """Convert shards and MPS units to GPUs. Only the nodes say how many of them a GPU has."""
+    converted = list(jobs)
+    for name in gres.SHARED:
+        units = {at: n for at, job in enumerate(jobs) if (n := dict(job.shared).get(name))}
+        per_gpu = {
+            node.model: n / node.gpus
+            for node in nodes
+            if node.gpus and (n := dict(node.shared).get(name))
+        }
+        assumed = max(
+            [_ASSUMED_UNITS[name], *(n / max(1, jobs[at].nodes) for at, n in units.items())]
+        )
+        is_percentage = name == "mps" and assumed == _ASSUMED_UNITS[name]
+        if units and not per_gpu and not is_percentage:
+            missing.append(
+                f"A GPU is assumed to have {assumed:g} of gres/{name}. Give the number on each "
+                f"node, as in --nodes 4xA100:8:{name}={8 * assumed:g}."
+            )
+        for at, count in units.items():
+            job = converted[at]
+            matching = [n for kind, n in per_gpu.items() if model_matches(job.models, kind)]
+            size = max(matching or per_gpu.values(), default=assumed)
+            converted[at] = changed(job, gpus=job.gpus + count / size)
+    return converted
 
 
 def task_spec(each: model.Resources, nodes: int, timeout: int, *, is_guest: bool) -> model.TaskSpec:
@@ -121,9 +207,9 @@ def _reader(
 
 
 def _read_jobs(
-    path: Path, flags: ImportOptions, counts: Counter[str]
-) -> tuple[list[TraceJob], int]:
-    """Return the jobs in the order of submission, and the time at which the trace ends."""
+    path: Path, flags: ImportOptions, counts: Counter[str], missing: list[str]
+) -> tuple[list[TraceJob], int, bool]:
+    """Return the jobs in the order of submission, the trace's end, and whether it is Slurm's."""
     text = read_file(path).decode("utf-8-sig", "replace")
     rows, parse, sorted_by = _reader(text, str(path), flags.format)
     jobs: list[TraceJob] = []
@@ -149,7 +235,13 @@ def _read_jobs(
             counts[f"Rows skipped (invalid, first at {first_error})"] += 1
     if not jobs:
         raise invalid(str(path), ". ".join(["has no job that ran", *counts]))
+    if counts[f"Rows skipped (invalid, first at {first_error})"] > _MAX_LOST_PART * len(jobs):
+        missing.append("Many rows are invalid, and their load would count as idle. Correct them.")
     if parse is sacct.sacct_job:
+        if text[-1] != "\n":
+            missing.append(
+                "The trace seems truncated. Export it again, or end it with a line break."
+            )
         counts["Rows that may be truncated, as no line break follows"] += text[-1] != "\n"
         # Exports of adjacent periods both list the jobs that span their boundary.
         runs = {(job.name, job.start_ms): job for job in sorted(jobs, key=lambda job: job.work_ms)}
@@ -160,7 +252,7 @@ def _read_jobs(
         if job.work_ms == STILL_RUNNING:
             counts["Running jobs that end with the trace"] += 1
             jobs[index] = changed(job, work_ms=last_ms - job.start_ms)
-    return sorted(jobs, key=lambda job: job.submit_ms), last_ms
+    return sorted(jobs, key=lambda job: job.submit_ms), last_ms, parse is sacct.sacct_job
 
 
 def _parse_bound(text: str, flag: str, first_ms: int) -> int:
@@ -189,11 +281,16 @@ def _request(job: TraceJob, sizes: Mapping[str, int], counts: Counter[str]) -> _
     has_no_match = job.gpus > 0 and not matching
     counts["Jobs that may use any GPU, as no node has their model"] += has_no_match
     nodes = max(1, job.nodes, math.ceil(job.gpus / max(matching or sizes.values(), default=8)))
-    count = math.ceil(int(job.gpus) / nodes)
-    fraction = round(job.gpus % 1 * 1000)
+    per_node = round(job.gpus / nodes, 6)
+    # A task takes whole devices or a part of one. Rounding down lets seven sevenths fit.
+    fraction = max(1, int(round(per_node * WHOLE, 3))) if 0 < per_node < 1 else 0
+    count = 0 if fraction else math.ceil(per_node)
+    counts["Jobs with a fraction of a GPU"] += fraction > 0
     is_resized = count * nodes > job.gpus or 0 < job.nodes < nodes
     counts["Jobs given more nodes or GPUs, to fit equally on each node"] += is_resized
     gpus = model.Accelerators(count=count, fraction=fraction, model=job.models if matching else ())
+    if fraction:
+        gpus = changed(gpus, isolation=model.Isolation.SOFT)
     cpu, memory = job.cpu_milli // nodes or 1000, max(1 << 20, job.memory // nodes)
     # Slurm ends a job shortly after its limit. That must not count as a timeout here.
     timeout_ms = job.limit_ms and max(job.limit_ms, (job.work_ms // 60_000 + 1) * 60_000)

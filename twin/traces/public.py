@@ -13,7 +13,8 @@ def philly_job(row: TraceRow) -> TraceJob:
     name = f"job-{row.where.rpartition(' ')[2]}"  # the line number
     at_ms = row.time("submit_s")
     work_ms = row.number("duration_s", 1000)
-    return TraceJob(name, row.text("vc"), at_ms, at_ms, work_ms, row.number("num_gpus"))
+    gpus = row.number("num_gpus", 1000) / 1000
+    return TraceJob(name, row.text("vc"), at_ms, at_ms, work_ms, gpus, has_start=False)
 
 
 def job_log_rows(text: str, source: str) -> Iterator[TraceRow]:
@@ -49,7 +50,7 @@ def job_log_job(row: TraceRow) -> TraceJob | str:
 def openb_job(row: TraceRow) -> TraceJob | str:
     """Return the job of a pod, or the reason to skip it."""
     submit_ms = row.time("creation_time")
-    gpus = float(row.number("num_gpu"))
+    gpus = row.number("num_gpu", 1000) / 1000
     cpu, memory = row.number("cpu_milli"), row.number("memory_mib", 1 << 20)
     if gpus == 1:
         gpus = row.number("gpu_milli") / 1000

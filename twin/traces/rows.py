@@ -27,6 +27,9 @@ class TraceJob(Value, frozen=True):
     memory: int = 0  # bytes
     models: tuple[str, ...] = ()
     limit_ms: int = 0  # 0 if there is no time limit
+    display_name: str = ""
+    has_start: bool = True  # whether `start_ms` was recorded
+    shared: tuple[tuple[str, float], ...] = ()  # units of `shard` or `mps`, in addition to `gpus`
 
 
 class TraceRow(Value, frozen=True):
@@ -71,9 +74,12 @@ def parse_time(text: str) -> int | None:
     return None
 
 
-def csv_rows(text: str, source: str) -> Iterator[TraceRow]:
+def csv_rows(text: str, source: str, delimiter: str = ",") -> Iterator[TraceRow]:
     """Yield the rows below the header of a CSV file."""
-    header, *lines = (next(csv.reader([line[:100_000]])) for line in text.splitlines() or [""])
+    header, *lines = (
+        next(csv.reader([line[:100_000]], delimiter=delimiter))
+        for line in text.splitlines() or [""]
+    )
     for number, cells in enumerate(lines, 2):
         if cells:
             named = dict(zip(map(str.lower, header), cells, strict=False))

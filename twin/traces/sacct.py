@@ -6,14 +6,14 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from intertie.base.values import changed
 from intertie.errors import invalid
+from twin.traces import gres
 from twin.traces.rows import NEVER_STARTED, STILL_RUNNING, TraceJob, TraceRow
 
 _REMEDY = (
     "Run: TZ=UTC sacct --allusers --allocations --parsable2 --starttime now-30days "
-    "--format JobID,Account,Submit,Eligible,Start,End,Elapsed,Timelimit,AllocTRES > jobs.sacct"
+    "--format JobID,JobName,Account,Submit,Eligible,Start,End,Elapsed,Timelimit,AllocTRES "
+    "> jobs.sacct"
 )
-_GRES = re.compile(r"\b(?:gpu|7696487)(?::([^:,(]*[^\d:,(][^:,(]*))?(?::(\d+))?\b")
-"""The type and count in `gpu:a100:4`. Old versions print a numeric ID instead of `gpu`."""
 _CUT_OFF = "was cut off; run sacct with --parsable2"
 _MEMORY = re.compile(r"(?P<amount>\d+\.?\d*)(?P<unit>[KMGTP]?)(?P<per>[nc?]?)")
 """A size such as `4G`. Old versions add `n` for per node, or `c` for per core."""
@@ -29,7 +29,7 @@ _SHAPES = dict.fromkeys(("submit", "eligible", "start", "end"), _TIME) | {
     "alloctres": r".+=.+|",
 }
 """What the cells look like if a row is split correctly."""
-_TRES_ENTRY = re.compile(r"([a-z][\w/:.-]*=)[\d.]+[KMGTP]?")
+_TRES_ENTRY = re.compile(r"([a-z][\w/:.+-]*=)[\d.]+[KMGTP]?")
 
 
 def sacct_rows(text: str, source: str) -> Iterator[TraceRow]:
@@ -100,7 +100,7 @@ def sacct_job(row: TraceRow) -> TraceJob | str:
         submit_ms = row.time("Eligible")  # it was held, or waited for another job
     job = TraceJob(name, row.text("Account", "User"), submit_ms, start_ms, work_ms)
     limit_ms = _duration(row, "Timelimit") if ":" in row.text("Timelimit") else 0
-    return _with_resources(changed(job, limit_ms=limit_ms), row)
+    return _with_resources(changed(job, limit_ms=limit_ms, display_name=row.text("JobName")), row)
 
 
 def _with_resources(job: TraceJob, row: TraceRow) -> TraceJob:
@@ -121,13 +121,30 @@ def _with_resources(job: TraceJob, row: TraceRow) -> TraceJob:
         raise row.error(column if "mem" in tres else "ReqMem", "has no valid memory size")
     memory = round(float(size["amount"]) * 1024 ** "BKMGTP".index(size["unit"] or "M"))
     memory *= {"n": nodes, "c": cpus}.get(size["per"]) or 1
-    typed = {n.removeprefix("gres/gpu:"): count(n) for n in tres if n.startswith("gres/gpu:")}
-    gpus = count("gres/gpu") or sum(typed.values())
-    if not gpus:  # Old versions have GRES columns instead. ReqGRES is per node.
-        typed = {model: int(n or 1) for model, n in _GRES.findall(row.text("AllocGRES", "ReqGRES"))}
-        gpus = sum(typed.values()) * (1 if row.text("AllocGRES") else max(1, nodes))
-    models = tuple(filter(None, typed))
-    return changed(job, gpus=gpus, nodes=nodes, cpu_milli=1000 * cpus, memory=memory, models=models)
+    devices = _devices(row, column, nodes)
+    shared = tuple(gres.count_shared(devices).items())
+    job = changed(job, gpus=gres.count_gpus(devices), models=gres.models_of(devices), shared=shared)
+    return changed(job, nodes=nodes, cpu_milli=1000 * cpus, memory=memory)
+
+
+def _devices(row: TraceRow, column: str, nodes: int) -> Mapping[tuple[str, str], float]:
+    """Return the GPUs and their parts, by resource and type. `gpumem` and `gpuutil` are usage."""
+    # Old versions have GRES columns instead. ReqGRES is per node.
+    scale = 1 if row.text("AllocGRES") else max(1, nodes)
+    old = {key: n * scale for key, n in gres.parse_gres(row.text("AllocGRES", "ReqGRES")).items()}
+    counts = _tres_devices(row, column)
+    if list(counts) == [("gpu", "")]:  # Only the request may say that these are MIG instances.
+        requested = {**old, **_tres_devices(row, "ReqTRES")}
+        counts |= {key: n for key, n in requested.items() if gres.split_type(key[1])[1] < 1}
+    return counts or old
+
+
+def _tres_devices(row: TraceRow, column: str) -> dict[tuple[str, str], float]:
+    entries = re.findall(r"gres/(gpu|shard|mps)(?::([^=,]+))?=([^,K]*)(K?)", row.text(column))
+    return {
+        (name, kind): row.number(column, 1000, count) / 1000 * (1024 if kilo else 1)
+        for name, kind, count, kilo in entries
+    }
 
 
 def _duration(row: TraceRow, column: str) -> int:

@@ -26,7 +26,7 @@ from intertie.model.queueing import QueueInfo
 from intertie.model.states import Outcome, RunState, WaitReason
 from intertie.model.task import CheckpointRef, Wait
 from intertie.model.token import Token
-from intertie.model.units import HOUR_MS
+from intertie.model.units import GIB, HOUR_MS
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed, with_variant
 from intertie.rules.residency import OnDeny, Policy
@@ -452,5 +452,6 @@ class SimulatedRegion:
             outcome=str(outcome),
             devices=request.nodes * request.device_millis / WHOLE,
             cpu=request.nodes * request.cpu / 1000,
+            memory_gib=request.nodes * request.memory / GIB,
             cost=cost,
         )

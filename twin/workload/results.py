@@ -20,6 +20,7 @@ class SimulatedRunResult(Value, frozen=True, kw_only=True):
     outcome: str
     devices: float
     cpu: float
+    memory_gib: float = 0.0
     cost: Money | None = None
 
 

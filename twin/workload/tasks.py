@@ -42,10 +42,18 @@ def tasks_of(snapshot: TwinSnapshot, surge: float, seed: int) -> list[SimulatedT
     specs = [
         changed(spec, array=0, depends_on=(), service=None, payload=None) for spec in snapshot.specs
     ]
+    named = {
+        (each.spec, each.display_name): changed(specs[each.spec], name=each.display_name)
+        for each in snapshot.arrivals
+        if each.display_name
+    }
     arrivals = snapshot.arrivals if surge == 1 else _surge(snapshot, surge, seed)
     return [
         SimulatedTask(
-            each, f"00-00000000-0000-7000-8000-{n:012x}", _project_id(each), specs[each.spec]
+            each,
+            f"00-00000000-0000-7000-8000-{n:012x}",
+            _project_id(each),
+            named.get((each.spec, each.display_name), specs[each.spec]),
         )
         for n, each in enumerate(sorted(arrivals, key=lambda each: each.submit_ms))
     ]

@@ -4,6 +4,8 @@ import msgspec
 
 from intertie.rules.scheduling.rehearsal import RehearsalMetric, RehearsalReport
 
+_JSON_ONLY = ("wait_mean", "utilisation")
+
 
 def report_json(report: RehearsalReport) -> dict[str, object]:
     """Return the report as `-o json` prints it."""
@@ -11,20 +13,29 @@ def report_json(report: RehearsalReport) -> dict[str, object]:
 
 
 def sections(report: RehearsalReport) -> dict[str, tuple[str, ...]]:
-    """Return the changes, the notes and the stranded tasks, each under its heading."""
+    """Return the changes, notes, stranded tasks and warnings, each under its heading."""
     size = f"{report.tasks} tasks in {format_amount(report.duration_ms / 1000, 's')}"
     scope = f"Rehearsed on {report.source} ({size}, {report.seeds} seeds):"
     stranded = []
     for group in report.stranded:
         example = f" of {group.project}, such as {group.names[0]}" if group.names else ""
         stranded.append(f"{group.count}{example}: {group.reason}")
-    return {scope: report.changes, "Notes:": report.notes, "Stranded tasks:": tuple(stranded)}
+    return {
+        scope: report.changes,
+        "Notes:": report.notes,
+        "Stranded tasks:": tuple(stranded),
+        "Warnings:": report.warnings,
+        "Missing input:": report.missing,
+    }
 
 
 def table(report: RehearsalReport) -> list[tuple[str, ...]]:
     """Return the titles, then a row for each metric."""
-    rows = (_row(metric) for metric in report.metrics if metric.name != "wait_mean")
-    return [("METRIC", "BASELINE", "CHANGED", "DIFFERENCE (95% CI, * excludes 0)"), *rows]
+    rows = (_row(metric) for metric in report.metrics if metric.name not in _JSON_ONLY)
+    return [
+        ("METRIC", "RECORDED", "BASELINE", "CHANGED", "DIFFERENCE (95% CI, * excludes 0)"),
+        *rows,
+    ]
 
 
 def format_amount(value: float, unit: str) -> str:
@@ -45,4 +56,6 @@ def _row(m: RehearsalMetric) -> tuple[str, ...]:
     )
     sign = "-" if m.after < m.before else "+"
     difference = f"{sign}{delta} {interval}" if m.after != m.before or m.margin else "none"
-    return f"{m.name.replace('_', ' ')} {m.region[:20]}".strip(), before, after, difference
+    recorded = "-" if m.recorded is None else format_amount(m.recorded, m.unit)
+    title = f"{m.name.replace('_', ' ')} {m.region[:20]}".strip()
+    return title, recorded, before, after, difference

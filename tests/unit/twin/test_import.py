@@ -100,7 +100,7 @@ def test_notes_name_a_cut_last_row_and_jobs_that_fit_nowhere(tmp_path: Path) -> 
         ("NNodes|NCPUS|ReqMem|ReqGRES", "2|8|1Gn|gpu", (2, 1, 1024)),
         ("NNodes|AllocCPUS|ReqMem|AllocGRES", "2|8|0?|7696487:4", (2, 2, 1)),
         ("ReqTRES|AllocGRES", "cpu=1,mem=2G,node=1|gpu:2080ti:2(IDX:0-1)", (1, 2, 2048)),
-        ("ReqTRES|AllocTRES", "cpu=1,gres/gpu:1g.10gb=1,mem=2G,node=1|", (1, 1, 2048)),
+        ("ReqTRES|AllocTRES", "cpu=1,gres/gpu:1g.10gb=1,mem=2G,node=1|", (1, 0.142, 2048)),
     ],
 )
 def test_sacct_resources_of_other_versions(
@@ -246,3 +246,42 @@ def test_a_small_file_cannot_exhaust_memory(
     monkeypatch.setattr("intertie.formats.snapshot_file.MAX_UNPACKED", 1_000)
     with pytest.raises(IntertieError, match="when unpacked"):
         load_snapshot(path)
+
+
+@pytest.mark.parametrize(
+    ("tres", "old", "gpus"),
+    [
+        ("gres/gpu:1g.10gb=1,gres/gpu=1", "", 0.142),
+        ("gres/gpu=1,gres/gpu:a100_3g.20gb=1", "", 0.428),
+        ("gres/gpu:nvidia_h100_80gb_hbm3_1g.10gb=2", "", 0.285),
+        ("gres/gpu:1g.10gb+me=1", "", 0.142),
+        ("gres/gpu:1c.2g.20gb=1", "", 0.142),
+        ("gres/gpu:2g.12gb=1", "", 0.5),
+        ("gres/gpu:7g.80gb=1", "", 1),
+        ("gres/gpu:3g.40gb=1,gres/gpu:4g.40gb=1,gres/gpu=2", "", 1),
+        ("gres/gpu:3g.40gb=3", "", 2),
+        ("gres/gpu:a100_80gb=1,gres/gpumem=10G,gres/gpuutil=40", "", 1),
+        ("gres/gpumem=0,gres/gpuutil=0", "", 0),
+        ("gres/shard:a100=4,gres/shard=4", "", 0.25),
+        ("gres/mps=30", "", 0.3),
+        ("gres/gpu=1", "gpu:2g.10gb:1", 0.285),
+        ("mem=1G", "gpu:1g.5gb", 0.142),
+        ("mem=1G", "shard:8", 0.5),
+    ],
+)
+def test_parts_of_a_gpu(tmp_path: Path, tres: str, old: str, gpus: float) -> None:
+    text = f"JobID|Submit|Start|End|AllocTRES|ReqGRES\n1|0|0|60|cpu=1,node=1,{tres}|{old}\n"
+    assert sizes(imported(tmp_path, text, nodes="1xA100:2:shard=32"))["1"][1] == gpus
+
+
+def test_a_node_list_of_sinfo_has_physical_gpus_and_each_node_once(tmp_path: Path) -> None:
+    mig = "g1|64|512000|gpu:a100_3g.20gb:2(S:0,1),gpu:a100_1g.5gb:8(S:0),shard:2K\n"
+    (path := tmp_path / "nodes").write_text(
+        f"NODELIST|CPUS|MEMORY|GRES\n{mig}{mig}c1|32|1000|(null)\n"
+    )
+    snapshot = imported(tmp_path, PHILLY.replace(",16,", ",0.5,"), nodes=str(path))
+    groups = snapshot.regions[0].nodes
+    assert [(g.count, len(g.capability.devices)) for g in groups] == [(1, 2), (1, 0)]
+    assert sizes(snapshot)["job-2"][1] == 0.5
+    assert "no start times" in snapshot.missing[0]
+    assert not snapshot.recorded_waits

@@ -27,7 +27,7 @@ from regional.config import PlacementSection, QueueSection
 from twin.commands.change import parse_change
 from twin.rehearsal.compare import _grouped, rehearse
 from twin.traces.convert import task_spec
-from twin.traces.nodes import read_nodes
+from twin.traces.nodes import node_groups, parse_nodes
 
 MINUTE = 60_000
 GPU = task_spec(model.Resources(accelerators=model.Accelerators(count=1)), 1, 0, is_guest=True)
@@ -36,7 +36,7 @@ SPECS = (GPU, changed(GPU, placement=model.Placement(only=("east",))))
 
 def federation(*arrivals: Arrival, nodes: str = "1xA100:2") -> TwinSnapshot:
     regions = tuple(
-        RegionSnapshot(name=name, jurisdiction="DE", nodes=read_nodes(nodes))
+        RegionSnapshot(name=name, jurisdiction="DE", nodes=node_groups(parse_nodes(nodes)))
         for name in ("east", "west")
     )
     return TwinSnapshot(
@@ -130,15 +130,15 @@ def test_a_harmful_change_fails_the_command_and_untrusted_text_is_escaped(tmp_pa
 
 
 def test_earnings_are_the_price_of_the_added_utilisation(tmp_path: Path) -> None:
-    owned = (changed(task(n * 60), is_native=True, region="east") for n in range(10))
-    pool = changed(federation(*owned), regions=PINNED.regions[:1], duration_ms=600 * MINUTE)
+    owned = (changed(task(n * 60), is_native=True, region="east") for n in range(30))
+    pool = changed(federation(*owned), regions=PINNED.regions[:1], duration_ms=1800 * MINUTE)
     done = run(tmp_path, pool, "--join", "--price=3EUR", "--demand=0.2", "-o", "json")
     report = json.loads(done.stdout)
     gain = {each["name"]: each["after"] - each["before"] for each in report["metrics"]}
-    gpu_hours = gain["utilisation"] / 100 * 2 * 10
-    assert 2 < gpu_hours < 6
+    gpu_hours = gain["utilisation"] / 100 * 2 * 30
+    assert 6 < gpu_hours < 18
     assert gain["earnings"] == pytest.approx(3 * gpu_hours, rel=0.05)
-    assert f"east earns {72 * gain['earnings']:,.0f} ±" in report["summary"]
+    assert f"east earns {24 * gain['earnings']:,.0f} ±" in report["summary"]
     assert report["notes"][1].startswith("ASSUMED")
 
 
@@ -153,8 +153,9 @@ def test_guests_accept_a_time_limit_and_other_refusals_are_explained(
     tmp_path: Path, policy: str, expected: list[str]
 ) -> None:
     (path := tmp_path / "lending.yaml").write_text(policy)
-    pool = changed(federation(task(0)), regions=PINNED.regions[:1], duration_ms=600 * MINUTE)
-    pool = changed(pool, arrivals=(changed(task(0), is_native=True, region="east"),))
+    pool = changed(federation(task(0)), regions=PINNED.regions[:1], duration_ms=1800 * MINUTE)
+    owned = (changed(task(n * 60), is_native=True, region="east") for n in range(30))
+    pool = changed(pool, arrivals=tuple(owned))
     done = run(tmp_path, pool, "--join", "--price=3EUR", f"--lending={path}", "-o", "json")
     assert [text for text in expected if text not in done.stdout] == []
 

@@ -38,11 +38,12 @@ class RehearsalMetric(Value, frozen=True):
     """One figure of docs/operate/twin.md without and with the change, as means over the seeds."""
 
     name: str
-    unit: str  # s, %, a currency, or empty for a count
+    unit: str  # s, %, GiB, a currency, or empty for a count
     before: float
     after: float
     margin: float  # half the width of the 95% confidence interval of `after - before`
     region: str = ""
+    recorded: float | None = None  # what really happened, if the snapshot says so
 
     @property
     def is_significant(self) -> bool:
@@ -81,6 +82,10 @@ class RehearsalReport(Value, frozen=True, kw_only=True):
     series: tuple[RehearsalSeries, ...]
     notes: tuple[str, ...]
     summary: str = ""
+    warnings: tuple[str, ...] = ()
+    """Where the baseline is far from the record."""
+    missing: tuple[str, ...] = ()
+    """What the input lacks, and how to supply it."""
 
     def metric(self, name: str, region: str = "") -> RehearsalMetric | None:
         """Return a metric, or None if the workload has no tasks to which it applies."""

@@ -60,6 +60,7 @@ class Arrival(Value, frozen=True, kw_only=True):
         is_running: Whether it holds resources at the start.
         ran_ms: How long it has been running at the start. A restart repeats this work.
         is_native: Whether it belongs to the pool's owner. Such a task is not routed or billed.
+        display_name: The name that similar tasks share. Queues predict run times from it.
     """
 
     name: str
@@ -71,6 +72,7 @@ class Arrival(Value, frozen=True, kw_only=True):
     is_running: bool = False
     is_native: bool = False
     ran_ms: int = 0
+    display_name: str = ""
 
 
 class TwinSnapshot(Value, frozen=True, kw_only=True):
@@ -85,6 +87,9 @@ class TwinSnapshot(Value, frozen=True, kw_only=True):
         notes: Assumptions and omissions. Every report repeats them.
         captured_ms: The UTC time of a live capture. 0 for a trace, which is never stale.
         is_one_region: Whether this is one region of a federation whose other regions are unknown.
+        recorded_waits: The real waits in seconds, by the name of the metric.
+        recorded_usage: The mean amounts that were really held: `device`, `cpu` and `memory` in GiB.
+        missing: What had to be guessed, and how to supply it. Any entry prevents an estimate.
     """
 
     source: str
@@ -99,3 +104,6 @@ class TwinSnapshot(Value, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
     captured_ms: int = 0
     is_one_region: bool = False
+    recorded_waits: Mapping[str, float] = field(default_factory=dict)
+    recorded_usage: Mapping[str, float] = field(default_factory=dict)
+    missing: tuple[str, ...] = ()
