@@ -46,7 +46,7 @@ async def test_eight_shares_fit_in_a_limit_of_one_device(
         eventually_sync(lambda: "lent" in cli("task", "explain", ninth.id))
         lending.write_text("share: 1")
         cli("pool", "lend", lending, "--reason", "test")
-        eventually_sync(lambda: "0.125" in cli("task", "get", ninth.id))
+        eventually_sync(lambda: "0.125" in cli("task", "explain", ninth.id))
         cli(*admin, "project", "update", "demo", "--max-devices", "1.125")
         await user.wait_running(ninth)
 

@@ -238,21 +238,27 @@ def _read_jobs(
     if counts[f"Rows skipped (invalid, first at {first_error})"] > _MAX_LOST_PART * len(jobs):
         missing.append("Many rows are invalid, and their load would count as idle. Correct them.")
     if parse is sacct.sacct_job:
-        if text[-1] != "\n":
-            missing.append(
-                "The trace seems truncated. Export it again, or end it with a line break."
-            )
-        counts["Rows that may be truncated, as no line break follows"] += text[-1] != "\n"
-        # Exports of adjacent periods both list the jobs that span their boundary.
-        runs = {(job.name, job.start_ms): job for job in sorted(jobs, key=lambda job: job.work_ms)}
-        counts["Rows skipped (the same run of a job again)"] = len(jobs) - len(runs)
-        jobs = [job for job in jobs if runs[job.name, job.start_ms] is job]
+        jobs = _checked_export(text, jobs, counts, missing)
     last_ms = max(job.start_ms + max(1, job.work_ms) for job in jobs)
-    for index, job in enumerate(jobs):
-        if job.work_ms == STILL_RUNNING:
-            counts["Running jobs that end with the trace"] += 1
-            jobs[index] = changed(job, work_ms=last_ms - job.start_ms)
+    counts["Running jobs that end with the trace"] = sum(j.work_ms == STILL_RUNNING for j in jobs)
+    jobs = [
+        changed(job, work_ms=last_ms - job.start_ms) if job.work_ms == STILL_RUNNING else job
+        for job in jobs
+    ]
     return sorted(jobs, key=lambda job: job.submit_ms), last_ms, parse is sacct.sacct_job
+
+
+def _checked_export(
+    text: str, jobs: Sequence[TraceJob], counts: Counter[str], missing: list[str]
+) -> list[TraceJob]:
+    """Return each run in the output of sacct once, and note if the output is cut off."""
+    if text[-1] != "\n":
+        missing.append("The trace seems truncated. Export it again, or end it with a line break.")
+    counts["Rows that may be truncated, as no line break follows"] += text[-1] != "\n"
+    # Exports of adjacent periods both list the jobs that span their boundary.
+    runs = {(job.name, job.start_ms): job for job in sorted(jobs, key=lambda job: job.work_ms)}
+    counts["Rows skipped (the same run of a job again)"] = len(jobs) - len(runs)
+    return [job for job in jobs if runs[job.name, job.start_ms] is job]
 
 
 def _parse_bound(text: str, flag: str, first_ms: int) -> int:

@@ -10,7 +10,7 @@ _ENTRY = re.compile(
     r"\b(gpu|shard|mps|7696487)(?::(?!\d+K?(?:[,(]|$))([^:,(=]+))?(?:[:=](\d+)(K?))?(?![\w.])"
 )
 """`gpu:a100:4`. Old versions print a numeric ID instead of `gpu`."""
-_PROFILE = re.compile(r"(?:mig[_ -]?)?(?<!\d)(?:([1-7])c[._])?([1-7])g[._-]?(\d+)gb?", re.IGNORECASE)
+_PROFILE = re.compile(r"(?i)(?:mig[_ -]?)?(?<!\d)(?:([1-7])c[._])?([1-7])g[._-]?(\d+)gb?")
 """A profile of NVIDIA's MIG User Guide. `1c.2g.10gb` is one of the two slices of `2g.10gb`."""
 _FOUR_SLICES = {(1, 6), (2, 12), (4, 24), (2, 48), (4, 96)}
 """Slices and GB of the profiles that exist only on devices with four slices. Others have seven."""
