@@ -40,6 +40,9 @@ def cluster() -> Iterator[RealCluster]:
             cluster.change(name, "topology", rack="r1", block=name)
         broken = command_provider(machines, accelerators="H100:8", agent=["false"], max_pilots=1)
         cluster.changes["region"]["providers"] = {"broken": broken}
+        backups = cluster.layout.root / "backups"  # Their metrics exist only if they are scheduled.
+        backups.mkdir()
+        cluster.change("region", "backup", url=str(backups))
         cluster.up()
         yield cluster
     finally:
