@@ -53,11 +53,11 @@ def main(arguments: Sequence[str]) -> int:
     if options.list_parts:
         for name, checks in PARTS.items():
             names = ", ".join(check.name for check in checks)
-            print(f"{name:16} {names if len(checks) > 1 else checks[0].title}")
+            print(f"{name:17} {names if len(checks) > 1 else checks[0].title}")
         return 0
     checks = PARTS[options.part] if options.part else SUITES[options.suite]
     if options.list:
-        print("\n".join(f"{check.name:16} {check.title}" for check in checks))
+        print("\n".join(f"{check.name:17} {check.title}" for check in checks))
         return 0
     unknown = set(options.names) - {check.name for check in checks}
     if unknown:
@@ -160,7 +160,7 @@ def report(result: Result) -> None:
     """Print the result of a check, and the end of its output if it failed."""
     mark = "ok" if result.ok else "FAILED"
     print(
-        f"{result.check.name:16} {mark:7} {result.seconds:6.1f} s  {result.check.title}", flush=True
+        f"{result.check.name:17} {mark:7} {result.seconds:6.1f} s  {result.check.title}", flush=True
     )
     if result.ok:
         return

@@ -137,7 +137,8 @@ _INTEGRATION = _parallel("integration", "one real service at a time", "tests/int
 _E2E = _parallel("e2e", "all services as real processes", "tests/e2e")
 _ALONE = _pytest("tests-alone", "tests that measure real time", "-m", "alone and not heavy", *_REST)
 _HEAVY: Mapping[str, tuple[str, tuple[str, ...]]] = {
-    "heavy": ("heavy unit, contract, simulation and integration tests", ("tests",)),
+    "heavy": ("heavy unit, contract and simulation tests", ("tests",)),
+    "heavy-integration": ("heavy tests of one real service", ("tests/integration",)),
     "differential": ("comparisons with podman, pip, uv and others", ("tests/differential",)),
     "e2e-clusters": (
         "Slurm, Kubernetes and pilots",
@@ -164,6 +165,14 @@ _HEAVY: Mapping[str, tuple[str, tuple[str, ...]]] = {
         (
             *("tests/e2e/console", "tests/e2e/services"),
             *_files("e2e", "links", "port_forward", "ssh_and_cp", "workspaces"),
+        ),
+    ),
+    "e2e-faults": (
+        "crashes, failing devices, recovery and upgrades",
+        (
+            "tests/e2e/chaos",
+            *_files("e2e", "diagnosis", "function_failures", "health", "mixed_versions"),
+            *_files("e2e", "preemption", "recovery", "region_clock", "shutdown", "upgrade"),
         ),
     ),
     "e2e-other": ("all other heavy end-to-end tests", ("tests/e2e",)),
