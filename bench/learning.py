@@ -1,6 +1,6 @@
 """A learned queue order against three heuristics, on windows of a trace that it has not seen.
 
-    python -m bench.learning     # about 20 minutes on one core; needs the Philly trace
+    python -m bench.learning     # about 30 minutes on one core; needs the Philly trace
 
 Each group of the trace (Jeon et al., ATC 2019) is a project, and no job can be preempted. A window
 starts with the jobs that would be running if none had waited. These parts are synthetic:
@@ -199,8 +199,8 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--jobs", type=Path, default=PHILLY, help="the Philly trace")
-    parser.add_argument("--pairs", type=int, default=400, help="pairs of episodes for training")
-    parser.add_argument("--sample", type=int, default=500, help="jobs in a training episode")
+    parser.add_argument("--pairs", type=int, default=200, help="pairs of episodes for training")
+    parser.add_argument("--sample", type=int, default=1_200, help="jobs in a training episode")
     parser.add_argument("--score", metavar="JSON", help="test these weights instead of training")
     parser.add_argument("--seeds", type=int, default=3, help="for each test window")
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")

@@ -16,7 +16,7 @@ from intertie.model.units import HOUR_MS
 from intertie.rules.scheduling.learned import MAX_WEIGHT, QueueScore
 from twin.learning.episodes import Episode, EpisodeSimulation
 
-MISS_MS = 10 * HOUR_MS
+MISS_MS = 50 * HOUR_MS
 """A missed deadline costs as much as this wait."""
 PAIRS_PER_STEP = 8
 _NOISE = 1.5
