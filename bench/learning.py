@@ -1,6 +1,6 @@
 """A learned queue order against three heuristics, on windows of a trace that it has not seen.
 
-    python -m bench.learning     # about 30 minutes on one core; needs the Philly trace
+    python -m bench.learning     # about 20 minutes on one core; needs the Philly trace
 
 Each group of the trace (Jeon et al., ATC 2019) is a project, and no job can be preempted. A window
 starts with the jobs that would be running if none had waited. These parts are synthetic:
@@ -202,7 +202,7 @@ def main() -> int:
     parser.add_argument("--pairs", type=int, default=200, help="pairs of episodes for training")
     parser.add_argument("--sample", type=int, default=1_200, help="jobs in a training episode")
     parser.add_argument("--score", metavar="JSON", help="test these weights instead of training")
-    parser.add_argument("--seeds", type=int, default=3, help="for each test window")
+    parser.add_argument("--seeds", type=int, default=2, help="for each test window")
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
     if not options.jobs.exists():
