@@ -2,7 +2,6 @@
 
 import csv
 import json
-import resource
 import subprocess
 import sys
 from pathlib import Path
@@ -129,10 +128,10 @@ def test_user_error_succeeds_with_correct_column(copy_example: CopyExample) -> N
 
 
 def test_memory_hog_fails_at_limit(tmp_path: Path) -> None:
-    limit = 256 << 20
+    hog = [sys.executable, str(EXAMPLES / "memory-hog" / "hog.py"), "--step", "32", "--pause", "0"]
+    # A `preexec_fn` would run the fork handlers of gRPC, which can abort the child.
     result = subprocess.run(
-        [sys.executable, str(EXAMPLES / "memory-hog" / "hog.py"), "--step", "32", "--pause", "0"],
-        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_AS, (limit, limit)),
+        ["prlimit", f"--as={256 << 20}", *hog],
         capture_output=True,
         text=True,
         cwd=tmp_path,

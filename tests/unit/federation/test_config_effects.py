@@ -69,6 +69,12 @@ def test_exponents_set_how_much_less_a_bad_region_is_sampled() -> None:
     assert [weights.factor(*region, by_health) for region in (failing, unhealthy)] == [0.5, 0.25]
 
 
+def test_full_share_sets_how_often_a_full_region_is_still_sampled() -> None:
+    configured = router("router.full_share=0.25")
+    assert weights.available_units(0.0, 0.0, 80.0, configured) == 20
+    assert weights.available_units(50.0, 10.0, 80.0, configured) == 40
+
+
 @pytest.mark.parametrize(("timeout", "placed"), [("500ms", 1), ("2500ms", 0)])
 def test_a_round_waits_for_a_slow_region_until_the_offer_timeout(timeout: str, placed: int) -> None:
     harness = CoreHarness(federation_config(f"timing.offer_timeout={timeout}").timing.as_timing())

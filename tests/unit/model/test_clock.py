@@ -1,6 +1,7 @@
 """The system clock and the ID generator."""
 
-import os
+import subprocess
+import sys
 import time
 import uuid
 
@@ -46,17 +47,21 @@ def test_secrets_have_requested_length() -> None:
     assert ids.token_hex(16) != ids.token_hex(16)
 
 
+FORK = """
+import os
+from intertie.base.clock import SystemIds
+
+ids = SystemIds()
+ids.uuid7()  # fills the buffer of random bytes
+if os.fork():
+    os.wait()
+print(*(ids.uuid7() for _ in range(2_000)))
+"""
+
+
 def test_forked_process_generates_different_ids() -> None:
-    ids = SystemIds()
-    ids.uuid7()  # fills the buffer of random bytes
-    read, write = os.pipe()
-    child = os.fork()
-    if child == 0:
-        os.write(write, ids.uuid7().encode())
-        os._exit(0)
-    os.close(write)
-    os.waitpid(child, 0)
-    with os.fdopen(read) as pipe:
-        theirs = pipe.read()
-    assert len(theirs) == 36
-    assert theirs[14:] not in {ids.uuid7()[14:] for _ in range(2_000)}
+    # A fork of pytest itself would run the fork handlers of gRPC, which can abort the child.
+    output = subprocess.check_output([sys.executable, "-c", FORK], text=True)
+    child, parent = ({each[14:] for each in line.split()} for line in output.splitlines())
+    assert len(child) == len(parent) == 2_000
+    assert not child & parent
