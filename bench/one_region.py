@@ -32,6 +32,7 @@ class JobSpec(Value, frozen=True, kw_only=True):
         work_ms: The true run time without interruptions.
         priority: None for the work of the pool's owner.
         deadline_ms: The time by which it should end, or 0.
+        checkpoint_ms: The checkpoint interval that it declares, or 0.
         grace_ms: The time between SIGTERM and SIGKILL.
         exit_ms: The time that it takes to exit after SIGTERM.
         saves_on_exit: Whether it then writes a checkpoint. Otherwise it loses the run's work.
@@ -50,6 +51,7 @@ class JobSpec(Value, frozen=True, kw_only=True):
     interruptible: bool = False
     timeout_ms: int = 0
     deadline_ms: int = 0
+    checkpoint_ms: int = 0
     grace_ms: int = 10_000
     exit_ms: int = 0
     saves_on_exit: bool = True
@@ -163,6 +165,7 @@ class Simulation(Timeline):
             interruptible=spec.interruptible,
             timeout_ms=spec.timeout_ms,
             grace_ms=spec.grace_ms,
+            checkpoint_ms=spec.checkpoint_ms,
             has_checkpoint=result.saved_ms > 0,
         )
         self._by_key[key] = result

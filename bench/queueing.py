@@ -1,4 +1,4 @@
-"""Waits and completion times of a job trace under the production scheduler and five baselines.
+"""Waits and completion times of a job trace under the production scheduler and six baselines.
 
     python -m bench.queueing --jobs .data/traces/philly_jobs.csv.gz    # about 5 minutes
 
@@ -14,11 +14,15 @@ Intertie knows no durations, and runs with default settings:
 - arrival: the same with `queue.order = "arrival"`.
 - interruptible: all jobs save their work when preempted, and restart in `--restart` seconds.
 
-The baselines are in `bench/queueing_baselines.py`. Only the second has a fair share:
+The baselines are in `bench/queueing_baselines.py`. Two have a fair share, as Intertie does:
 
-- easy, easy_fair_share: EASY backfill with the true durations, in arrival or fair-share order.
-- fewest_gpus: the smallest job first.
+- easy_fair_share: EASY backfill with the true durations.
 - sjf: the shortest job first, with the true durations.
+
+The others ignore projects, so one project can take the whole pool:
+
+- easy, sjf_no_shares: the same two without fair share.
+- fewest_gpus: the smallest job first.
 - las: preemptive least attained service, with the same restart time.
 """
 
@@ -66,11 +70,13 @@ _MIN_JOBS = 0.01
 Philly have only the 22 jobs that were still running when the recording began."""
 RATIOS = {
     "jct_vs_sjf": ("jct", "interruptible", "sjf"),
+    "jct_vs_sjf_no_shares": ("jct", "interruptible", "sjf_no_shares"),
     "jct_vs_las": ("jct", "interruptible", "las"),
     "wait_vs_easy": ("wait", "short_first", "easy"),
     "wait_vs_easy_fair_share": ("wait", "short_first", "easy_fair_share"),
     "wait_vs_fewest_gpus": ("wait", "short_first", "fewest_gpus"),
     "wait_vs_sjf": ("wait", "short_first", "sjf"),
+    "wait_vs_sjf_no_shares": ("wait", "short_first", "sjf_no_shares"),
     "gpu_weighted_wait_vs_easy": ("gpu_weighted_wait", "short_first", "easy"),
 }
 """The measure of each ratio, and the two policies that it compares."""
@@ -197,12 +203,15 @@ def summarise(windows: Sequence[Results]) -> Results:
 def _report_ratios(report: Report, windows: Sequence[Results], suffix: str, about: str) -> None:
     for metric, (name, ours, baseline) in RATIOS.items():
         pairs = [(each[ours][name], each[baseline][name]) for each in windows]
-        if not all(theirs for _, theirs in pairs):
+        ratios = [own / theirs for own, theirs in pairs if theirs]
+        if not ratios:
             print(f"no {metric}{suffix}: no job waits under {baseline}", file=sys.stderr)
             continue
         means = " against ".join(f"{fmean(side):.2f} h" for side in zip(*pairs, strict=True))
-        ratio = fmean(own / theirs for own, theirs in pairs)
-        report.add(Figure(metric + suffix, ratio, "ratio", f"{means}; {about}"))
+        note = f"{means}; {about}"
+        if len(ratios) < len(pairs):
+            note += f", except {len(pairs) - len(ratios)} in which no job waits under {baseline}"
+        report.add(Figure(metric + suffix, fmean(ratios), "ratio", note))
 
 
 def _report(report: Report, workloads: Sequence[Workload], processes: int) -> None:

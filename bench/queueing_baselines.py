@@ -6,6 +6,7 @@ All run on equal nodes, and take the fullest nodes that fit. Times are in millis
 import bisect
 import heapq
 import math
+from abc import ABC, abstractmethod
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -33,8 +34,8 @@ class _Run:
     end_ms: int
 
 
-class FewestGpus:
-    """Starts the smallest jobs first. A job that does not fit is passed."""
+class Baseline(ABC):
+    """Starts jobs in the order of `sort_value`. A job that does not fit is passed."""
 
     def __init__(self, jobs: Sequence[JobSpec], nodes: int) -> None:
         self.jobs = jobs
@@ -68,9 +69,9 @@ class FewestGpus:
         """Check at this time whether a job has ended, and schedule again."""
         heapq.heappush(self._ends, (at_ms, number))
 
-    def sort_value(self, number: int) -> float:
+    @abstractmethod
+    def sort_value(self, number: int, /) -> float:
         """Return a job's place in the queue. Among equal values, the oldest job goes first."""
-        return devices_of(self.jobs[number])
 
     def usage(self, _project: str) -> float:
         """Return a value that orders projects before `sort_value` does."""
@@ -136,7 +137,15 @@ class FewestGpus:
         result.saved_ms = max(result.saved_ms, result.spec.work_ms - (run.end_ms - self.now_ms))
 
 
-class ShortestJobFirst(FewestGpus):
+class FewestGpus(Baseline):
+    """Starts the smallest jobs first, whatever their projects."""
+
+    def sort_value(self, number: int) -> float:
+        """Return the number of devices."""
+        return devices_of(self.jobs[number])
+
+
+class ShortestJobFirst(Baseline):
     """Orders all jobs by their true durations, whatever their projects."""
 
     def sort_value(self, number: int) -> float:
@@ -144,7 +153,7 @@ class ShortestJobFirst(FewestGpus):
         return self.jobs[number].work_ms
 
 
-class Easy(FewestGpus):
+class Easy(Baseline):
     """EASY backfill (Lifka, JSSPP 1995) in arrival order, with the true durations as estimates."""
 
     def sort_value(self, _number: int) -> float:
@@ -185,8 +194,8 @@ class Easy(FewestGpus):
         raise AssertionError("the job does not fit the empty pool")
 
 
-class FairShareEasy(Easy):
-    """`Easy` in which the project with the least decayed usage goes first, as Slurm can do."""
+class FairShareOrder(Baseline):
+    """Lets the project with the least decayed usage go first, as Slurm can do."""
 
     def __init__(self, jobs: Sequence[JobSpec], nodes: int) -> None:
         super().__init__(jobs, nodes)
@@ -215,7 +224,15 @@ class FairShareEasy(Easy):
         self._devices[self.jobs[number].project] -= devices_of(self.jobs[number])
 
 
-class LeastAttainedService(FewestGpus):
+class FairShareEasy(FairShareOrder, Easy):
+    """`Easy` with fair share between the projects."""
+
+
+class FairShareShortestJobFirst(FairShareOrder, ShortestJobFirst):
+    """`ShortestJobFirst` within each project, and fair share between them."""
+
+
+class LeastAttainedService(Baseline):
     """Preemptive feedback levels by attained device time (Tiresias, NSDI 2019).
 
     It ignores projects, and has no minimum run time and no limit on preemptions.
@@ -268,10 +285,11 @@ class LeastAttainedService(FewestGpus):
         return nodes
 
 
-BASELINES: Mapping[str, Callable[[Sequence[JobSpec], int], FewestGpus]] = {
+BASELINES: Mapping[str, Callable[[Sequence[JobSpec], int], Baseline]] = {
     "easy": Easy,
     "easy_fair_share": FairShareEasy,
     "fewest_gpus": FewestGpus,
-    "sjf": ShortestJobFirst,
+    "sjf": FairShareShortestJobFirst,
+    "sjf_no_shares": ShortestJobFirst,
     "las": LeastAttainedService,
 }

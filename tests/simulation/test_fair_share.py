@@ -91,6 +91,86 @@ def test_other_hardware_does_not_hide_an_unfair_share() -> None:
     assert held.mean["b"] == pytest.approx(4)
 
 
+def pool(nodes: int) -> dict[str, NodeCapability]:
+    return {f"n{number}": ONE_NODE["n1"] for number in range(nodes)}
+
+
+@pytest.mark.parametrize("victim", [GPU, WHOLE_NODE], ids=["small runs", "large runs"])
+@pytest.mark.parametrize("interruptible", [True, False])
+@pytest.mark.parametrize(
+    ("request_", "count"),
+    [
+        (changed(GPU, devices=0, memory=NODE.memory), 4),
+        (changed(GPU, memory=NODE.memory), 4),
+        (changed(GPU, devices=0, disk=NODE.disk), 4),
+        (changed(GPU, nodes=4), 1),
+    ],
+    ids=["memory", "device and memory", "disk", "thin gang"],
+)
+def test_small_request_cannot_clear_the_pool(
+    victim: ResourceRequest, interruptible: bool, request_: ResourceRequest, count: int
+) -> None:
+    workload = jobs("a", 32 // victim.devices, DAY, resources=victim, interruptible=True)
+    workload += jobs(
+        "sly", count, DAY, resources=request_, submit_ms=HOUR, interruptible=interruptible
+    )
+    run(workload, held := Devices(2 * HOUR, 12 * HOUR), nodes=pool(4))
+    assert held.mean["a"] > 15.5
+
+
+@pytest.mark.parametrize(
+    ("weight", "devices", "starts"), [(1, 6, True), (1, 7, False), (7, 8, True)]
+)
+def test_default_task_preempts_only_a_little_beyond_its_share(
+    weight: int, devices: int, starts: bool
+) -> None:
+    large = changed(GPU, devices=devices)
+    workload = jobs("b", 1, DAY, resources=large, weight=weight, submit_ms=HOUR)
+    result, *_ = run(workload + jobs("a", 8, DAY, interruptible=True))
+    assert (result.waited_ms < HOUR) is starts
+
+
+def test_long_checkpoint_interval_does_not_keep_the_pool() -> None:
+    workload = jobs("light", 8, DAY, interruptible=True, checkpoint_ms=30 * DAY)
+    workload += jobs("heavy", 8, DAY, weight=7, submit_ms=MINUTE)
+    run(workload, held := Devices(2 * HOUR, 12 * HOUR))
+    assert held.mean == pytest.approx({"light": 1, "heavy": 7})
+
+
+def test_nearly_idle_project_does_not_remove_the_guarantee_of_others() -> None:
+    workload = jobs("idle", 1, 2 * DAY, weight=100, resources=changed(GPU, devices=0))
+    workload += jobs("a", 32, DAY) + jobs("b", 32, DAY, submit_ms=DAY, interruptible=True)
+    workload += jobs("a", 32, DAY, submit_ms=DAY + HOUR)
+    run(workload, held := Devices(DAY + 2 * HOUR, DAY + 9 * HOUR), nodes=pool(4))
+    assert held.mean["a"] > 6.9
+
+
+def test_share_given_as_memory_counts_as_its_part_of_a_device() -> None:
+    eighth = changed(GPU, sharing="none", device_memory=gpus(1)[0].memory // 8)
+    workload = jobs("modest", 16, DAY, resources=eighth, interruptible=True)
+    assert not preemptions(run(workload + jobs("other", 8, DAY, submit_ms=HOUR)))
+
+
+def test_preempted_gang_does_not_reserve_devices_against_a_project_below_its_share() -> None:
+    gang = changed(WHOLE_NODE, nodes=2)
+    workload = jobs("third", 1, HOUR, submit_ms=2 * HOUR)
+    workload += jobs("light", 1, DAY, resources=gang, interruptible=True)
+    workload += jobs("heavy", 1, DAY, resources=changed(gang, devices=7), weight=7, submit_ms=HOUR)
+    assert run(workload, nodes=pool(2))[0].waited_ms == 0
+
+
+def test_request_for_scarce_hardware_does_not_change_the_order_of_other_projects() -> None:
+    rare = changed(NODE, devices=(changed(gpus(1)[0], model="rare"),))
+    common = changed(WHOLE_NODE, device_models=(gpus(1)[0].model,))
+    workload = jobs("short", 1, MINUTE, resources=common, timeout_ms=MINUTE, submit_ms=3 * HOUR)
+    workload += jobs("long", 1, DAY, resources=common, submit_ms=3 * HOUR - 1)
+    workload += jobs("short", 1, 30 * MINUTE, resources=common)
+    workload += jobs("busy", 1, 4 * HOUR, resources=common, submit_ms=1)
+    workload += jobs("busy", 1, 2 * DAY, resources=common)
+    workload += jobs("sly", 2, DAY, resources=changed(GPU, device_models=("rare",)))
+    assert run(workload, nodes=pool(2) | {"rare": rare})[0].waited_ms < 2 * HOUR
+
+
 def test_earlier_usage_does_not_cost_the_nominal_share() -> None:
     workload = jobs("a", 8, DAY) + jobs("b", 8, DAY, submit_ms=DAY, interruptible=True)
     workload += jobs("a", 8, DAY, submit_ms=DAY + HOUR)
@@ -171,6 +251,7 @@ def test_splitting_and_renaming_gain_nothing_beyond_the_share(trick: dict[str, A
         ("easy", [0, 9, 11, 0]),
         ("fewest_gpus", [0, 21, 0, 7]),
         ("sjf", [0, 21, 0, 7]),
+        ("sjf_no_shares", [0, 21, 0, 7]),
     ],
 )
 def test_baselines_on_a_worked_example(baseline: str, waits_h: list[int]) -> None:

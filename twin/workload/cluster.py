@@ -10,7 +10,7 @@ from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.scheduler.fragmentation import TaskMix
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, SchedulingPlan
-from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.jobs import Job, RunningJob, occupied_rate
 from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.scheduler.resources import Claim, Hardware, NodeResources
@@ -95,6 +95,7 @@ class SimulatedCluster:
         )
         for node_id, claim in ranks:
             self._put_node(self.nodes.nodes[node_id].plus(claim))
+        nodes = [self.nodes.nodes[node_id].hardware.capability for node_id, _ in ranks]
         run = RunningJob(
             job=job,
             ranks=ranks,
@@ -102,6 +103,7 @@ class SimulatedCluster:
             saved_ms=now_ms,
             is_staging=True,
             backfill_for=placement.backfill_for,
+            occupied=occupied_rate(job.resources, nodes, placement.ranks[0].share),
         )
         self.running.put(run, now_ms)
         return run

@@ -23,13 +23,13 @@ from regional.domain.admission.lending_rules import (
 from regional.domain.nodes.classes import NodeClasses
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.cursor import is_first_of_project
+from regional.domain.scheduler.fair_share import ProjectShares
 from regional.domain.scheduler.interface import ClusterState, SchedulingPlan
 from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job
 from regional.domain.scheduler.lent_shares import with_lent_share
 from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.preemption import Preemption
 from regional.domain.scheduler.resources import Hardware, NodeResources
-from regional.domain.scheduler.shares import ProjectShares
 from regional.domain.settings import Timing
 from twin.workload.cluster import SimulatedCluster, Timeline
 
@@ -136,7 +136,13 @@ class SimulatedPool(SimulatedCluster):
         attained_ms = (0, *self.settings.queue.order.level_limits_ms)[: level + 1][-1]
         info = QueueInfo(attained_ms=attained_ms, weight=self.queue.weights.get(project, 1))
         job = Job(
-            key="", project=project, priority=priority, resources=_ANY, info=info, queued_ms=at_ms
+            key="",
+            project=project,
+            priority=priority,
+            resources=_ANY,
+            info=info,
+            queued_ms=at_ms,
+            interruptible=True,  # Such a job has the most possible victims.
         )
         preemption = Preemption(self.settings.queue, self.running, at_ms)
         tiers = []

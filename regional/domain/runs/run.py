@@ -97,6 +97,8 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     """Why the scheduler chose the node and the devices."""
     backfill_for: tuple[str, ...] = ()
     """The keys of the queued runs whose reserved resources it was allowed to use."""
+    occupied_rate: float = 0.0
+    """What fair share counts for all ranks of the run together, in devices."""
     rendezvous: str = ""
     """The host:port at which the ranks of a gang connect to each other."""
     endpoint: str = ""

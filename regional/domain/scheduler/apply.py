@@ -19,6 +19,7 @@ from regional.domain.runs.rendezvous import rendezvous_address
 from regional.domain.runs.run import RegionRun, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import PlaceRun, PreemptRun, SchedulingPlan
+from regional.domain.scheduler.jobs import occupied_rate
 from regional.domain.settings import Site
 
 
@@ -64,6 +65,8 @@ class PlanApplier:
         if not has_overlay(endpoints) and endpoints[0].has_range:
             rendezvous = f"{endpoints[0].address}:{endpoints[0].first_port}"
         policy_sha256 = self.residency.policy.sha256
+        capabilities = [node.hello.capability for node in nodes]
+        rate = occupied_rate(run.resources, capabilities, targets[0].share)
         for i, rank in enumerate(ranks):
             node = nodes[i]
             after = lifecycle.place(
@@ -85,6 +88,7 @@ class PlanApplier:
                 model=usage.device_model(node.hello.capability, targets[i].devices),
                 reason=targets[i].reason,
                 backfill_for=placement.backfill_for,
+                occupied_rate=rate,
             )
             body = usage.placement_body(
                 after, self.site.region, sites[i], policy_sha256, verdicts[i]

@@ -19,6 +19,7 @@ from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
 from regional.domain.admission.lending_rules import restrict_to_lent_models
 from regional.domain.scheduler.cursor import QueueCursor, is_first_of_project
+from regional.domain.scheduler.fair_share import Donor
 from regional.domain.scheduler.interface import (
     ClusterState,
     PlaceRun,
@@ -33,7 +34,6 @@ from regional.domain.scheduler.queue import JobClass
 from regional.domain.scheduler.reservations import Reservations
 from regional.domain.scheduler.running import RunningJobs
 from regional.domain.scheduler.search import FoundPlacement, Search
-from regional.domain.scheduler.shares import Donor
 
 MAX_BLOCKED_CLASSES = 1_000
 """A pass ends after this many classes that cannot start."""
@@ -42,6 +42,9 @@ _OVERDUE_MS = 60_000
 _LONG_SEARCH = 1_000
 _EXAMINED_PER_BACKOFF_MS = 20
 """A failed long search is repeated so rarely that it takes a few percent of the time."""
+_MAX_WASTED = 4_000
+"""Once a project's searches have examined this many runs in vain, the others wait `_RETRY_MS`."""
+_RETRY_MS = 1_000
 
 
 @dataclass(frozen=True)
@@ -90,6 +93,8 @@ class _Pass:
         self._blocked: dict[JobClass, int] = {}
         """The shortest timeout with which a job of each class could not start."""
         self._scanned: Counter[JobClass] = Counter()
+        self._wasted: Counter[str] = Counter()
+        """How many runs the searches of each project have examined without a usable result."""
 
     def run(self) -> SchedulingPlan:
         pinned = deque(self._pinned())
@@ -120,7 +125,8 @@ class _Pass:
         2. Jobs that their own project has passed for too long. The later jobs use up the project's
            share, so its turn might never come.
         3. The first job with a reservation. Fair share changes all the time, so it could otherwise
-           lose its nodes again and again.
+           lose its nodes again and again. A preempted job of a project above its share is
+           excepted: it would keep the nodes from the projects for which it had to stop.
         """
         queue, pinned = self._state.queue, []
         first: dict[int, Job] = {}
@@ -132,7 +138,11 @@ class _Pass:
         limit_ms = self._now_ms - self._policy.max_bypass_ms
         starved = [queue.jobs[key] for key, at_ms in self._bypassed.items() if at_ms <= limit_ms]
         pinned += starved
-        pinned += (job for job in first.values() if is_first_of_project(self._state, job))
+        for job in first.values():
+            is_above_share = self._cursor.shares.is_above_share
+            has_lost_its_turn = job.info.preemptions and is_above_share(job.priority, job.project)
+            if not has_lost_its_turn and is_first_of_project(self._state, job):
+                pinned.append(job)
         return sorted({job.key: job for job in pinned}.values(), key=lambda job: job.priority)
 
     def _visit_pinned(self, job: Job) -> bool:
@@ -212,7 +222,7 @@ class _Pass:
             return False
         self._reservations.allocate(job, request, placement)
         self._used_nodes.update(rank.node for rank in placement.ranks)
-        self._cursor.charge(job)
+        self._cursor.charge(job, [rank.node for rank in placement.ranks])
         self._decisions.append(placement)
         if (passed := self._first_blocked.get((job.priority, job.project))) is not None:
             self._bypassed.setdefault(passed, self._now_ms)
@@ -229,7 +239,7 @@ class _Pass:
             reservation = self._find_victims(group, job, request)
         if reservation is not None:
             self._reservations.add(reservation)
-            self._cursor.charge(job)
+            self._cursor.charge(job, reservation.nodes)
             self._timers.append(reservation.start_by_ms + _OVERDUE_MS)
         return reservation is not None
 
@@ -288,29 +298,41 @@ class _Pass:
             is_new = not run.stop_by_ms and run.job.key not in self._victims
             if is_new and preemption.rule(job, run) is None:
                 taken.setdefault(run.job.project, []).append(run)
-        fair = [each for each in donors if shares.may_take(job, each, taken.get(each.project, ()))]
+        rate = shares.rate_on(job, found.nodes)
+        fair = [d for d in donors if shares.may_take(job, rate, d, taken.get(d.project, ()))]
         if len(fair) < len(donors):
-            return self._search_victims(group, job, request, fair)
+            found = self._search_victims(group, job, request, fair)
+            if found is None:
+                self._waste(group, search)
         return found
 
     def _stop(self, run: RunningJob, by: Job, rule: PreemptionRule | None) -> None:
         if not run.stop_by_ms and run.job.key not in self._victims:
             assert rule is not None, "no rule allows this preemption"
             self._victims[run.job.key] = run
-            self._cursor.shares.stop(run.job)
+            self._cursor.shares.stop(run)
             self._decisions.append(PreemptRun(run.job.key, by, rule))
 
     def _search(self, group: JobClass, search: Search) -> FoundPlacement | None:
-        """Run a search, unless the same one has just failed after a long time."""
-        key, found = (group, search.cost is not None), None
-        if key not in self._backoffs:
-            found = search.run()
-            if found is None and search.examined >= _LONG_SEARCH:
-                examined = search.examined * (1 + len(self._backoffs))
-                self._backoffs[key] = self._now_ms + examined // _EXAMINED_PER_BACKOFF_MS
-        else:
+        """Run a search, unless it has just failed or its project has wasted much of this pass."""
+        key = group, search.cost is not None
+        if key in self._backoffs:
             self._timers.append(self._backoffs[key])
+            return None
+        if self._wasted[group.project] >= _MAX_WASTED:
+            self._timers.append(self._now_ms + _RETRY_MS)
+            return None
+        if (found := search.run()) is None:
+            self._waste(group, search)
         return found
+
+    def _waste(self, group: JobClass, search: Search) -> None:
+        """Count a search without a usable result. If it was costly, it is not repeated soon."""
+        self._wasted[group.project] += search.examined
+        if self._wasted[group.project] >= _LONG_SEARCH:
+            examined = search.examined * (1 + len(self._backoffs))
+            until_ms = self._now_ms + examined // _EXAMINED_PER_BACKOFF_MS
+            self._backoffs[group, search.cost is not None] = until_ms
 
     # --- reserve ---------------------------------------------------------------------------------
 

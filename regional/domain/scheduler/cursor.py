@@ -3,11 +3,11 @@
 import heapq
 from collections.abc import Iterator, Sequence
 
+from regional.domain.scheduler.fair_share import ProjectShares
 from regional.domain.scheduler.interface import ClusterState
 from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.learned_order import scored_entry
 from regional.domain.scheduler.queue import JobClass, QueueEntry
-from regional.domain.scheduler.shares import ProjectShares
 
 _ClassHead = tuple[QueueEntry, int, JobClass, Sequence[QueueEntry]]
 
@@ -48,9 +48,9 @@ class QueueCursor:
                 place = share(priority, group.project)
                 heapq.heappush(projects, (priority, place, heads[0][0], heads))
 
-    def charge(self, job: Job) -> None:
+    def charge(self, job: Job, node_ids: Sequence[str] = ()) -> None:
         """Count a job as started, which can give the next turn to another project."""
-        self.shares.start(job)
+        self.shares.start(job, node_ids)
 
     def skip(self, group: JobClass) -> None:
         """Skip the remaining jobs of a class."""

@@ -7,18 +7,24 @@ Timestamps are UTC milliseconds by the region's clock.
 from collections.abc import Sequence
 
 from intertie.base.values import Value
-from intertie.model.pool import ResourceRequest
+from intertie.model.pool import WHOLE, NodeCapability, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority
 from intertie.model.units import HOUR_MS
-from intertie.rules.scheduling.order import OWNER, PRIORITY_NUMBERS, with_spec
+from intertie.rules.scheduling.order import (
+    CORES_PER_DEVICE,
+    OWNER,
+    PRIORITY_NUMBERS,
+    service_rate,
+    with_spec,
+)
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.gangs import excluded_nodes
 from regional.domain.runs.run import RegionRun
 from regional.domain.scheduler.resources import Claim
 
 OPPORTUNISTIC = PRIORITY_NUMBERS[Priority.OPPORTUNISTIC]
-FREE_PREEMPTIONS = 4
+PREEMPTIONS_BEFORE_BACKOFF = 4
 """After this many preemptions, a job's minimum run time doubles with each further one."""
 _RESTART_HOURS, _LONG_HOURS = 1 / 6, 24.0
 _MIN_SENSITIVITY, _MAX_SENSITIVITY = 0.01, 100.0
@@ -73,9 +79,9 @@ class Job(Value, frozen=True, kw_only=True):
         return not self.is_native and (self.interruptible or self.priority == OPPORTUNISTIC)
 
     @property
-    def may_borrow(self) -> bool:
+    def may_use_reservations(self) -> bool:
         """Whether it may use reserved resources until their holder preempts it."""
-        return self.is_preemptible and self.info.preemptions < FREE_PREEMPTIONS
+        return self.is_preemptible and self.info.preemptions < PREEMPTIONS_BEFORE_BACKOFF
 
     @property
     def sensitivity(self) -> float:
@@ -105,6 +111,7 @@ class RunningJob(Value, frozen=True, kw_only=True):
         stop_by_ms: When its grace period ends, or 0 if it is not being stopped.
         is_stuck: Whether a node could not kill it, so its end cannot be predicted.
         backfill_for: The jobs whose reserved resources it uses.
+        occupied: Its `occupied_rate`, or 0 if an older version placed it.
     """
 
     job: Job
@@ -115,6 +122,12 @@ class RunningJob(Value, frozen=True, kw_only=True):
     stop_by_ms: int = 0
     is_stuck: bool = False
     backfill_for: tuple[str, ...] = ()
+    occupied: float = 0.0
+
+    @property
+    def rate(self) -> float:
+        """What fair share counts for it, in devices."""
+        return self.occupied or service_rate(self.job.resources)
 
     @property
     def end_by_ms(self) -> int:
@@ -125,6 +138,25 @@ class RunningJob(Value, frozen=True, kw_only=True):
         return self.stop_by_ms or (
             job.timeout_ms and self.started_ms + job.timeout_ms + job.grace_ms
         )
+
+
+def occupied_rate(
+    request: ResourceRequest, nodes: Sequence[NodeCapability], share: int = 0
+) -> float:
+    """Return the dominant share of a run on its nodes, in devices (DRF, Ghodsi et al., NSDI 2011).
+
+    A run that takes half of a node's memory or disk counts as at least half of that node. `share`
+    is the thousandths of each device that the run has got, if that is known.
+    """
+    devices = request.devices * share if share else request.device_millis
+    requested = max(devices / WHOLE, request.cpu / 1000 / CORES_PER_DEVICE)
+    rate = 0.0
+    for node in nodes:
+        node_size = sum(device.partition or WHOLE for device in node.devices) / WHOLE
+        node_size = node_size or node.cpu / 1000 / CORES_PER_DEVICE
+        part = max(request.memory / max(1, node.memory), request.disk / max(1, node.disk))
+        rate += max(requested, part * node_size)
+    return round(rate, 6)
 
 
 def job_of(ranks: Sequence[RegionRun], notice_ms: int) -> Job:
@@ -175,4 +207,5 @@ def running_job_of(
         stop_by_ms=stop_by_ms,
         is_stuck=any(rank.placement.unkillable for rank in placed),
         backfill_for=placement.backfill_for,
+        occupied=placement.occupied_rate,
     )

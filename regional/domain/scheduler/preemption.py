@@ -3,7 +3,7 @@
 - owner: a native job preempts any guest.
 - class: a job preempts opportunistic and interruptible jobs of a lower priority class.
 - share: a job preempts the preemptible jobs of its class whose projects are above their share
-  (`regional.domain.scheduler.shares`), once they have used their quantum.
+  (`regional.domain.scheduler.fair_share`), once they have used their quantum.
 - service: a job preempts interruptible jobs of its own project and class that are on a lower
   feedback level and have used their quantum.
 - backfill: a job preempts the preemptible jobs that have used its reservation.
@@ -18,9 +18,9 @@ from dataclasses import dataclass
 
 from intertie.rules.scheduling.order import service_rate
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
+from regional.domain.scheduler.fair_share import Donor, ProjectShares
 from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job, RunningJob
 from regional.domain.scheduler.running import Entries, RunningJobs
-from regional.domain.scheduler.shares import Donor, ProjectShares
 
 Candidate = tuple[int, RunningJob]
 """A tier and a job. Victims of a lower tier are always preferred."""
@@ -80,11 +80,11 @@ class Preemption:
         """Return the runs that a job may now take from other projects, most served first."""
         by_key, tiers = self.running.by_key, list[tuple[int, Entries]]()
         for donor in donors:
-            is_behind = donor.is_reclaim and not shares.has_used_less(job, donor.project)
+            has_used_more = donor.any_level and not shares.has_used_less(job, donor.project)
             for level in self._donor_levels(job, donor):
-                entries = self.running.reaching(job.priority, donor.project, level)
+                entries = self.running.preemptible_at_level(job.priority, donor.project, level)
                 entries = entries[: self._count_served(entries)]
-                if is_behind:
+                if has_used_more:
                     # The queue order has preferred the later runs to this job, and would again.
                     entries = [e for e in entries if by_key[e[1]].started_ms <= job.queued_ms]
                 if entries:
@@ -123,7 +123,7 @@ class Preemption:
         sources = [(d.project, level) for d in donors for level in self._donor_levels(job, d)[:1]]
         sources += [(job.project, level) for level in self._lower_levels(job)[:1]]
         for project, level in sources:
-            entries = self.running.reaching(job.priority, project, level)
+            entries = self.running.preemptible_at_level(job.priority, project, level)
             if (count := self._count_served(entries)) < len(entries):
                 yield entries[count][0]
         if donors:  # Past usage changes without any event.
@@ -145,14 +145,14 @@ class Preemption:
                 groups += [running.guests(priority, preemptible=False) for priority in lower]
         yield from ((entries, len(entries)) for entries in (*groups, *share_tiers))
         for level in reversed(self._lower_levels(job)):
-            entries = running.reaching(job.priority, job.project, level)
+            entries = running.preemptible_at_level(job.priority, job.project, level)
             yield entries, self._count_served(entries)
         backfill = running.backfill(job.key)
         backfill = [entry for entry in backfill if running.by_key[entry[1]].job.is_preemptible]
         yield backfill, len(backfill)
 
     def _donor_levels(self, job: Job, donor: Donor) -> range:
-        if donor.is_reclaim:
+        if donor.any_level:
             return range(len(self.policy.order.level_limits_ms) + 1)
         return self._lower_levels(job)
 

@@ -34,7 +34,7 @@ class JobClass(Value, frozen=True, cache_hash=True):
     project: str
     generation: int
     level: int
-    may_borrow: bool
+    may_use_reservations: bool
     has_timeout: bool
 
     @property
@@ -90,7 +90,7 @@ class RunQueue:
             job.project,
             job.generation,
             self.order.level(job.info.attained_ms),
-            job.may_borrow,
+            job.may_use_reservations,
             job.timeout_ms > 0,
         )
 

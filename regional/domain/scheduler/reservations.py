@@ -177,6 +177,6 @@ class Reservations:
         if reservation.is_preempting or not self._policy.backfill:
             return False
         start_by_ms, stop_ms = reservation.start_by_ms, self._state.now_ms + job.grace_ms
-        if job.may_borrow and PreemptionRule.BACKFILL in self._policy.preemption:
+        if job.may_use_reservations and PreemptionRule.BACKFILL in self._policy.preemption:
             return not start_by_ms or stop_ms < start_by_ms
         return job.timeout_ms > 0 and stop_ms + job.timeout_ms <= start_by_ms

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from intertie.model.units import HOUR_MS
 from intertie.rules.scheduling.order import FairShare, service_rate
 from intertie.rules.scheduling.settings import QueuePolicy
-from regional.domain.scheduler.jobs import FREE_PREEMPTIONS, RunningJob
+from regional.domain.scheduler.jobs import PREEMPTIONS_BEFORE_BACKOFF, RunningJob
 
 Entries = Sequence[tuple[int, str]]
 """Sort values and job keys, in ascending order."""
@@ -18,6 +18,8 @@ _ListName = tuple[object, ...]
 _NO_END_MS = 1 << 62
 _MAX_QUANTUM_MS = 24 * HOUR_MS
 _MAX_DOUBLINGS = 32
+_MAX_INTERVAL_MS = HOUR_MS
+"""A longer checkpoint interval protects a run no longer, since a tenant can declare any."""
 
 
 class RunningJobs:
@@ -42,10 +44,12 @@ class RunningJobs:
     def put(self, run: RunningJob, now_ms: int) -> None:
         """Add or update a job."""
         key = run.job.key
+        added_rate = run.rate
         if key in self.by_key:
+            added_rate -= self.by_key[key].rate
             self._unlist(key)
-        else:
-            self.shares.allocate(run.job.project, service_rate(run.job.resources), now_ms)
+        if added_rate:
+            self.shares.allocate(run.job.project, added_rate, now_ms)
         self.by_key[key], self._positions[key] = run, list(self._positions_of(run))
         self._count(run, 1)
         for name, value in self._positions[key]:
@@ -54,8 +58,8 @@ class RunningJobs:
     def remove(self, key: str, now_ms: int) -> None:
         """Remove a job whose last rank has left its node."""
         self._unlist(key)
-        job = self.by_key.pop(key).job
-        self.shares.allocate(job.project, -service_rate(job.resources), now_ms)
+        run = self.by_key.pop(key)
+        self.shares.allocate(run.job.project, -run.rate, now_ms)
 
     def by_end(self) -> Entries:
         """Return all jobs by their enforced end.
@@ -85,9 +89,10 @@ class RunningJobs:
         """Return the projects that run preemptible jobs in a class."""
         if not self.guests(priority, preemptible=True):
             return []
-        return [name for name in self.allocated(priority) if self.reaching(priority, name, 0)]
+        projects = self.allocated(priority)
+        return [name for name in projects if self.preemptible_at_level(priority, name, 0)]
 
-    def reaching(self, priority: int, project: str, level: int) -> Entries:
+    def preemptible_at_level(self, priority: int, project: str, level: int) -> Entries:
         """Return the interruptible jobs of a project and class, sorted by `served_ms`.
 
         Level 0 also has the opportunistic jobs that are not interruptible.
@@ -104,9 +109,10 @@ class RunningJobs:
         earned_ms = job.info.attained_ms / rate
         if job.has_checkpoint:
             # The earlier run time stays the limit: a project can cause preemptions of its own jobs.
-            doublings = min(job.info.preemptions - FREE_PREEMPTIONS, _MAX_DOUBLINGS)
+            doublings = min(job.info.preemptions - PREEMPTIONS_BEFORE_BACKOFF, _MAX_DOUBLINGS)
             earned_ms = min(earned_ms, self._policy.quantum_ms * 2.0**doublings, _MAX_QUANTUM_MS)
-        protected_ms = max(self._policy.quantum_ms, job.checkpoint_ms, earned_ms)
+        interval_ms = min(job.checkpoint_ms, _MAX_INTERVAL_MS)
+        protected_ms = max(self._policy.quantum_ms, interval_ms, earned_ms)
         return run.started_ms + math.ceil(max(protected_ms, missing_ms / rate))
 
     def first_served_ms(self, run: RunningJob) -> int | None:
@@ -123,7 +129,7 @@ class RunningJobs:
             return
         job = run.job
         rates = self._allocated.setdefault(job.priority, {})
-        rate = round(rates.pop(job.project, 0.0) + sign * service_rate(job.resources), 6)
+        rate = round(rates.pop(job.project, 0.0) + sign * run.rate, 6)
         if rate > 0:
             rates[job.project] = rate
 

@@ -3,7 +3,8 @@
 Tasks are sorted by three keys:
 
 1. Priority class: the owner's work, guaranteed, normal, opportunistic.
-2. The project's decayed usage divided by its weight, as in Slurm's classic fair share.
+2. The project's decayed usage divided by its weight, as in Slurm's classic fair share. Under
+   `short_first`, a region ranks all projects that have used less than their share equally.
 3. Due time: the time of submission plus a delay. A task passes newer ones once it has waited for
    its delay, so none starves. The delay grows with the task's attained service, in feedback levels
    (Tiresias, NSDI 2019). Under `short_first`, it also grows with the expected device time of a task
