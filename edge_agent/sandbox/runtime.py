@@ -58,8 +58,6 @@ _INIT_DIRECTORY, _INIT = "/dev/.init", "trap '' TERM; read"
 _MIN_LIMITS = HelperLimits()
 
 _log = logger(__name__)
-_found_programs: dict[tuple[str, str], str | None] = {}
-"""By name and search path. Each start needs several."""
 
 GangNetwork = Overlay | MixedGang
 
@@ -448,9 +446,7 @@ async def _call_launcher(*arguments: str, stdin: int = subprocess.DEVNULL) -> No
 def program(name: str) -> str:
     """Return the path of a program of the sandbox. Raises FileNotFoundError."""
     search = f"{os.environ.get('PATH', '')}:{host.SYSTEM_PATH}:/usr/libexec/podman"
-    path = _found_programs.get((name, search))
-    if path is None or not os.access(path, os.X_OK):
-        path = _found_programs[name, search] = shutil.which(name, path=search)
+    path = shutil.which(name, path=search)
     if path is None:
         raise FileNotFoundError(errno.ENOENT, f"{name} is not installed")
     return path

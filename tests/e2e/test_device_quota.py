@@ -53,6 +53,6 @@ async def test_eight_shares_fit_in_a_limit_of_one_device(
         cli(*admin, "admin", "twin", "snapshot", "--replay", path := tmp_path / "today.json")
         flags = ("--add-nodes=1", "--seeds=2", "--jobs=1", "--output=json")
         report = json.loads(cli("admin", "twin", "rehearse", path, *flags))
-        recorded = {each["name"] for each in report["metrics"] if each["recorded"]}
+        recorded = {each["name"] for each in report["metrics"] if each.get("recorded")}
         assert {"guest_wait_mean", "cpu_utilisation", "memory_utilisation"} <= recorded
         await user.clear()

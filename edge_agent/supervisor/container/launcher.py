@@ -36,6 +36,7 @@ from edge_agent.supervisor.machine import linux, procfs, programs
 
 _READY_FD: Final = 3
 _EXEC_POLL_S: Final = 0.001
+_EXEC_TIMEOUT_S: Final = 60
 _CGROUPS: Final = "/sys/fs/cgroup"
 
 
@@ -177,7 +178,10 @@ def _start_init(spec: ContainerSpec, command: ContainerCommand, lifeline: int) -
 
 def _wait_for_exec(init: int) -> None:
     """`crun run` can return before the init's exec. Until then, `crun exec` may not join it."""
+    deadline = time.monotonic() + _EXEC_TIMEOUT_S
     while (process := procfs.read_proc(init)) and not (process.executed or process.dead):
+        if time.monotonic() > deadline:
+            raise OSError(errno.ETIMEDOUT, "the container's init process did not start")
         time.sleep(_EXEC_POLL_S)
 
 

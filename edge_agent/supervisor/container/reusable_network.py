@@ -5,6 +5,7 @@ sysctls, routes or firewall. A task can change it only with sockets and packets,
 """
 
 import contextlib
+import errno
 import os
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -64,7 +65,8 @@ def create_namespace(spec: ContainerSpec) -> int:
     """Return a descriptor of a new namespace with the container's sysctls. Raises OSError."""
     with entered(None):
         for name, value in spec.config["linux"].get("sysctl", {}).items():
-            assert name.startswith("net."), "any other sysctl would change the host"
+            if not name.startswith("net."):
+                raise OSError(errno.EINVAL, f"the sysctl {name} would change the host")
             rootfs.write_file(f"/proc/sys/{name.replace('.', '/')}", value)
         return os.open(_OWN, os.O_RDONLY)
 
