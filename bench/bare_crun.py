@@ -10,12 +10,16 @@ from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import program
 from edge_agent.supervisor.container import rootfs
 from edge_agent.supervisor.container.spec import ContainerSpec, runtime_command
+from edge_agent.supervisor.machine import linux
 
 RUNS = 300
 
 
-def cpu_ms_per_run(config_file: Path) -> float:
-    """Return the CPU time of crun and its children. Changes the namespaces of this process."""
+def cpu_ms_per_run(config_file: Path) -> tuple[float, float]:
+    """Return the CPU time of a run: as crun is installed, and from a read-only mount as in a task.
+
+    Changes the namespaces of this process.
+    """
     config = json.loads(config_file.read_bytes())
     config["process"]["args"] = ["/bin/true"]
     uid = config["linux"]["uidMappings"][0]["hostID"]
@@ -36,8 +40,19 @@ def cpu_ms_per_run(config_file: Path) -> float:
     rootfs.build(spec, uid)
     (bundle / "config.json").write_text(json.dumps(config))
     command = [*runtime_command(spec.runtime, spec.state_dir), "run", "bare"]
+    installed_ms = _measure(command)
+    linux.make_read_only(spec.runtime)
+    return installed_ms, _measure(command)
+
+
+def _children_cpu_ms() -> float:
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return (used.ru_utime + used.ru_stime) * 1000
+
+
+def _measure(command: list[str]) -> float:
+    before_ms = _children_cpu_ms()
     for _ in range(RUNS):
         done = subprocess.run(command, input=b"", capture_output=True, env={}, check=False)
         assert done.returncode == 0, done.stderr
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return (used.ru_utime + used.ru_stime) * 1000 / RUNS
+    return (_children_cpu_ms() - before_ms) / RUNS

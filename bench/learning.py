@@ -54,7 +54,7 @@ TEST_DAYS = range(42, 98, WINDOW_DAYS)
 LOAD = 1.0
 DEADLINE_SHARE = 0.1
 LARGE_GPUS = 8
-HEURISTICS = ("short_first", "arrival", "fewest_gpus")
+HEURISTICS = ("short_first", "arrival", "fewest_gpus_fair_share")
 UNITS = {
     "wait": "h",
     "large_wait": "h",
@@ -68,7 +68,7 @@ Results = Mapping[str, Mapping[str, Sequence[float]]]
 
 
 class _EqualRunTimes(RunTimes):
-    """Turns `short_first` into fewest GPUs first: each GPU up to 16 delays a job by 20 hours."""
+    """With equal predictions, `short_first` orders jobs by their number of GPUs, with ageing."""
 
     def predict_ms(self, _kind: JobKind) -> int:
         return 5 * HOUR_MS // 2
@@ -128,7 +128,7 @@ def measure(episode: Episode, order: str | QueueScore, seed: int) -> dict[str, f
     if order == "arrival":
         queue = QueuePolicy(order=OrderPolicy(mode=OrderMode.ARRIVAL))
         simulation.region.set_scheduler(SchedulerSettings(queue=queue))
-    elif order == "fewest_gpus":
+    elif order == "fewest_gpus_fair_share":
         simulation.region.pool.queue.run_times = _EqualRunTimes()
     tasks = simulation.run()
     waits = [task.waited_ms / HOUR_MS for task in tasks]
@@ -180,6 +180,15 @@ def ratio(metric: str, ours: Sequence[float], theirs: Sequence[float], name: str
     return Figure(metric, sum(ours) / sum(theirs), "ratio", about)
 
 
+def typical_ratio(metric: str, ours: Sequence[float], theirs: Sequence[float], name: str) -> Figure:
+    """Return the geometric mean of the windows' ratios, which the busiest ones do not dominate."""
+    logs = np.log([own / other for own, other in zip(ours, theirs, strict=True) if own and other])
+    samples = np.random.default_rng(0).choice(logs, size=(_RESAMPLES, len(logs)))
+    low, high = np.exp(np.quantile(samples.mean(axis=1), [0.025, 0.975]))
+    about = f"against {name}; 95% interval {low:.3f} to {high:.3f}; {len(logs)} windows"
+    return Figure(metric, math.exp(logs.mean()), "ratio", about)
+
+
 def report_results(report: Report, results: Results) -> None:
     """Print the means over the windows. The best heuristic has the lowest mean wait in them."""
     for order, measures in results.items():
@@ -189,8 +198,16 @@ def report_results(report: Report, results: Results) -> None:
     for order in HEURISTICS:
         report.add(ratio(f"learned_vs_{order}", learned["wait"], results[order]["wait"], order))
     best = min(HEURISTICS, key=lambda order: sum(results[order]["wait"]))
-    for name, prefix in (("large_wait", "large_wait"), ("misses", "misses"), ("wait", "learned")):
-        report.add(ratio(f"{prefix}_vs_best_heuristic", learned[name], results[best][name], best))
+    theirs = results[best]
+    for name in ("large_wait", "misses"):
+        report.add(ratio(f"{name}_vs_best_heuristic", learned[name], theirs[name], best))
+    report.add(typical_ratio("window_vs_best_heuristic", learned["wait"], theirs["wait"], best))
+    misses = (
+        f"missed deadlines {fmean(learned['misses']):.1f} against {fmean(theirs['misses']):.1f}"
+    )
+    report.add(
+        ratio("learned_vs_best_heuristic", learned["wait"], theirs["wait"], f"{best}; {misses}")
+    )
 
 
 def main() -> int:

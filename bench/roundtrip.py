@@ -126,10 +126,11 @@ async def measure(cluster: Cluster, out: Report, prefix: str) -> float:
         return all_ms
 
 
-async def measure_crun(cluster: Cluster) -> float:
+async def measure_crun(cluster: Cluster) -> tuple[float, float]:
     """Return the CPU ms of a bare `crun run` with the mounts, namespaces and seccomp of a task.
 
-    That task has no network, so crun creates a network namespace and nothing connects it.
+    The second value is for crun on a read-only mount. That task has no network, so crun creates a
+    network namespace and nothing connects it.
     """
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
         run = RunSpec(command=("/bin/sleep", "600"), network="none")
@@ -157,10 +158,12 @@ def main() -> None:
     if not configs.has_sandbox():
         raise SystemExit("This machine has no sandbox. Run `intertie server agent doctor`.")
     with federation() as cluster:
-        crun_ms = uvloop.run(measure_crun(cluster))
+        crun_ms, read_only_ms = uvloop.run(measure_crun(cluster))
         out.add(Figure("crun_cpu_ms", crun_ms, "ms/run"))
+        out.add(Figure("read_only_crun_cpu_ms", read_only_ms, "ms/run"))
         task_ms = uvloop.run(measure(cluster, out, ""))
         out.add(Figure("sandbox_vs_crun", task_ms / crun_ms, "x", "<= 5"))
+        out.add(Figure("sandbox_vs_read_only_crun", task_ms / read_only_ms, "x"))
     with federation(kind=WithoutSandbox) as cluster:
         uvloop.run(measure(cluster, out, "no_sandbox."))
 
