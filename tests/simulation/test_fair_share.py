@@ -16,6 +16,7 @@ from intertie.model.spec import Priority
 from intertie.rules.scheduling.order import OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import QueuePolicy
 from regional.domain.scheduler.interface import ClusterState, SchedulingPlan
+from regional.domain.scheduler.search import FoundPlacement, Search
 from tests.support.regional import gpus
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
@@ -169,6 +170,26 @@ def test_request_for_scarce_hardware_does_not_change_the_order_of_other_projects
     workload += jobs("busy", 1, 2 * DAY, resources=common)
     workload += jobs("sly", 2, DAY, resources=changed(GPU, device_models=("rare",)))
     assert run(workload, nodes=pool(2) | {"rare": rare})[0].waited_ms < 2 * HOUR
+
+
+def test_many_hopeless_requests_get_a_part_of_each_pass_and_do_not_block_a_later_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    searches: Counter[int] = Counter()
+    search = Search.run
+
+    def count(self: Search) -> FoundPlacement | None:
+        searches[self.state.now_ms] += 1
+        return search(self)
+
+    monkeypatch.setattr(Search, "run", count)
+    workload = jobs("sly", 1, MINUTE, submit_ms=11 * MINUTE + 1, interruptible=True)
+    workload += jobs("a", 400, 12 * MINUTE, interruptible=True)
+    for extra in range(100):
+        gang = changed(WHOLE_NODE, nodes=49, memory=GPU.memory + extra)
+        workload += jobs("sly", 1, 1, resources=gang, submit_ms=11 * MINUTE)
+    assert run(workload, nodes=pool(50))[0].waited_ms < 20_000
+    assert 0 < searches[11 * MINUTE] < 30
 
 
 def test_earlier_usage_does_not_cost_the_nominal_share() -> None:

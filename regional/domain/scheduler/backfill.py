@@ -9,7 +9,7 @@ A pass visits the queued jobs in order and tries three steps for each:
 A gang gets all of its nodes at once or none, so two gangs cannot deadlock.
 """
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
@@ -42,9 +42,10 @@ _OVERDUE_MS = 60_000
 _LONG_SEARCH = 1_000
 _EXAMINED_PER_BACKOFF_MS = 20
 """A failed long search is repeated so rarely that it takes a few percent of the time."""
-_MAX_WASTED = 4_000
+_MAX_WASTED = 8_000
 """Once a project's searches have examined this many runs in vain, the others wait `_RETRY_MS`."""
 _RETRY_MS = 1_000
+_LONG_BACKOFF_MS = 30_000
 
 
 @dataclass(frozen=True)
@@ -95,6 +96,8 @@ class _Pass:
         self._scanned: Counter[JobClass] = Counter()
         self._wasted: Counter[str] = Counter()
         """How many runs the searches of each project have examined without a usable result."""
+        self._failed: dict[str, list[tuple[JobClass, bool]]] = defaultdict(list)
+        self._has_deferred = False
 
     def run(self) -> SchedulingPlan:
         pinned = deque(self._pinned())
@@ -110,6 +113,9 @@ class _Pass:
                 self._place_elsewhere(job)
             if len(self._blocked) >= MAX_BLOCKED_CLASSES:
                 break
+        if self._has_deferred:
+            # A pass before the last backoff ends would defer again, and so on without an end.
+            self._timers.append(max(self._backoffs.values()))
         return SchedulingPlan(
             decisions=tuple(self._decisions),
             reservations=tuple(self._reservations.all),
@@ -317,7 +323,7 @@ class _Pass:
         """Run a search, unless it has just failed or its project has wasted much of this pass."""
         key = group, search.cost is not None
         if key in self._backoffs:
-            self._timers.append(self._backoffs[key])
+            self._has_deferred = True
             return None
         if self._wasted[group.project] >= _MAX_WASTED:
             self._timers.append(self._now_ms + _RETRY_MS)
@@ -328,11 +334,15 @@ class _Pass:
 
     def _waste(self, group: JobClass, search: Search) -> None:
         """Count a search without a usable result. If it was costly, it is not repeated soon."""
-        self._wasted[group.project] += search.examined
-        if self._wasted[group.project] >= _LONG_SEARCH:
+        key, project = (group, search.cost is not None), group.project
+        self._wasted[project] += search.examined
+        self._failed[project].append(key)
+        if self._wasted[project] >= _MAX_WASTED:
+            # The next pass must reach the project's remaining classes.
+            self._backoffs |= dict.fromkeys(self._failed[project], self._now_ms + _LONG_BACKOFF_MS)
+        elif search.examined >= _LONG_SEARCH:
             examined = search.examined * (1 + len(self._backoffs))
-            until_ms = self._now_ms + examined // _EXAMINED_PER_BACKOFF_MS
-            self._backoffs[group, search.cost is not None] = until_ms
+            self._backoffs[key] = self._now_ms + examined // _EXAMINED_PER_BACKOFF_MS
 
     # --- reserve ---------------------------------------------------------------------------------
 
