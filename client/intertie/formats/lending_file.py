@@ -2,16 +2,42 @@
 
 from pathlib import Path
 
+from msgspec.structs import asdict
+
 from intertie.errors import invalid
 from intertie.formats.specfile import load_value
-from intertie.model.lending import FULL_SHARE, Lending
+from intertie.model.lending import FULL_SHARE, UNLIMITED, Lending, ProjectCap, Quantity
+from intertie.model.spec import Bytes, Milli
 from intertie.model.units import format_milli
 from intertie.model.validate.lending import check_policy
 
 
+class _FileLimit(Quantity, frozen=True, kw_only=True):
+    """Only a file can tell an omitted amount from 0: the API and the store encode both alike."""
+
+    cpu: Milli = UNLIMITED.cpu
+    memory: Bytes = UNLIMITED.memory
+    devices: int = UNLIMITED.devices
+
+
+class _FileCap(ProjectCap, frozen=True, kw_only=True):
+    limit: _FileLimit
+
+
+class _LendingFile(Lending, frozen=True, kw_only=True):
+    caps: tuple[_FileCap, ...] = ()
+
+
 def load_lending(path: Path) -> Lending:
-    """Read and validate a policy. Raises NOT_FOUND, or INVALID_FIELD naming the field."""
-    policy = load_value(path, Lending)
+    """Read and validate a policy. A resource that a cap omits is unlimited.
+
+    Raises NOT_FOUND, or INVALID_FIELD naming the field.
+    """
+    file = load_value(path, _LendingFile)
+    caps = tuple(
+        ProjectCap(project=cap.project, limit=Quantity(**asdict(cap.limit))) for cap in file.caps
+    )
+    policy = Lending(**asdict(file) | {"caps": caps})
     if not 0 <= policy.share <= FULL_SHARE:
         raise invalid(
             "share",

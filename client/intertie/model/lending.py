@@ -61,6 +61,10 @@ class Quantity(Value, frozen=True, kw_only=True):
         )
 
 
+UNLIMITED = Quantity(cpu=2**31 - 1, memory=2**63 - 1, devices=2**31 - 1)
+"""The largest amounts that the API can carry. In a cap, they mean no limit."""
+
+
 class WhatIfReclaim(Quantity, frozen=True, kw_only=True):
     """Resources that a what-if plan treats as reclaimed in one region."""
 
@@ -80,10 +84,19 @@ class Hours(Value, frozen=True, kw_only=True):
 
 
 class ProjectCap(Value, frozen=True, kw_only=True):
-    """Limit on the resources that one project may use at a time."""
+    """Limit on the resources that one project may use at a time.
+
+    An amount of 0 allows none of that resource. To limit only some, start from `UNLIMITED`.
+    """
 
     project: str
     limit: Quantity
+
+    @property
+    def limited(self) -> list[str]:
+        """The names of the fields of `limit` that are not unlimited."""
+        names = ("devices", "cpu", "memory")
+        return [name for name in names if getattr(self.limit, name) < getattr(UNLIMITED, name)]
 
 
 class Lending(Value, frozen=True, kw_only=True):

@@ -9,9 +9,12 @@ from intertie.api.federation.v1.console_service_pb2 import CreateConsoleLinkRequ
 from intertie.api.federation.v1.console_service_pb2_grpc import ConsoleServiceStub
 from intertie.api.regional.v1 import lending_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
+from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.agent_session import StopRun
+from intertie.model.lending import UNLIMITED
 from intertie.model.spec import TaskSpec
+from intertie.sdk.resources import QUANTITY
 from regional.app import Application
 from serverlib.console import sessions
 from serverlib.gate import gate
@@ -106,7 +109,9 @@ async def test_lending_passes_the_gate_and_keeps_what_the_form_lacks(
 
     monkeypatch.setattr(gate.ChangeGate, "_rehearse", rehearse)
     pool, hours = harness.pool(), [lending_pb2.Hours(days=[5], start_minute=60, end_minute=120)]
-    policy = lending_pb2.Lending(lends=True, share_millis=1_000, hours=hours)
+    limit = QUANTITY.to_pb(changed(UNLIMITED, devices=0))
+    caps = [lending_pb2.ProjectCap(project="chem", limit=limit)]
+    policy = lending_pb2.Lending(lends=True, share_millis=1_000, hours=hours, caps=caps)
     await pool.SetLendingPolicy(
         pb.SetLendingPolicyRequest(policy=policy, reason="nights", request_id=make_request_id(1))
     )
@@ -117,6 +122,7 @@ async def test_lending_passes_the_gate_and_keeps_what_the_form_lacks(
     refused = await web.post("/lending", data=form)
     assert "It strands 3 tasks." in refused.text
     assert 'value="62.5"' in refused.text
+    assert "chem: 0 devices</div>" in refused.text
     assert (await web.post("/lending", data=form | {"force": "urgent"})).status_code == 303
     policy = await pool.GetLendingPolicy(pb.GetLendingPolicyRequest())
     assert (policy.share_millis, list(policy.hours)) == (625, hours)

@@ -22,7 +22,7 @@ from intertie.formats.text import (
     format_size,
     format_time,
 )
-from intertie.model.lending import Hours, Lending, Quantity, Reclaim, ReclaimState
+from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, Reclaim, ReclaimState
 from intertie.model.tags import suggestion
 from intertie.model.units import format_milli, parse_bytes, parse_milli, parse_millis
 from intertie.sdk.pool import PoolClient
@@ -45,6 +45,17 @@ def format_quantity(quantity: Quantity) -> str:
     return ", ".join(part for part in parts if part) or "nothing"
 
 
+def _format_cap(cap: ProjectCap) -> str:
+    """Show every limited resource. A limit of 0 matters most, because it blocks tasks."""
+    texts = {
+        "devices": str(cap.limit.devices),
+        "cpu": format_cores(cap.limit.cpu),
+        "memory": format_size(cap.limit.memory),
+    }
+    limits = ", ".join(f"{texts[name]} {name}" for name in cap.limited)
+    return f"{cap.project}: {limits or 'no limit'}"
+
+
 def _format_hours(hours: tuple[Hours, ...]) -> str:
     def at(minute: int) -> str:
         return f"{minute // 60:02d}:{minute % 60:02d}"
@@ -64,12 +75,7 @@ LENDING: View[Lending] = View(
         Column("FLOOR", lambda policy: format_quantity(policy.floor)),
         Column("DEVICES", lambda policy: ", ".join(policy.models) or "all"),
         Column("PROJECTS", lambda policy: ", ".join(policy.projects) or "all"),
-        Column(
-            "CAPS",
-            lambda policy: "; ".join(
-                f"{c.project}: {format_quantity(c.limit)}" for c in policy.caps
-            ),
-        ),
+        Column("CAPS", lambda policy: "; ".join(map(_format_cap, policy.caps))),
         Column("KINDS", lambda policy: ", ".join(policy.kinds) or "all"),
         Column("DATA", lambda policy: ", ".join(policy.data_classes) or "all"),
         Column("HOURS", lambda policy: _format_hours(policy.hours)),

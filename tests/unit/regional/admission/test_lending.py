@@ -1,20 +1,25 @@
 """The lending policy and reclaims: guests are stopped in time, and native runs never are."""
 
 import time
+from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from intertie.base.codec import decoder, encode
 from intertie.base.values import changed
+from intertie.cli.pools.lending import LENDING as LENDING_VIEW
 from intertie.errors import Reason
+from intertie.formats.lending_file import load_lending
 from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
 from intertie.model.federation_session import AssignAck, CancelRun, Offer, OfferRequest, RunUpdate
 from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, Reclaim, ReclaimState
 from intertie.model.pool import NodeCapability, ResourceRequest, Summary
 from intertie.model.spec import Accelerators, Residency, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
+from intertie.sdk.resources import LENDING
 from regional.domain.admission import lending_rules
 from regional.domain.admission.lending_rules import Guest
 from regional.domain.events import CreateNative, CreateReclaim, ReturnReclaim, SetLending
@@ -173,6 +178,26 @@ def test_project_is_limited_to_its_cap(pool: Region) -> None:
         caps=(ProjectCap(project="vision", limit=Quantity(cpu=8_000, memory=32 * GIB, devices=1)),),
     )
     assert len(guests(pool, 3)) == 1
+
+
+@pytest.mark.parametrize(
+    ("limit", "started", "shown"),
+    [
+        ("{devices: 1}", 1, "1 devices"),
+        ("{cpu: 0.2}", 2, "0.2 cpu"),
+        ("{devices: 0}", 0, "0 devices"),
+        ("{}", 3, "no limit"),
+    ],
+)
+def test_resource_that_a_cap_omits_is_unlimited(
+    pool: Region, tmp_path: Path, limit: str, started: int, shown: str
+) -> None:
+    (path := tmp_path / "lending.yaml").write_text(f"caps: [{{project: vision, limit: {limit}}}]")
+    policy = load_lending(path)
+    assert decoder(Lending)(encode(LENDING.from_pb(LENDING.to_pb(policy)))) == policy
+    assert f"vision: {shown}" in [column.text(policy) for column in LENDING_VIEW.columns]
+    lend(pool, caps=policy.caps)
+    assert len(guests(pool, 3)) == started
 
 
 @pytest.mark.parametrize(
