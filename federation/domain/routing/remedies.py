@@ -29,6 +29,7 @@ from intertie.model.units import format_bytes, format_millis
 
 NO_OFFER = "offer timed out: start time unknown"
 
+_WHEN_FREED = "the task starts when a run there ends or is preempted for it"
 _GONE = (RegionState.LEFT, RegionState.REMOVED)
 _ORDER = (
     "placement",
@@ -118,10 +119,10 @@ def _when_full(scheduling_class: SchedulingClass, v: Verdict, classes: Sequence[
         return f"The task starts when it fits on {request.nodes} nodes of {v.region} at once."
     free = _largest_block(request, classes)
     if request.sharing or free >= request.devices or v.units_now:
-        return f"{v.region} can run it but is full: the task starts when a run there ends."
+        return f"{v.region} can run it but is full: {_WHEN_FREED}."
     need = f"It needs {request.devices} free {_device(request)} on one node"
     if not free:
-        return f"{need}; {v.region} has none free: the task starts when a run there ends."
+        return f"{need}; {v.region} has none free: {_WHEN_FREED}."
     return f"{need}; {v.region} has {free}: ask for `count: {free}`, or wait."
 
 

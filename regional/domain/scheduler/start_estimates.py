@@ -15,6 +15,7 @@ from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservat
 from regional.domain.scheduler.jobs import Job, RunningJob
 from regional.domain.scheduler.preemption import Preemption
 from regional.domain.scheduler.queue import JobClass
+from regional.domain.scheduler.run_times import DEFAULT_RUN_MS
 
 _MAX_COUNTED_SLOTS = 4_096
 _SLOTS_TTL_MS = 60_000
@@ -34,12 +35,14 @@ class StartEstimator:
 
     def __init__(self, policy: QueuePolicy) -> None:
         self.policy = policy
-        self._typical_ms = 1_000.0
+        self._typical_ms: float | None = None
         self._slots: dict[ResourceRequest, int] = {}
         self._slots_version = (0, 0)
 
     def record_run_time(self, run_ms: int) -> None:
         """Update the moving average of the run time."""
+        if self._typical_ms is None:
+            self._typical_ms = run_ms
         self._typical_ms += 0.1 * (run_ms - self._typical_ms)
 
     def estimates(self, state: ClusterState, plan: SchedulingPlan) -> Iterator[StartEstimate]:
@@ -48,7 +51,7 @@ class StartEstimator:
         placed = {each.run_key for each in plan.decisions if isinstance(each, PlaceRun)}
         cursor, position = QueueCursor(state), 0
         next_start_ms: dict[bool, float] = {}  # Jobs with devices do not delay those without.
-        typical_ms = self._typical_ms
+        min_run_ms = 0
         for group, job in _holders_first(state, plan, cursor):
             if not (slots := self._count_slots(state, job.resources)):
                 cursor.skip(group)
@@ -60,34 +63,49 @@ class StartEstimator:
             earlier_ms = next_start_ms.get(has_devices)
             if reservation is not None:
                 start_ms = self._reserved_start_ms(state, reservation)
-                # The average knows only runs that have ended, and those in the way may be longer.
-                ages = (state.now_ms - run.started_ms for run in _blockers(state, reservation))
-                typical_ms = max(self._typical_ms, min(ages, default=0))
+                min_run_ms = self._overdue_age_ms(state, reservation)
             else:
-                start_ms = earlier_ms or state.now_ms + typical_ms
-            run_ms = _run_ms(job, typical_ms)
+                start_ms = earlier_ms or state.now_ms + self._predicted_ms(state, job)
+            run_ms = _run_ms(job, max(min_run_ms, self._predicted_ms(state, job)))
             next_start_ms[has_devices] = max(earlier_ms or 0, start_ms) + run_ms / slots
             position += 1
             yield StartEstimate(job, position, round(start_ms), reservation)
+
+    def _predicted_ms(self, state: ClusterState, job: Job) -> float:
+        """Return the project's prediction, or the region's average for jobs that it leaves out."""
+        if job.is_preemptible or job.info.interactive:
+            return DEFAULT_RUN_MS if self._typical_ms is None else self._typical_ms
+        return state.queue.expected_ms(job)
+
+    def _overdue_age_ms(self, state: ClusterState, reservation: Reservation) -> int:
+        """Return the age of the youngest blocker if all have outlasted their prediction, or 0.
+
+        Predictions know only runs that have ended, so the queued jobs may be as long as these.
+        """
+        ages = []
+        for run in _blockers(state, reservation):
+            age_ms = state.now_ms - run.started_ms
+            ages.append(age_ms if age_ms >= self._predicted_ms(state, run.job) else 0)
+        return min(ages, default=0)
 
     def _reserved_start_ms(self, state: ClusterState, reservation: Reservation) -> float:
         preemption = Preemption(self.policy, state.running, state.now_ms)
         ends = [float(state.now_ms)]
         for run in _blockers(state, reservation):
-            end_ms = self._end_ms(run, state.now_ms)
+            end_ms = self._end_ms(state, run)
             ends.append(min(end_ms, preemption.free_by_ms(reservation.job, run) or end_ms))
         return max(ends)
 
-    def _end_ms(self, run: RunningJob, now_ms: int) -> float:
+    def _end_ms(self, state: ClusterState, run: RunningJob) -> float:
         """Return when a job is expected to end.
 
         Once it has exceeded its expected run time, it is expected to reach its limit, or else to
         run for as long again.
         """
-        end_ms = run.started_ms + _run_ms(run.job, self._typical_ms)
-        if end_ms > now_ms and not run.stop_by_ms:
+        end_ms = run.started_ms + _run_ms(run.job, self._predicted_ms(state, run.job))
+        if end_ms > state.now_ms and not run.stop_by_ms:
             return end_ms
-        return run.end_by_ms or 2 * now_ms - run.started_ms
+        return run.end_by_ms or 2 * state.now_ms - run.started_ms
 
     def _count_slots(self, state: ClusterState, request: ResourceRequest) -> int:
         version = (len(state.capacity.nodes), state.now_ms // _SLOTS_TTL_MS)
@@ -117,6 +135,6 @@ def _blockers(state: ClusterState, reservation: Reservation) -> Iterator[Running
     return filter(None, map(state.running.by_key.get, reservation.blockers))
 
 
-def _run_ms(job: Job, typical_ms: float) -> float:
-    run_ms = job.estimate_ms or typical_ms
+def _run_ms(job: Job, predicted_ms: float) -> float:
+    run_ms = job.estimate_ms or predicted_ms
     return min(run_ms, job.timeout_ms or run_ms)

@@ -10,8 +10,9 @@ from intertie.model.pool import ResourceRequest
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
-from intertie.model.units import HOUR_MS, format_millis
+from intertie.model.units import MINUTE_MS, format_millis
 from intertie.rules.scheduling.order import PRIORITY_NAMES, service_rate
+from intertie.rules.scheduling.settings import PreemptionRule
 from regional.domain.effects import EffectBuffer
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.controller import RunController
@@ -62,11 +63,12 @@ class QueueReporter:
         if self.restore.in_progress:
             return
         state, updates = self.loop.cluster_state(), 0
+        largest = self._largest_preemptible_shares(state)
         for estimate in self._estimates(state):
             run = self.runs.by_key[estimate.job.key]
             if abs(state.now_ms - estimate.job.queued_ms) < _PERIOD_MS:
                 continue  # Most runs start before anyone reads their status.
-            wait = self._wait(estimate, state)
+            wait = self._wait(estimate, state, largest.get(estimate.job.priority, 0.0))
             if updates < _MAX_UPDATES and _differs(run.wait, wait, state.now_ms):
                 updates += 1
                 self.controller.update(run, transition(run, run.state, wait=wait))
@@ -118,7 +120,18 @@ class QueueReporter:
             next_ms=estimate.start_ms,
         )
 
-    def _wait(self, estimate: StartEstimate, state: ClusterState) -> Wait:
+    def _largest_preemptible_shares(self, state: ClusterState) -> dict[int, float]:
+        """Return, by priority, the most devices per weight of a project with preemptible runs."""
+        if PreemptionRule.SHARE not in self.estimator.policy.preemption:
+            return {}
+        largest: dict[int, float] = {}
+        for priority in range(len(PRIORITY_NAMES)):
+            for project in state.running.preemptible_projects(priority):
+                share = _held_per_weight(state, priority, project)
+                largest[priority] = max(largest.get(priority, 0.0), share)
+        return largest
+
+    def _wait(self, estimate: StartEstimate, state: ClusterState, largest_share: float) -> Wait:
         job = estimate.job
         reservation = estimate.reservation
         position = estimate.position
@@ -136,10 +149,12 @@ class QueueReporter:
                 parts.append(f"the runs before it end by {_format_utc(reservation.start_by_ms)}")
             else:
                 parts.append("a run that must end first has no timeout")
-        is_long = state.queue.expected_ms(job) * service_rate(job.resources) >= HOUR_MS
-        if is_long and state.queue.is_sorted_by_length(job):
-            minutes_ms = max(1, round(state.queue.expected_ms(job) / 60_000)) * 60_000
-            parts.append(f"it counts as {format_millis(minutes_ms)} long, so shorter runs may pass")
+        share = _held_per_weight(state, job.priority, job.project, service_rate(job.resources))
+        if share < largest_share and not (reservation and reservation.is_preempting):
+            parts.append("it may start earlier by preempting a project that is above its share")
+        if state.queue.is_sorted_by_length(job):
+            length = _format_minutes(state.queue.expected_ms(job))
+            parts.append(f"it counts as {length} long, so shorter runs may pass")
         if pilots := self.outlook(job.resources, job.project, job).detail:
             parts.append(pilots)
         quota = None if job.is_native else state.quota
@@ -154,6 +169,18 @@ class QueueReporter:
             next_ms=max(estimate.start_ms, state.now_ms) if is_lent else 0,
             position=position,
         )
+
+
+def _held_per_weight(state: ClusterState, priority: int, project: str, added: float = 0.0) -> float:
+    held = state.running.allocated(priority).get(project, 0.0)
+    return (held + added) / state.queue.weights.get(project, 1)
+
+
+def _format_minutes(time_ms: int) -> str:
+    """Round to minutes, because each change of the text is an update to the federation."""
+    if time_ms < MINUTE_MS:
+        return "less than 1m"
+    return format_millis(round(time_ms / MINUTE_MS) * MINUTE_MS)
 
 
 def _format_utc(utc_ms: int) -> str:

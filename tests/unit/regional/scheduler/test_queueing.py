@@ -393,6 +393,7 @@ def test_run_times_survive_a_restart_and_order_the_queue() -> None:
     long, short = (pool.assign(job(8, name=name))[0] for name in ("train", "eval"))
     wait(pool, 5_000)
     assert "it counts as 2h long" in present(pool.run(long).wait).detail
+    assert "it counts as 2m long, so shorter runs may pass" in present(pool.run(short).wait).detail
     assert tasks(pool.report_ended("n1", running), StartRun) == [short]
 
 
@@ -430,6 +431,35 @@ def test_network_delay_does_not_reorder_the_queue(pool: Region) -> None:
     # The same age at the federation, but sent later and delivered at once.
     second, _ = pool.assign(job(8), queue=changed(info, waited_ms=50, as_of_ms=pool.now.utc_ms))
     assert [run.task for run in pool.core.queue_reporter.status().runs] == [first, second]
+
+
+@pytest.mark.parametrize("interruptible", [False, True])
+def test_estimates_assume_ten_minutes_until_a_run_has_ended(
+    pool: Region, interruptible: bool
+) -> None:
+    spec = job(8, interruptible=interruptible)
+    running = start(pool, spec)
+    assert offer(pool, spec).expected_wait_ms == pytest.approx(10 * MINUTE, abs=1_000)
+    pool.advance_ms(5_000)
+    pool.report_ended("n1", running, boot_ms=5_000)
+    start(pool, spec)
+    assert offer(pool, spec).expected_wait_ms == pytest.approx(5_000, abs=1_000)
+
+
+def test_estimates_ignore_the_run_times_of_other_projects(pool: Region) -> None:
+    pool.report_ended("n1", start(pool, job(8), task=task_name(99).replace("vision", "speech")))
+    start(pool, job(8))
+    assert offer(pool, job(8)).expected_wait_ms == pytest.approx(10 * MINUTE, abs=1_000)
+
+
+@pytest.mark.parametrize("interruptible", [False, True])
+def test_wait_says_if_fair_share_may_preempt(pool: Region, interruptible: bool) -> None:
+    start(pool, job(8, interruptible=interruptible))
+    own, _ = pool.assign(job(1))
+    other, _ = pool.assign(job(1), task_name(99).replace("vision", "speech"))
+    wait(pool, 5_000)
+    assert "by preempting" not in present(pool.run(own).wait).detail
+    assert ("by preempting" in present(pool.run(other).wait).detail) is interruptible
 
 
 def test_estimates_grow_while_no_run_ends(pool: Region) -> None:
