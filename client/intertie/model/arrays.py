@@ -182,14 +182,16 @@ def uncreated_member(array: Task, id_: str) -> Task | None:
     return new_member(array, index)
 
 
-def format_summary(status: ArrayStatus) -> str:
-    """Format the counts of an array, such as `100 members: 97 succeeded, 3 failed`."""
+def format_summary(status: ArrayStatus, state: TaskState) -> str:
+    """Format the counts of an array in a state, such as `100 members: 97 succeeded, 3 failed`."""
+    # `running` includes the cancelled members that a region has yet to remove from its queue.
+    active = "cancelling" if state is TaskState.CANCELLING else "running"
     counts = {
         "succeeded": status.succeeded,
         "failed": status.failed,
         "cancelled": status.cancelled,
         "held": status.held,
-        "running": status.running,
+        active: status.running,
         "pending": status.pending,
     }
     counts["not started"] = status.size - sum(counts.values())

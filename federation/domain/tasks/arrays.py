@@ -184,7 +184,7 @@ class Arrays:
         status, state = _summarize(after, members)
         if after is array and (status, state) == (array.members, array.state):
             return array
-        summary = format_summary(status)
+        summary = format_summary(status, state)
         after = changed(
             after,
             state=state,

@@ -106,7 +106,7 @@ class Dependencies:
             self._tasks.update(task, after, "UPSTREAM_SUCCEEDED")
             detail = _name(upstream)
             if upstream.members is not None and upstream.state is not TaskState.SUCCEEDED:
-                detail += f" ({format_summary(upstream.members)})"
+                detail += f" ({format_summary(upstream.members, upstream.state)})"
             self._tasks.record_event(task, after, "UPSTREAM_SUCCEEDED", detail)
             return after
         message = ". ".join(_failure(upstream))
@@ -118,10 +118,7 @@ class Dependencies:
 def dependency_wait(task: Task, live: Mapping[str, Task]) -> Wait:
     """Describe the upstream tasks that a task waits for."""
     upstream = [other for id_ in task.waits_for if (other := find_live(live, id_))]
-    names = [
-        f"{_name(other)} ({format_summary(other.members) if other.members else other.state})"
-        for other in upstream
-    ]
+    names = [f"{_name(other)} ({_progress(other)})" for other in upstream]
     held = [other.id for other in upstream if other.state is TaskState.HELD]
     return Wait(
         reason=WaitReason.DEPENDENCY,
@@ -148,6 +145,10 @@ def _with_producer(task: Task, upstream: Task) -> Task:
         producer = Producer(task=upstream.id, regions=upstream.regions, size=output_bytes(upstream))
     waits_for = tuple(id_ for id_ in task.waits_for if id_ != upstream.id)
     return changed(task, waits_for=waits_for, producers=(*task.producers, producer))
+
+
+def _progress(task: Task) -> str:
+    return format_summary(task.members, task.state) if task.members else task.state
 
 
 def _name(task: Task) -> str:

@@ -104,11 +104,19 @@ class Explainer:
             return self._cancelling_wait(task)
         return None
 
+    def _member_wait(self, array: Task, now: Now) -> Wait | None:
+        """Return why the oldest member of a partly running array that has not started waits."""
+        for member in self._arrays.live_members(array):
+            is_queued = member.state in (TaskState.PENDING, TaskState.ASSIGNED)
+            if is_queued and (wait := self.wait_of(member, now)):
+                return changed(wait, detail=f"member {member.index}: {wait.detail}")
+        return None
+
     def explain(self, task: Task, now: Now) -> Plan:
         """Return each region's verdict on a live task, and a remedy if the task cannot run."""
         scheduling_class = self._router.classes.of_task(task)
         verdicts = tuple(self._router.verdicts(scheduling_class, now))
-        wait, remedy = self.wait_of(task, now), ""
+        wait, remedy = self.wait_of(task, now) or self._member_wait(task, now), ""
         position = self._queue.position(task.id, self._projects.order_key)
         if wait is not None and position is not None:
             detail = f"{wait.detail}; position {position} in the federation's queue"
@@ -250,7 +258,7 @@ def _stranded_wait(task: Task) -> Wait:
 def _progress(task: Task, now: Now) -> str:
     """Compare the time since the start of a running task with its estimate."""
     if task.members is not None:
-        return format_summary(task.members)
+        return format_summary(task.members, task.state)
     if task.held is not None:
         return task.held.reason
     run = task.run

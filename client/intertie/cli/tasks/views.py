@@ -26,7 +26,7 @@ _STATES_WITH_MESSAGE = frozenset({RunState.STAGING, RunState.RUNNING})
 
 def state_reason(task: Task) -> str:
     """Describe why a task is waiting or how it ended. For an array, start with its summary."""
-    summary = format_summary(task.members) if task.members else ""
+    summary = format_summary(task.members, task.state) if task.members else ""
     return "; ".join(filter(None, dict.fromkeys((summary, _own_reason(task)))))
 
 

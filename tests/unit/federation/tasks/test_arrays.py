@@ -34,7 +34,7 @@ def fail(harness: CoreHarness, task: Task, exit_code: int = 1) -> None:
 
 
 def summary(harness: CoreHarness, array: Task) -> str:
-    return format_summary(present(harness.task(array).members))
+    return format_summary(present(harness.task(array).members), harness.state(array))
 
 
 def test_a_huge_array_creates_a_window_and_lets_other_projects_pass(harness: CoreHarness) -> None:
@@ -101,10 +101,20 @@ def test_a_cancelled_array_waits_for_its_runs_and_creates_no_more(harness: CoreH
     assert harness.state(array) is TaskState.RUNNING
     harness.cancel(array)
     assert harness.state(array) is TaskState.CANCELLING
+    assert summary(harness, array) == "100 members: 1 cancelling, 99 not started"
     harness.end(running, Outcome.CANCELLED)
     assert summary(harness, array) == "100 members: 1 cancelled, 99 not started"
     assert harness.read(member_id(array.id, 50)).state is TaskState.CANCELLED
     assert not harness.core.tasks.live
+
+
+def test_explain_says_why_the_rest_of_a_running_array_waits(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(array=3))
+    for member, state in zip(place(harness), (RunState.RUNNING, RunState.QUEUED), strict=False):
+        harness.update(member, state)
+    plan = harness.core.explainer.explain(harness.task(array), harness.clock.now())
+    assert plan.state is TaskState.RUNNING
+    assert present(plan.wait).detail.startswith("member 1: ")
 
 
 def test_a_member_can_be_cancelled_before_it_is_created(harness: CoreHarness) -> None:
