@@ -20,7 +20,7 @@ from intertie.rules.scheduling.rehearsal import Change, RehearsalReport
 from serverlib.gate.gate import ChangeGate, Rules
 from serverlib.gate.settings import Learned, RuntimeSettings
 from serverlib.scheduling.capture import DEFAULT_SINCE_MS
-from serverlib.scheduling.promotion import Outcomes, baseline_of, review_promotion
+from serverlib.scheduling.promotion import MIN_TASKS, Outcomes, baseline_of, review_promotion
 
 MODES = ("off", "shadow", "active")
 _RETIRED_NOTICE = f"the stored policy is not used: {RETIRED}. Reset {LEARNING_MODE} to remove it"
@@ -97,8 +97,11 @@ class LearningController:
         policy = self._current().policy
         if mode not in MODES or [*request.values, *request.reset] != [LEARNING_MODE]:
             raise invalid(LEARNING_MODE, "must be off, shadow or active, and be changed alone")
-        if request.gate.force_reason or (request.HasField("gate") and mode != "active"):
-            raise invalid("gate", "only the mode active is rehearsed, and it cannot be forced")
+        if request.gate.force_reason:
+            raise invalid("gate", f"{LEARNING_MODE} cannot be forced", remedy="Omit --force.")
+        if request.HasField("gate") and mode != "active":
+            remedy = f"Omit --dry-run and --rehearse: the mode {mode} keeps the configured order."
+            raise invalid("gate", "only the mode active is rehearsed", remedy=remedy)
         if self.shadow_counts is None and (request.policy or mode != "off"):
             remedy = "Set it in a region, with `intertie pool scheduler set`."
             raise invalid(LEARNING_MODE, "the router has no learned policy", remedy=remedy)
@@ -119,7 +122,10 @@ class LearningController:
         unseen_ms = min(DEFAULT_SINCE_MS, self.clock.now().utc_ms - policy.trained_ms[1])
         if unseen_ms <= 0:
             raise invalid("policy", "there is no history after its training data")
-        remedy = "Try again with more history, or train for longer."
+        remedy = (
+            "Try again when the region has run more tasks. "
+            f"If it already has {MIN_TASKS}, train a new policy."
+        )
         rules = Rules(
             is_mandatory=True, review=review_promotion, replay_ms=unseen_ms, remedy=remedy
         )

@@ -94,7 +94,13 @@ class RuntimeSettings(Generic[S]):
         known = tuple(setting.name for setting in self.describe(Overrides()))
         for name in (*values, *reset):
             if name not in known:
-                raise invalid(name[:80], f"is not a runtime setting{suggestion(name, known)}")
+                sections = " and ".join(f"{section}.*" for section in self._sections)
+                remedy = (
+                    f"Only {sections} change at runtime here. Set other keys in the server's "
+                    "configuration file, and restart it."
+                )
+                problem = f"is not a runtime setting{suggestion(name, known)}"
+                raise invalid(name[:80], problem, remedy=remedy)
             if name in values and name in reset:
                 raise invalid(name, "cannot be both set and reset")
             if len(values.get(name, "")) > MAX_VALUE_LENGTH:

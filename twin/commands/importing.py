@@ -9,6 +9,7 @@ from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_structured, print_text
 from intertie.formats.rehearsal import format_amount
 from intertie.formats.snapshot_file import save_snapshot
+from intertie.rules.scheduling.order import OrderMode
 from twin.traces.convert import ImportOptions, TraceFormat, import_trace
 
 
@@ -25,13 +26,17 @@ def import_command(
     until: Annotated[str, Option(help="The end of the period, like --since.")] = "",
     as_guests: Annotated[bool, Option("--as-guests", help="Import the jobs as guests.")] = False,
     skip: Annotated[bool, Option("--skip-invalid", help="Skip and count invalid rows.")] = False,
+    order: Annotated[
+        OrderMode | None, Option(help="The region's queue.order. Default for sacct: arrival.")
+    ] = None,
     output: Output = Format.TABLE,
 ) -> None:
     """Turn sacct output, or a Philly or openb trace, into a snapshot of the region `pool`.
 
     Example: intertie admin twin import jobs.sacct --nodes 16xA100:8 --out pool.json
     """
-    snapshot = import_trace(file, ImportOptions(kind, nodes, since, until, as_guests, skip))
+    options = ImportOptions(kind, nodes, since, until, as_guests, skip, order=order)
+    snapshot = import_trace(file, options)
     save_snapshot(snapshot, out)
     jobs = len(snapshot.arrivals)
     period = format_amount(snapshot.duration_ms / 1000, "s")

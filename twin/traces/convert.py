@@ -51,6 +51,7 @@ class ImportOptions(Value, frozen=True):
     as_guests: bool = False
     skip_invalid: bool = False
     region: str = "pool"
+    order: OrderMode | None = None
 
 
 def import_trace(path: Path, options: ImportOptions) -> TwinSnapshot:
@@ -109,11 +110,13 @@ def import_trace(path: Path, options: ImportOptions) -> TwinSnapshot:
     )
     if sum(arrival.spec in too_large for arrival in arrivals) > _MAX_LOST_PART * len(arrivals):
         missing.append(f"Many jobs that really ran fit none of the nodes. {NODES_REMEDY}")
+    # Slurm does not prefer short jobs.
+    order = options.order or (OrderMode.ARRIVAL if is_slurm else OrderMode.SHORT_FIRST)
     snapshot = TwinSnapshot(
         source=path.name,
         start_ms=start_ms,
         duration_ms=end_ms - start_ms,
-        regions=(_region(options.region, nodes, is_slurm=is_slurm),),
+        regions=(_region(options.region, nodes, order),),
         specs=tuple(task_spec(*request, is_guest=options.as_guests) for request in specs),
         arrivals=tuple(arrivals),
         notes=(*notes, *(f"{text}: {count}." for text, count in counts.items() if count)),
@@ -122,12 +125,10 @@ def import_trace(path: Path, options: ImportOptions) -> TwinSnapshot:
     return _with_record(snapshot, inside, is_native=not options.as_guests)
 
 
-def _region(name: str, nodes: tuple[NodeGroup, ...], *, is_slurm: bool) -> RegionSnapshot:
-    """As in the traced cluster, projects can share a device. Slurm does not prefer short jobs."""
+def _region(name: str, nodes: tuple[NodeGroup, ...], order: OrderMode) -> RegionSnapshot:
+    """As in the traced cluster, projects can share a device."""
     settings = SchedulerSettings()
-    queue = settings.queue
-    if is_slurm:
-        queue = changed(queue, order=changed(queue.order, mode=OrderMode.ARRIVAL))
+    queue = changed(settings.queue, order=changed(settings.queue.order, mode=order))
     settings = changed(
         settings, queue=queue, placement=changed(settings.placement, share_across_projects=True)
     )

@@ -40,18 +40,10 @@ def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
             client = open_changes(ctx, region=region)
             _SETTINGS.print_list(call_api(client, lambda client: client.get_settings()), output)
 
-    @app.command(
-        "reset",
-        help="Remove overrides, so that the configuration applies again.\n\n"
-        f"Example: {example.replace(' set ', ' reset ').partition('=')[0]}",
-    )
-    @app.command("set", help=f"Override settings without a restart.\n\nExample: {example}")
-    def update(
+    def update_with_policy(
         ctx: typer.Context,
         settings: _Items,
-        learned: Annotated[
-            Path | None, typer.Option(help="A policy for a region's learning.mode.")
-        ] = None,
+        learned: Annotated[Path | None, typer.Option(help="A policy for learning.mode.")] = None,
         reason: AuditReason = "",
         rehearse: Rehearse = False,
         force: Force = None,
@@ -73,6 +65,24 @@ def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
         )
         gated.view(_SETTINGS).print_list([s for s in result if s.name in (*values, *reset)], output)
 
+    def update(
+        ctx: typer.Context,
+        settings: _Items,
+        reason: AuditReason = "",
+        rehearse: Rehearse = False,
+        force: Force = None,
+        dry_run: DryRun = False,
+        output: Output = Format.TABLE,
+    ) -> None:
+        update_with_policy(ctx, settings, None, reason, rehearse, force, dry_run, output)
+
+    set_help = f"Override settings without a restart.\n\nExample: {example}"
+    app.command("set", help=set_help)(update_with_policy if region else update)
+    app.command(
+        "reset",
+        help="Remove overrides, so that the configuration applies again.\n\n"
+        f"Example: {example.replace(' set ', ' reset ').partition('=')[0]}",
+    )(update)
     return app
 
 

@@ -10,8 +10,14 @@ ADMIN = "admin/root"
 
 def test_policy_file_is_checked_and_the_router_refuses_it(harness: CliHarness) -> None:
     file, body = harness.path / "policy.json", msgspec.json.encode(policy_with())
-    command = ("admin", "router", "set", "learning.mode=shadow", "--learned", str(file))
+    command: tuple[str, ...] = ("pool", "scheduler", "set", "learning.mode=shadow")
+    command += ("--learned", str(file))
     file.write_bytes(body[:-1])
     assert "is not a valid policy" in harness.cli(*command, identity=ADMIN).stderr
-    file.write_bytes(body)
+    command = ("admin", "router", "set", "learning.mode=shadow")
     assert "intertie pool scheduler set" in harness.cli(*command, identity=ADMIN).stderr
+
+
+def test_the_router_says_where_to_set_the_queue_order(harness: CliHarness) -> None:
+    result = harness.cli("admin", "router", "set", "queue.order=arrival", identity=ADMIN)
+    assert "configuration file" in result.stderr

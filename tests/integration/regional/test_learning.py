@@ -72,6 +72,7 @@ async def test_shadow_changes_nothing_and_a_new_region_cannot_promote(
         (mode(1, "on", POLICY), "must be off"),
         (mode(1, "shadow", policy_with(size=1e9)), "not a valid policy"),
         (mode(1, "active", POLICY, gate=pb.GateOptions(force_reason="now")), "cannot be forced"),
+        (mode(1, "shadow", POLICY, gate=pb.GateOptions(dry_run=True)), "active is rehearsed"),
         (mode(1, "active", changed(POLICY, trained_ms=(0, 1 << 50))), "no history"),
     ):
         assert problem in (await refusal_of(update(request))).message

@@ -11,6 +11,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.snapshot_file import load_snapshot, save_snapshot, staleness_warning
 from intertie.model.validate import resource_requests
+from intertie.rules.scheduling.order import OrderMode
 from intertie.rules.scheduling.snapshot import TwinSnapshot
 from tests.support.datasets import data_file
 from twin.traces.convert import ImportOptions, import_trace
@@ -48,6 +49,12 @@ def sizes(snapshot: TwinSnapshot) -> dict[str, tuple[int, float, int, int]]:
         t.name: (r.nodes, r.device_millis / 1000, r.memory >> 20, t.work_ms // 1000)
         for t, r in found
     }
+
+
+def test_order_overrides_the_arrival_order_of_slurm(tmp_path: Path) -> None:
+    for order, expected in ((None, "arrival"), (OrderMode.SHORT_FIRST, "short_first")):
+        (region,) = imported(tmp_path, SACCT, order=order).regions
+        assert region.scheduler.queue.order.mode == expected
 
 
 def test_sacct_jobs_become_the_owners_tasks_and_every_other_row_is_counted(tmp_path: Path) -> None:

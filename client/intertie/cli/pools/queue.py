@@ -115,10 +115,14 @@ def reservations(ctx: typer.Context, output: Output = Format.TABLE) -> None:
 def shares(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """Show each project's weight and recent usage, which decide its place in the queue.
 
+    Eight CPU cores count as one device. Only the region's operators can see the shares.
+
     Example: intertie pool shares
     """
     status = _status(ctx)
     _shares_view(status).print_list(status.shares, output)
+    if status.shares and output in (Format.TABLE, Format.WIDE):
+        print_notice("Eight CPU cores count as one device.")
 
 
 def overview(ctx: typer.Context, output: Output = Format.TABLE) -> None:
