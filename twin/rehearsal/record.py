@@ -8,9 +8,16 @@ from intertie.rules.scheduling.rehearsal import Change, RehearsalMetric
 from intertie.rules.scheduling.snapshot import TwinSnapshot
 from twin.rehearsal.metrics import capacity, usage_metrics
 
+# These thresholds are rules of thumb. A figure must differ by both a factor and a gap, because
+# small values differ by large factors through noise alone.
 _WAIT_FACTOR = 2
+"""Waits react strongly to small errors in the load, so their factor is wide."""
 _MIN_WAIT_GAP_S, _MAX_WAIT_GAP_S = 10, 300
-_USAGE_FACTOR, _MIN_USAGE_GAP, _MAX_USAGE = 1.2, 3, 102
+"""The gap is 1% of the period within these bounds, so that a short snapshot can also warn."""
+_USAGE_FACTOR, _MIN_USAGE_GAP = 1.2, 3
+"""The same work should give nearly the same utilisation. The gap is in percentage points."""
+_MAX_USAGE = 102
+"""A utilisation above 100%, with a margin for rounding, means that nodes are missing."""
 
 
 def with_record(

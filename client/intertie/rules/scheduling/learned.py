@@ -42,6 +42,8 @@ class QueueScore(Value, frozen=True):
             slack_ms: How much longer it can wait, or None if it has no deadline.
             share: The part of its priority class's allocation that its project holds, per weight.
         """
+        # The offsets centre the inputs, so that a change of their weights does not also act as a
+        # bias. They are 0 for one device, a run of e - 1 = 1.7 hours, and a share of a quarter.
         inputs = (
             1.0,
             math.log1p(devices) - math.log(2),
