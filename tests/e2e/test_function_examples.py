@@ -149,4 +149,4 @@ assert decode(encode(grid.shape), None) == (2, 3)
 def test_tensors_keep_their_type_and_shape() -> None:
     if not (python := os.environ.get("INTERTIE_TEST_ML_PYTHON")):
         pytest.skip("INTERTIE_TEST_ML_PYTHON names no interpreter with PyTorch")
-    subprocess.run([python, "-c", TENSORS], cwd=EXAMPLES.parent, check=True)
+    subprocess.run([python, "-c", TENSORS], cwd=EXAMPLES.parent / "client", check=True)
