@@ -15,7 +15,7 @@ from bench.one_region import JobResult, JobSpec
 
 NODE_DEVICES = 8
 _HOUR_MS = 3_600_000
-_HALF_LIFE_MS = 24 * _HOUR_MS
+_HALF_LIFE_MS = 7 * 24 * _HOUR_MS
 _LEVELS_MS = (_HOUR_MS, 5 * _HOUR_MS, 25 * _HOUR_MS)
 """The half-life and the levels are the product's defaults."""
 _Entry = tuple[float, int]

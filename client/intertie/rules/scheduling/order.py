@@ -67,14 +67,15 @@ class OrderPolicy(Value, frozen=True, kw_only=True):
         ageing_factor: A task's delay is this multiple of its expected device time, or of the
             service at which its level begins.
         deadline_horizon_ms: A task with this much slack ranks like a task that was just submitted.
-        usage_half_life_ms: Past usage counts half as much after this time.
+        usage_half_life_ms: Past usage counts half as much after this time. Slurm has the same
+            default. With one day, a project that works in bursts loses its turn within each burst.
     """
 
     mode: OrderMode = OrderMode.SHORT_FIRST
     level_limits_ms: _Levels = (HOUR_MS, 5 * HOUR_MS, 25 * HOUR_MS)
     ageing_factor: Weight = 8.0
     deadline_horizon_ms: Period = 24 * HOUR_MS
-    usage_half_life_ms: Period = 24 * HOUR_MS
+    usage_half_life_ms: Period = 7 * 24 * HOUR_MS
 
     def level(self, attained_ms: int) -> int:
         """Return the feedback level for attained service in device-ms. Level 0 goes first."""
