@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.sites.deployment import HELLO, deploy, wait_for_nodes
+from tests.support.sites.host import HOME
 from tests.support.sites.network import Bed
 from tests.support.sites.runbook import LONG, follow_section, mount_shared_disk, wait_until_prints
 
@@ -47,7 +48,7 @@ def test_federation_and_region_are_restored_on_empty_hosts(bed: Bed) -> None:
     old.region.power_off()
     bed.set_name("eu.example.net", region.address)
     follow_section(region, PAGE, "Restore a region")
-    region.configure("eu/config.toml", {"backup.url": "/srv/backups"})
+    region.configure("eu/config.toml", {"backup.url": f"{HOME}/backups"})
     region.service.restart()
     wait_until_prints(region, "intertie server backup inspect backups", "region-eu")
 

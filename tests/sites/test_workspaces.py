@@ -9,14 +9,14 @@ from playwright.async_api import Page, expect
 
 from tests.support.browser import open_browser
 from tests.support.sites.deployment import join_node, join_region, join_user, start_federation
-from tests.support.sites.host import Host
+from tests.support.sites.host import HOME, Host
 from tests.support.sites.network import Bed
 from tests.support.waiting import eventually_sync
 from tools.environment import NOTEBOOK_WHEELS
 
 pytestmark = pytest.mark.heavy
 
-SSH = "ssh -F /srv/.ssh/config"
+SSH = f"ssh -F {HOME}/.ssh/config"
 """OpenSSH ignores HOME, which the bed has changed."""
 CELL = "open('answer', 'w').write('42'); print('result', 6 * 7)"
 SCALAR = """\

@@ -19,12 +19,14 @@ import tomli_w
 from edge_agent.sandbox.host import SYSTEM_PATH
 from tests.support.cgroups import child_cgroups
 from tests.support.waiting import eventually_sync
+from tools.environment import ROOT
 
 if TYPE_CHECKING:
     from tests.support.sites.network import Site
 
 DOMAIN = "example.net"
-HOME = "/srv"
+HOME = "/media" if ROOT.is_relative_to("/srv") else "/srv"
+"""A private directory is mounted here, so it must not hide the checkout."""
 COMMAND_TIMEOUT_S = 240.0
 """Protects against hangs. It is not a performance requirement."""
 
@@ -69,7 +71,7 @@ class Host:
         name: The short host name.
         dns_name: The full name, such as `fed.example.net`.
         address: The IPv4 address of `eth0`, on the site's network.
-        home: The host's /srv, as the test sees it. Commands start there.
+        home: The host's `HOME`, as the test sees it. Commands start there.
         service: The Intertie service that `tests.support.sites.deployment` started here.
     """
 
