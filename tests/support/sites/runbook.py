@@ -6,7 +6,7 @@ import textwrap
 import tomllib
 
 from tests.support.sites.deployment import Deployment
-from tests.support.sites.host import Host
+from tests.support.sites.host import HOME, Host
 from tests.support.tutorial import ROOT
 from tests.support.waiting import eventually_sync
 
@@ -83,7 +83,7 @@ def follow_section(host: Host, page: str, heading: str, **placeholders: str) -> 
 
 
 def _section(page: str, heading: str) -> str:
-    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
+    text = (ROOT / "docs" / page).read_text(encoding="utf-8").replace("/srv", HOME)
     return re.split(r"\n##+ ", text.partition(f"# {heading}\n")[2])[0]
 
 
