@@ -34,6 +34,7 @@ identity (`intertie auth context list`). Select another context with `--context 
 - A member of an array is named `NAME[INDEX]`.
 - Identify a task by its full name, ID, display name, or a unique prefix of its ID or display name.
   If several tasks share a display name, commands that only read take the newest and say so.
+  Commands that connect to a task ignore those that have ended.
   Identify other resources by ID or full name: `eu` or `regions/eu`.
 - An error prints a line `error: ...`, usually followed by a line `remedy: ...`.
   [errors.md](../errors.md) lists the exit codes.

@@ -49,6 +49,14 @@ def test_shared_name_selects_the_newest_task_only_for_reading(harness: CliHarnes
         assert "is not unique" in harness.cli("task", command, "namesake").stderr
 
 
+def test_connecting_ignores_an_ended_task_with_the_same_name(harness: CliHarness) -> None:
+    harness.cli("task", "cancel", harness.submit("reused"))
+    for is_ambiguous in (False, True):
+        harness.submit("reused")
+        result = harness.cli("task", "exec", "reused", "--", "true")
+        assert ("is not unique" in result.stderr) is is_ambiguous
+
+
 def test_unknown_task_exits_3_with_remedy(harness: CliHarness) -> None:
     result = harness.cli("task", "show", "no-such-thing")
     assert result.exit_code == 3

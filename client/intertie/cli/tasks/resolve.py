@@ -9,7 +9,7 @@ import typer
 from intertie.cli.printing import print_notice
 from intertie.errors import Reason, error, invalid
 from intertie.model.task import Task
-from intertie.sdk.calls.names import quoted
+from intertie.sdk.calls.names import find_task, quoted
 from intertie.sdk.client import Client
 
 _REQUIREMENT = re.compile(r"([^=!,]+)(==|!=|=)(.*)", re.DOTALL)
@@ -32,6 +32,11 @@ Selector = Annotated[
 async def resolve(client: Client, text: str) -> Task:
     """Return the only task that a command's argument names. See `Client.find_task`."""
     return await client.find_task(text)
+
+
+async def resolve_live(client: Client, text: str) -> Task:
+    """Like `resolve`, but ended tasks with the same name do not count. Use it to connect."""
+    return await find_task(client, text, prefer_live=True)
 
 
 async def resolve_newest(client: Client, text: str) -> Task:

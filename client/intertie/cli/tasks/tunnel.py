@@ -13,7 +13,7 @@ from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import Format, Output, Project, TaskId
 from intertie.cli.printing import print_json_line, print_notice, print_result
 from intertie.cli.tasks.debug import Rank
-from intertie.cli.tasks.resolve import resolve
+from intertie.cli.tasks.resolve import resolve_live
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.errors import IntertieError, invalid
 from intertie.model.units import format_size
@@ -50,7 +50,7 @@ def port_forward(
     host = f"[{address}]" if ":" in address else address
 
     async def serve(client: Client) -> None:
-        name = str((await resolve(client, task_id)).name)
+        name = str((await resolve_live(client, task_id)).name)
         async with AsyncExitStack() as stack:
             forwards = []
             for local, port in pairs:
@@ -111,7 +111,7 @@ def cp(
         ctx.fail("Give one ID:PATH and one local path. Start a local name that has a colon with ./")
 
     async def copy(client: Client) -> CopyResult:
-        name = str((await resolve(client, remote[1])).name)
+        name = str((await resolve_live(client, remote[1])).name)
         method = client.copy_from_task if remote_source else client.copy_to_task
         paths = (remote[2], target) if remote_source else (source, remote[2])
         with transfer_progress("Copying") as on_progress:
