@@ -73,7 +73,8 @@ def explain(spec: ContainerSpec, message: str) -> str:
     wrapped = (hook["args"] for hook in hooks if hook["path"] == setpriv)
     programs = dict.fromkeys(arguments[arguments.index("--") + 1] for arguments in wrapped)
     message = message.replace(setpriv, " or ".join(programs))
-    if message.startswith("timeout expired"):
+    # crun does not always pass the timeout on. A hook that has exited has a code from 0 to 255.
+    if message.startswith("timeout expired") or message.endswith("(exit code: -1)"):
         message = f"a hook hangs: {message}"
     try:
         with open(_log_path(spec), "rb") as file:
