@@ -63,7 +63,7 @@ class S3Server:
     def __exit__(self, *_: object) -> None:
         self.kill()
 
-    def start(self) -> None:
+    def start(self, retries: int = 2) -> None:
         """Start the server and wait until it stores objects."""
         assert WEED.exists(), "SeaweedFS is not installed: run make test-all"
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -91,7 +91,13 @@ class S3Server:
                 stderr=log,
                 cwd=self._directory,
             )
-        eventually_sync(self._is_ready, START_S, 0.25, what="the S3 server")
+        try:
+            eventually_sync(self._is_ready, START_S, 0.25, what="the S3 server")
+        except RuntimeError:
+            # SeaweedFS sometimes crashes in a data race while it reads its configuration.
+            if not retries:
+                raise
+            self.start(retries - 1)
 
     def kill(self) -> None:
         """Kill the server. It needs 30 s to stop on SIGTERM."""
