@@ -38,8 +38,9 @@ class NoOversubscription:
 class NoStarvation:
     """The oldest feasible job of the highest waiting priority starts within `limit_ms`.
 
-    Its time begins again when a job of a higher priority starts. The limit must allow for ageing,
-    for fair share and for a few of the longest runs.
+    Its time begins again when a job of a higher priority starts, or when a preempted task of its
+    project resumes that has waited for longer. The limit must allow for ageing, for fair share and
+    for a few of the longest runs.
     """
 
     limit_ms: int
@@ -58,11 +59,17 @@ class NoStarvation:
         oldest = min(waiting, key=lambda job: (job.priority, job.queued_ms, job.key), default=None)
         started = (state.running.by_key[each.run_key].job for each in _placements(plan))
         if oldest is not self._oldest or (
-            oldest is not None and any(job.priority < oldest.priority for job in started)
+            oldest is not None and any(_goes_before(job, oldest) for job in started)
         ):
             self._oldest, self._since_ms = oldest, state.now_ms
         if oldest is not None and until_ms - self._since_ms > self.limit_ms:
             raise ViolationError(f"at {until_ms}: {oldest.key} starves since {self._since_ms}")
+
+
+def _goes_before(job: Job, oldest: Job) -> bool:
+    if (job.priority, job.project) == (oldest.priority, oldest.project):
+        return job.info.preemptions > 0 and job.waiting_since_ms < oldest.waiting_since_ms
+    return job.priority < oldest.priority
 
 
 @dataclass
