@@ -254,6 +254,8 @@ def missing_packages(purpose: str) -> list[str]:
     ]
     if purpose != "demo" and not any(Path("/usr/lib").glob("*/libnss_wrapper.so")):
         missing.append("libnss-wrapper")
+    if purpose == "heavy" and not Path("/usr/lib/python3/dist-packages/mpi4py").exists():
+        missing += ["openmpi-bin", "python3-mpi4py"]
     if needs_guest and not DEBIAN_KEYRING.exists():
         missing.append("debian-archive-keyring")
     if importlib.util.find_spec("ensurepip") is None:
