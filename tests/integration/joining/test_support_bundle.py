@@ -1,7 +1,7 @@
 """A support bundle describes a service, and has none of the secrets that were planted in it."""
 
 import json
-import tarfile
+import subprocess
 from pathlib import Path
 
 from intertie.transport.versions import software
@@ -46,8 +46,7 @@ def test_bundle_is_useful_and_has_no_secrets(harness: JoinHarness, tmp_path: Pat
 
     options = ("--config", str(config), "--log", str(log), "--out", str(out))
     assert not harness.json("server", "support-bundle", *options, config="eu.toml")["notes"]
-    with tarfile.open(out) as archive:
-        archive.extractall(tmp_path, filter="data")
+    subprocess.run(["tar", "-xf", out, "-C", tmp_path], check=True)
     files = {path.name: path.read_text() for path in (tmp_path / "intertie-support").iterdir()}
 
     log_key = (tmp_path / "eu" / "state" / "keys" / "log.key").read_text().strip()
