@@ -286,6 +286,9 @@ class LightRegion(FakeRegion):
         """Whether the federation has cosigned a record of the region's log."""
         return self._publisher.cosigned_size > 0
 
+    async def prepare(self, _assign: Assign) -> None:
+        """Do nothing, because `read` does not validate the spec."""
+
     def read(self, number: int, assign: Assign, _now_ms: int) -> FederationMessage:
         """Pass an assignment on without verifying its grant."""
         return FederationMessage(session_id=number, message=assign)
