@@ -240,10 +240,12 @@ async def _worker(
     finally:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
+        assert process.stdin is not None, "it was started with a pipe"
+        process.stdin.close()
         # A process that hangs in the driver cannot be killed, so do not wait for ever.
         with suppress(TimeoutError):
             async with asyncio.timeout(SAMPLE_TIMEOUT_S):
-                await process.communicate(b"")
+                await process.communicate()
 
 
 async def _read(process: asyncio.subprocess.Process) -> PluginReport:

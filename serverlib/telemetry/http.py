@@ -59,7 +59,10 @@ class TelemetryServer:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(ConnectionError, TimeoutError):
             try:
-                writer.write(await self._respond(reader))
+                response = await self._respond(reader)
+                if writer.is_closing():  # uvloop raises RuntimeError if the client has left.
+                    return
+                writer.write(response)
                 async with asyncio.timeout(READ_TIMEOUT_S):
                     await writer.drain()
             finally:

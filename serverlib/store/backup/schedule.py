@@ -89,8 +89,12 @@ class BackupSchedule:
         source = await asyncio.to_thread(find_source, self.config)
         command = (sys.executable, "-P", "-m", "serverlib.store.backup.job")
         job = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, stderr=PIPE)
+        assert job.stdin is not None, "it was started with a pipe"
         try:
-            output, crash = await job.communicate(pickle.dumps((source, now_ms)))
+            if not job.stdin.is_closing():  # uvloop raises RuntimeError if the job has ended.
+                job.stdin.write(pickle.dumps((source, now_ms)))
+                job.stdin.close()
+            output, crash = await job.communicate()
         finally:
             with suppress(ProcessLookupError):
                 job.kill()

@@ -1,5 +1,7 @@
 """The NVIDIA plug-in and the monitor's recovery, against a library with NVML's ABI."""
 
+import subprocess
+import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
@@ -192,6 +194,18 @@ async def test_monitor_recovers_without_blaming_the_device(
     write_state(nvml, GPUS[:1])
     await eventually(lambda: monitor.samples()[0].utilization_percent, within_s=90)
     assert not monitor.events()
+
+
+def test_a_vendor_crash_is_survived_on_the_agents_event_loop(nvml: Path) -> None:
+    """The agent runs on uvloop, whose closed pipes behave unlike those of the tests' loop."""
+    write_state(nvml, [replace(GPUS[0], errors={"nvmlDeviceGetUUID": CRASH})])
+    program = (
+        "import uvloop\n"
+        "from edge_agent.devices.monitor import discover_devices\n"
+        "print(uvloop.run(discover_devices())[0].status)"
+    )
+    status = subprocess.check_output([sys.executable, "-c", program], text=True)
+    assert "a vendor call crashed" in status
 
 
 @pytest.mark.heavy
