@@ -14,6 +14,8 @@ COVERAGE = ROOT / ".tools" / "coverage"
 SEEDS = 100
 """Number of simulator seeds in `make test`."""
 SMOKE_TEST = "tests/e2e/test_smoke.py"
+COVERAGE_TIMEOUT_S = 600
+"""Timeout of one test under coverage, which makes Python code several times slower."""
 PART_LIMIT_S = 5_400
 """Timeout of a check in `make test-all`. It is three times the longest expected duration."""
 
@@ -63,7 +65,7 @@ def _chaos(seconds: int) -> Check:
 
 
 def _with_coverage(check: Check) -> Check:
-    command = _module("coverage", "run", *check.command[1:])
+    command = _module("coverage", "run", *check.command[1:], f"--timeout={COVERAGE_TIMEOUT_S}")
     directory = COVERAGE / check.name
     environment = {**check.environment, "COVERAGE_FILE": str(directory / "data")}
     return replace(
