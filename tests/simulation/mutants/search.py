@@ -10,6 +10,9 @@ from tests.simulator.checkers.base import Violation
 from tests.simulator.swarm.generate import generate_plan
 from tests.simulator.swarm.run import simulate
 
+PROFILE_COST = 3
+"""A simulation that records the executed code takes about as long as this many plain ones."""
+
 
 def detect(mutant: Mutant, seed: int) -> Violation | None:
     """Simulate a seed with the mutant applied. Return the first expected violation, or None."""
@@ -30,9 +33,7 @@ def search(
         if not survivors:
             break
         seed_count += 1
-        # A seed cannot detect a mutant whose code it never executes.
-        executed = _executed_code(seed)
-        for mutant in [m for m in survivors if _mutated_code(m) & executed]:
+        for mutant in _candidates(survivors, seed):
             violation = detect(mutant, seed)
             if violation is not None:
                 survivors.remove(mutant)
@@ -41,6 +42,14 @@ def search(
     for mutant in survivors:
         write(f"{mutant.name}: survived {seed_count} seeds")
     return detected
+
+
+def _candidates(mutants: Sequence[Mutant], seed: int) -> list[Mutant]:
+    """Omit the mutants whose code the seed never executes, if finding them saves time."""
+    if len(mutants) <= PROFILE_COST:
+        return list(mutants)
+    executed = _executed_code(seed)
+    return [mutant for mutant in mutants if _mutated_code(mutant) & executed]
 
 
 def _mutated_code(mutant: Mutant) -> set[CodeType]:
