@@ -8,7 +8,8 @@ import random
 from collections.abc import Iterable
 from dataclasses import replace
 
-from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
+from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec, Tolerance
+from intertie.model.states import OnDisconnect
 from tests.simulator.replicas.database import STORE
 from tests.simulator.replicas.etcd import ETCD
 from tests.simulator.services.federation import FEDERATION
@@ -136,6 +137,26 @@ def stale_leader(rng: random.Random, plan: Plan) -> Plan:
             ),
         ),
     )
+
+
+def restart_during_partition(rng: random.Random, plan: Plan) -> Plan:
+    """Partition a region that runs `move` tasks, and restart the federation within its lease."""
+    region = rng.choice(plan.regions).id
+    at_ms = rng.randint(4_000, plan.safety_ms // 3)
+    spec = TaskSpec(
+        run=RunSpec(command=("true",)),
+        resources=Resources(cpu=250, memory=1 << 27, disk=1 << 20),
+        tolerance=Tolerance(on_disconnect=OnDisconnect.MOVE, move_after=2_000),
+    )
+    movable = [ClientRequest(kind="submit", at_ms=at_ms - 1_500, spec=spec)] * 6
+    crash_ms, down_ms = at_ms + rng.randint(50, 1_500), rng.randint(50, 1_000)
+    faults = []
+    for replica in plan.federations:
+        faults += [
+            Fault(kind="partition", at_ms=at_ms, for_ms=20_000, target=region, other=replica),
+            Fault(kind="crash", at_ms=crash_ms, for_ms=down_ms, target=replica),
+        ]
+    return _add_faults(replace(plan, requests=(*plan.requests, *movable)), faults)
 
 
 def degraded_backends(rng: random.Random, plan: Plan) -> Plan:

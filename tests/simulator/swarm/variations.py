@@ -14,6 +14,7 @@ from tests.simulator.swarm.correlated_faults import (
     kernel_hang,
     network_split,
     removed_nodes_return,
+    restart_during_partition,
     rolling_partitions,
     site_power_loss,
     stale_leader,
@@ -149,6 +150,7 @@ _VARIATIONS: dict[str, tuple[float, *tuple[Variation, ...]]] = {
     ),
     "pipelines": (0.15, _pipelines),
     "region restored": (0.09, restores.add_region_restore),
+    "restart_during_partition": (0.04, restart_during_partition),
 }
 """For each variation: its probability, and the functions that apply it.
 
