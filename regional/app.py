@@ -197,7 +197,9 @@ class Application(BaseApplication):
         self.nodes.close_all(error(Reason.SHUTTING_DOWN, "The scheduler is stopping."))
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
-        for client in self._clients:
+        # The replay of the log can still end below, and would then start the clients again.
+        clients, self._clients = self._clients, []
+        for client in clients:
             await client.stop()
         for part in (
             *self._providers.values(),
@@ -221,7 +223,7 @@ class Application(BaseApplication):
         for closing in (self._imports, self._source, self._channels, self._store):
             if closing is not None:
                 await closing.close()
-        self._clients, self._providers = [], {}
+        self._providers = {}
         self._server = self._commit_loop = self._store = self._channels = self._source = None
         self.publisher = self._sequencer = self._telemetry = self._console = None
         self._sweepers = ()

@@ -1,5 +1,7 @@
 """Sessions of a region with its agents and with the federation."""
 
+import asyncio
+
 import grpc.aio
 import pytest
 from structlog.testing import capture_logs
@@ -14,7 +16,7 @@ from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from serverlib.telemetry.metrics import ALARMS
 from serverlib.wire.agent import agent_message_to_pb
 from tests.support.fakes.agent import SMALL
-from tests.support.regional_harness import RegionHarness
+from tests.support.regional_harness import RegionHarness, publisher_of
 from tests.support.waiting import consistently, eventually
 
 HELLO = AgentHello(
@@ -163,3 +165,19 @@ async def test_long_lists_and_names_of_a_node_are_refused(harness: RegionHarness
     assert "over 256 characters" in (await _attach(harness, "eu:node/n1", long_name)).message
     flood = Heartbeat(seq=1, cached={str(n): 0 for n in range(70_000)})
     assert (await _attach(harness, "eu:node/n1", HELLO, flood)).reason is Reason.TOO_LARGE
+
+
+async def test_a_log_that_becomes_ready_during_the_stop_opens_no_session(
+    harness: RegionHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    application = await harness.start()
+    publisher = publisher_of(application)
+    stop_publisher = publisher.stop
+
+    async def become_ready_and_stop() -> None:
+        await publisher._on_ready()
+        await stop_publisher()
+
+    monkeypatch.setattr(publisher, "stop", become_ready_and_stop)
+    await application.stop()
+    assert not [task for task in asyncio.all_tasks() if "federation session" in task.get_name()]
