@@ -48,6 +48,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[RealCluster]:
 @pytest.fixture
 async def user(cluster: RealCluster) -> AsyncIterator[User]:
     async with connect(cluster) as user:
+        await user.wait_for_nodes(len(cluster.description.agents))
         yield user
 
 
@@ -95,6 +96,7 @@ async def test_each_failure_gets_its_recovery(cluster: RealCluster, user: User) 
     }
     task = await user.create(spec_from_dict(fields))
     node = last_run(await _wait_for_progress(user, task, 0)).node
+    assert node == "agent-1", "the only large device must stay in service"
     await _inject(cluster, node, "xid", "79")
 
     waited = await asyncio.to_thread(cluster.cli, "task", "wait", task.id)

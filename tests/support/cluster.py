@@ -224,6 +224,21 @@ class User:
         await eventually(check, within_s, 0.1, what=what)
         return seen[0]
 
+    async def wait_for_nodes(self, count: int) -> None:
+        """Wait until the regions' summaries list `count` nodes.
+
+        A summary follows a node's arrival with a delay. Until then, a task with variants can get
+        one that is not its first choice.
+        """
+
+        async def check() -> bool:
+            summaries = [each.summary async for each in self.client.list_regions() if each.summary]
+            classes = [each for summary in summaries for each in summary.classes]
+            assert sum(each.nodes for each in classes if not each.is_secondary) == count, classes
+            return True
+
+        await eventually(check, WAIT_TIMEOUT_S, 0.1, what=f"{count} nodes in the summaries")
+
     async def wait_running(self, task: Task, within_s: float = WAIT_TIMEOUT_S) -> Run:
         """Wait until the task's process runs, and return the run."""
         found = await self.wait_until(task, is_running, "a running process", within_s)

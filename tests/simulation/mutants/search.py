@@ -11,7 +11,7 @@ from tests.simulator.swarm.generate import generate_plan
 from tests.simulator.swarm.run import simulate
 
 PROFILE_COST = 3
-"""A simulation that records the executed code takes about as long as this many plain ones."""
+"""With this many mutants or fewer, run them all instead of first recording the executed code."""
 
 
 def detect(mutant: Mutant, seed: int) -> Violation | None:

@@ -22,7 +22,7 @@ FREE_ATTEMPTS_PER_NODE = 10
 """Limits free retries, so that a flapping device or a dishonest region cannot cause a loop."""
 _GROWTH_PERCENT = (200, 150, 110)
 """Sizes to try after an OOM. 110% skips other models of the same nominal size, such as 80 GB."""
-_IS_ALLOWED = "matches the task's constraints and budget"
+_IS_ALLOWED = "is in service and matches the task's constraints and budget"
 
 
 class Action(StrEnum):
