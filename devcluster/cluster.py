@@ -243,15 +243,9 @@ class Cluster:
             if name in self.description.agents:
                 self._enroll(name)
             if name not in self.processes.alive():
-                self._free_telemetry(name)
+                self.layout.update(lambda description: with_free_telemetry(description, name))
             configs.write(self.layout, name, self._config(name))
         return self.processes.start(name, self._argv(name), self._health(name))
-
-    def _free_telemetry(self, name: str) -> None:
-        before = self.description
-        after = with_free_telemetry(before, name)
-        if after is not before:
-            self.layout.save(after)
 
     def kill(self, name: str) -> None:
         """Kill a process with SIGKILL. For an agent, also kill its supervisor and its tasks."""
@@ -290,8 +284,8 @@ class Cluster:
         self.layout.joined(region).mkdir(mode=0o700, parents=True, exist_ok=True)
         if not run_blocking(joining.request_join(self.layout, self.description, entry)):
             return False
-        regions = {**self.description.regions, region: replace(entry, is_pending=False)}
-        self.layout.save(replace(self.description, regions=regions))
+        joined = {region: replace(entry, is_pending=False)}
+        self.layout.update(lambda current: replace(current, regions={**current.regions, **joined}))
         write_contexts(self.layout, self.description)
         return True
 

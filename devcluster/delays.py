@@ -9,7 +9,7 @@ import socket
 from dataclasses import replace
 from typing import Any
 
-from devcluster.layout import Description, DevRtt, Layout
+from devcluster.layout import Description, DevRtt, Layout, write_json
 from intertie.errors import Reason, error
 
 RESPONSE_TIMEOUT_S = 5.0
@@ -43,8 +43,7 @@ def write_delays(layout: Layout, description: Description) -> None:
         for rtt in description.rtts
         for origin, place in ((rtt.first, rtt.second), (rtt.second, rtt.first))
     ]
-    text = json.dumps({"routes": routes, "paths": paths}, indent=2)
-    layout.delays_file.write_text(text + "\n", encoding="utf-8")
+    write_json(layout.delays_file, {"routes": routes, "paths": paths})
 
 
 def write_latencies(layout: Layout, description: Description) -> None:
@@ -59,19 +58,21 @@ def write_latencies(layout: Layout, description: Description) -> None:
         {"from": region.id, "to": region.id, "p95_ms": 0.0}
         for region in description.regions.values()
     ]
-    text = json.dumps({"type": "intertie.latencies/v1", "pairs": pairs}, indent=2)
-    layout.latencies_file.write_text(text + "\n", encoding="utf-8")
+    write_json(layout.latencies_file, {"type": "intertie.latencies/v1", "pairs": pairs})
 
 
 def change_rtt(layout: Layout, first: str, second: str, ms: float) -> None:
     """Save a round-trip time for the next start of the proxy and the replica."""
-    description = layout.load()
     pair = {first, second}
-    old = next((rtt for rtt in description.rtts if {rtt.first, rtt.second} == pair), None)
-    jitter_ms = old.jitter_ms if old is not None else 0.0
-    new = DevRtt(first, second, ms, jitter_ms, "intertie dev rtt")
-    rest = tuple(rtt for rtt in description.rtts if rtt is not old)
-    layout.save(replace(description, rtts=(*rest, new)))
+
+    def change(description: Description) -> Description:
+        old = next((rtt for rtt in description.rtts if {rtt.first, rtt.second} == pair), None)
+        jitter_ms = old.jitter_ms if old is not None else 0.0
+        new = DevRtt(first, second, ms, jitter_ms, "intertie dev rtt")
+        rest = tuple(rtt for rtt in description.rtts if rtt is not old)
+        return replace(description, rtts=(*rest, new))
+
+    layout.update(change)
 
 
 def send_delay_command(layout: Layout, command: dict[str, Any]) -> list[dict[str, Any]]:

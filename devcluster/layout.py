@@ -4,11 +4,13 @@ Ports are chosen once and saved, so a killed process restarts at the same addres
 telemetry port changes, if another program has taken it.
 """
 
+import fcntl
 import json
 import random
 import re
 import socket
-from collections.abc import Collection, Mapping, Sequence
+import threading
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
@@ -307,8 +309,15 @@ class Layout:
 
     def save(self, description: Description) -> None:
         """Write the description."""
-        text = json.dumps(asdict(description), indent=2)
-        self.description_file.write_text(text + "\n", encoding="utf-8")
+        write_json(self.description_file, asdict(description))
+
+    def update(self, change: Callable[[Description], Description]) -> None:
+        """Change the description under a file lock, because other commands may run concurrently."""
+        with self.description_file.with_suffix(".lock").open("ab") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            before = self.load()
+            if (after := change(before)) != before:
+                self.save(after)
 
     def load(self) -> Description:
         """Read the description. Raise NOT_FOUND if there is none."""
@@ -327,6 +336,13 @@ class Layout:
     def at(cls, path: Path) -> Self:
         """Return the layout rooted at the absolute form of `path`."""
         return cls(path.expanduser().resolve())
+
+
+def write_json(path: Path, value: object) -> None:
+    """Replace a file atomically, so that a running process never reads a part of it."""
+    temporary = path.with_name(f".{path.name}.{threading.get_native_id()}")
+    temporary.write_text(json.dumps(value, indent=2) + "\n", encoding="utf-8")
+    temporary.replace(path)
 
 
 def describe(

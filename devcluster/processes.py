@@ -21,7 +21,7 @@ from pathlib import Path
 
 from tenacity import RetryError, retry, retry_if_result, stop_after_delay, wait_fixed
 
-from devcluster.layout import Layout
+from devcluster.layout import Layout, write_json
 from devcluster.postgres import is_accepting_connections
 from intertie.base.timeouts import scaled, slow_machine_remedy
 from intertie.errors import IntertieError, Reason, error
@@ -128,9 +128,7 @@ class Processes:
             records = {n: asdict(p) for n, p in self.all().items() if n != name}
             if process is not None:
                 records[name] = asdict(process)
-            temporary = file.with_suffix(".new")
-            temporary.write_text(json.dumps(records, indent=2) + "\n", encoding="utf-8")
-            temporary.replace(file)
+            write_json(file, records)
 
     def startup_error(self, name: str, what: str) -> IntertieError:
         """Return the error "<name> <what>" with the last lines of the process's log."""

@@ -3,6 +3,7 @@
 import json
 import socket
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -300,3 +301,17 @@ def test_a_default_workspace_fits_an_agent() -> None:
     sizes = dict(each.split("=") for each in DEFAULT_SIZES)
     assert parse_bytes(sizes["resources.memory"]) <= parse_bytes(configs.AGENT_MEMORY)
     assert parse_bytes(sizes["resources.disk"]) <= parse_bytes(configs.AGENT_DISK)
+
+
+def test_concurrent_changes_of_the_description_are_complete_and_kept(tmp_path: Path) -> None:
+    layout = Layout.at(tmp_path)
+    layout.save(describe(1))
+    paths = [f"/data/{number}" for number in range(100)]
+
+    def add(path: str) -> None:
+        layout.update(lambda old: replace(old, host_paths=(*old.host_paths, path)))
+        assert path in layout.load().host_paths
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(add, paths))
+    assert sorted(layout.load().host_paths) == sorted(paths)
