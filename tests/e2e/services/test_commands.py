@@ -30,7 +30,8 @@ def test_a_restricted_service_through_its_life(campus: RealCluster, tmp_path: Pa
     (key,) = re.findall(r"export INTERTIE_API_KEY=(\S+)", deployed)
     curl = dict(re.findall(r"To call it in (\S+):\n\s+(curl .*)", deployed))
     eventually_sync(lambda: {call(each, key) for each in curl.values()} == {"one 200"})
-    assert '"GET / HTTP' in cli("service", "logs", "hello", "--tail", "5")
+    # http.server prints a traceback whenever a client resets its connection.
+    assert '"GET / HTTP' in cli("service", "logs", "hello", "--tail", "200")
 
     page.write_text("two")
     cli("service", "deploy", file)
