@@ -237,16 +237,19 @@ async def test_measured_rtt_changes_where_a_task_may_run(cluster: Cluster, clien
 async def test_origin_here_uses_the_rtt_that_the_client_measured(
     cluster: Cluster, client: Client
 ) -> None:
-    found = await client.measure_rtts()
-    assert found["eu-west"].p95_us < found["cn-south"].p50_us, "the client is in the west"
+    # A busy machine adds tens of milliseconds to a probe, so the delay must be much longer.
     cluster.change_delay("eu-west", "cn-south", 600)
     near = changed(within(), latency=Latency(max_rtt=500, origin="here"))
-    task = await client.create_task(near)
-    ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
+    try:
+        found = await client.measure_rtts()
+        task = await client.create_task(near)
+        ended = await client.wait(str(task.name), timeout_s=WAIT_TIMEOUT_S)
+        async with Client.from_context("cn-south", config=cluster.layout.context_file) as south:
+            plan = await south.plan_task(near)
+    finally:
+        cluster.change_delay("eu-west", "cn-south", 10)
+    assert found["eu-west"].p50_us < 500_000 < found["cn-south"].p50_us, "the client is in the west"
     assert (ended.state, ended.region) == (TaskState.SUCCEEDED, "eu-west")
-    async with Client.from_context("cn-south", config=cluster.layout.context_file) as echo_server:
-        plan = await echo_server.plan_task(near)
-    cluster.change_delay("eu-west", "cn-south", 10)
     assert [v.region for v in plan.verdicts if v.feasible] == ["cn-south"], (
         "the client is in the south"
     )
