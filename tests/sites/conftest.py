@@ -15,8 +15,9 @@ TEST_TIMEOUT_S = 900
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
-            # A test's own marker comes first, so it takes precedence.
-            item.add_marker(pytest.mark.timeout(TEST_TIMEOUT_S))
+            # A marker on the test would override the timeout that its module sets.
+            if item.get_closest_marker("timeout") is None:
+                item.add_marker(pytest.mark.timeout(TEST_TIMEOUT_S))
             if reason := why_unavailable():
                 item.add_marker(pytest.mark.skip(reason=reason))
 

@@ -13,12 +13,14 @@ from tests.support.sites.pytorch import copy_example
 from tests.support.waiting import eventually_sync
 from tools.environment import FLOWER_VENV
 
+WAIT_S = 800
+"""Flower starts PyTorch again for each round, so a training takes 8 minutes on one slow core."""
+
 pytestmark = [
     pytest.mark.heavy,
+    pytest.mark.timeout(3 * WAIT_S),
     pytest.mark.skipif(not FLOWER_VENV.exists(), reason="make test-all installs Flower"),
 ]
-
-WAIT_S = 400
 
 
 def start_region(federation: Host, site: Site, devices: str, options: str) -> Host:
