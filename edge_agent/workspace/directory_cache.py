@@ -14,6 +14,7 @@ agent, and disappears with the run.
 
 import asyncio
 import ctypes
+import glob
 import hashlib
 import json
 import math
@@ -297,7 +298,13 @@ class DirectoryCache:
         await self._evict(victims)
 
     def _pinned(self) -> set[str]:
-        return {pin.name.removeprefix(_PIN) for pin in self._runs.glob(f"*/{LOGS}/{_PIN}*")}
+        return {pin.name.removeprefix(_PIN) for pin in self._pins("*")}
+
+    def _pins(self, key: str) -> list[Path]:
+        """Return the pins of the entries that match `key`, relative to the directory of runs."""
+        # Another thread may remove a run meanwhile, which makes `Path.glob` fail in Python 3.11.
+        pattern = f"*/{LOGS}/{_PIN}{key}"
+        return [Path(pin) for pin in glob.glob(pattern, root_dir=self._runs)]  # noqa: PTH207
 
     def discard(self, blobs: Container[str], tasks: Iterable[str] = ()) -> None:
         """Remove the entries that were made from deleted blobs or by deleted tasks.
@@ -313,7 +320,7 @@ class DirectoryCache:
             record = entry.record
             if record is None or (record.blob not in blobs and deleted.isdisjoint(record.owners)):
                 continue
-            runs = (pin.parents[1].name for pin in self._runs.glob(f"*/{LOGS}/{_PIN}{key}"))
+            runs = (pin.parents[1].name for pin in self._pins(key))
             if users := {run.rpartition("-")[0] for run in runs} - deleted:
                 entry.record = changed(record, owners=tuple(sorted(users)))
                 with suppress(OSError):  # The disk is full. The change lasts until a restart.

@@ -1,12 +1,15 @@
 """The directory cache: sharing, eviction, pins and restarts."""
 
 import asyncio
+import os
+import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from edge_agent.domain.events import RunKey
-from edge_agent.workspace.directories import Directories
+from edge_agent.workspace.directories import LOGS, Directories
 from edge_agent.workspace.directory_cache import DirectoryCache
 from edge_agent.workspace.steps import StagingContext
 from edge_agent.workspace.tree_pool import TreePool, remove_tree
@@ -80,6 +83,25 @@ async def test_only_unpinned_entries_are_evicted_even_after_a_restart(node: Node
     remove_tree(young.directories.root)
     await node.get(node.run(), "z")
     assert (kept.exists(), evicted.exists()) == (True, False)
+
+
+async def test_a_run_may_be_removed_while_its_pins_are_read(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ended = node.run()
+    kept = await node.get(node.run(), "x")
+    await node.get(ended, "y")
+    logs, scandir = Path(ended.directories.root, LOGS), os.scandir
+
+    def remove_and_scan(path: Any) -> Any:
+        if not isinstance(path, int) and Path(path) == logs:
+            monkeypatch.undo()
+            shutil.rmtree(ended.directories.root)
+        return scandir(path)
+
+    monkeypatch.setattr(os, "scandir", remove_and_scan)
+    await node.get(node.run(), "z")
+    assert (kept.exists(), logs.exists()) == (True, False)
 
 
 async def test_entries_of_an_older_agent_keep_no_setuid_file(node: Node) -> None:
