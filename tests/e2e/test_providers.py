@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import glob
 import json
 import os
 import shutil
@@ -21,13 +22,18 @@ from tests.support.providers import command_provider
 from tests.support.waiting import eventually
 
 
+def find(directory: Path, pattern: str) -> list[Path]:
+    """Return the matching paths. `Path.glob` fails if a pilot removes its directory meanwhile."""
+    return [directory / name for name in glob.glob(pattern, root_dir=directory)]  # noqa: PTH207
+
+
 @pytest.fixture(scope="module")
 def machines() -> Iterator[Path]:
     """Return the provider's state directory, on a short path that the users of tasks can enter."""
     directory = Path(tempfile.mkdtemp(prefix="it-"))
     directory.chmod(0o711)
     yield directory
-    for pid_file in directory.glob("*/*.pid"):
+    for pid_file in find(directory, "*/*.pid"):
         with contextlib.suppress(ProcessLookupError, FileNotFoundError):
             os.kill(int(pid_file.read_text()), signal.SIGKILL)
     shutil.rmtree(directory, ignore_errors=True)
@@ -52,8 +58,8 @@ async def test_a_gang_starts_two_pilots_which_are_released_when_idle(
         assert task.state is TaskState.SUCCEEDED, task
         assert await user.logs(task) == b"2\n"
         assert last_run(task).node.startswith("pilot-local-")
-    await eventually(lambda: not list(machines.glob("*/pilot-local-*")), what="released pilots")
-    assert not list(machines.glob("intertie-pilot-*")), "a pilot left its scratch directory"
+    await eventually(lambda: not find(machines, "*/pilot-local-*"), what="released pilots")
+    assert not find(machines, "intertie-pilot-*"), "a pilot left its scratch directory"
 
 
 async def test_the_task_and_the_operator_learn_why_pilots_crash(cluster: RealCluster) -> None:
@@ -62,15 +68,13 @@ async def test_the_task_and_the_operator_learn_why_pilots_crash(cluster: RealClu
         task = await user.create(changed(user.spec("true"), resources=gpu))
 
         async def is_explained() -> bool:
-            found = await user.client.get_task(str(task.name))
-            return found.wait is not None and "the driver is missing" in found.wait.detail
+            explained = await asyncio.to_thread(cluster.cli, "task", "explain", task.id)
+            assert "the driver is missing" in explained.stdout
+            return True
 
-        await eventually(is_explained, every_s=0.2)
-        explained, listed = await asyncio.gather(
-            asyncio.to_thread(cluster.cli, "task", "explain", task.id),
-            asyncio.to_thread(cluster.cli, "pool", "pilots", "-o", "json"),
-        )
-    assert "the driver is missing" in explained.stdout
+        # The reason changes while the region tries another pilot.
+        await eventually(is_explained)
+        listed = await asyncio.to_thread(cluster.cli, "pool", "pilots", "-o", "json")
     assert "provider broken: a pilot ended before it joined: the driver" in listed.stderr
     assert "pilots" in json.loads(listed.stdout)
 
@@ -85,11 +89,11 @@ async def test_a_region_that_dies_while_it_submits_adopts_the_pilot(machines: Pa
         async with connect(cluster) as user:
             task = await user.submit("true")
             await eventually(lambda: marker.exists() and "region" not in cluster.processes.alive())
-            (submitted,) = machines.glob("*/pilot-once-*.lock")
+            (submitted,) = find(machines, "*/pilot-once-*.lock")
             await asyncio.to_thread(cluster.heal)
             task = await user.wait(task)
         assert (task.state, last_run(task).node) == (TaskState.SUCCEEDED, submitted.stem)
-        await eventually(lambda: not list(machines.glob("*/pilot-once-*")), what="no pilot")
+        await eventually(lambda: not find(machines, "*/pilot-once-*"), what="no pilot")
 
 
 @pytest.mark.heavy
