@@ -304,7 +304,8 @@ class DirectoryCache:
         """Return the pins of the entries that match `key`, relative to the directory of runs."""
         # Another thread may remove a run meanwhile, which makes `Path.glob` fail in Python 3.11.
         pattern = f"*/{LOGS}/{_PIN}{key}"
-        return [Path(pin) for pin in glob.glob(pattern, root_dir=self._runs)]  # noqa: PTH207
+        pins = glob.glob(pattern, root_dir=self._runs)  # noqa: PTH207 - see above
+        return [Path(pin) for pin in pins]
 
     def discard(self, blobs: Container[str], tasks: Iterable[str] = ()) -> None:
         """Remove the entries that were made from deleted blobs or by deleted tasks.

@@ -24,7 +24,8 @@ from tests.support.waiting import eventually
 
 def find(directory: Path, pattern: str) -> list[Path]:
     """Return the matching paths. `Path.glob` fails if a pilot removes its directory meanwhile."""
-    return [directory / name for name in glob.glob(pattern, root_dir=directory)]  # noqa: PTH207
+    names = glob.glob(pattern, root_dir=directory)  # noqa: PTH207 - see above
+    return [directory / name for name in names]
 
 
 @pytest.fixture(scope="module")
