@@ -301,7 +301,10 @@ class DirectoryCache:
         return {pin.name.removeprefix(_PIN) for pin in self._pins("*")}
 
     def _pins(self, key: str) -> list[Path]:
-        """Return the pins of the entries that match `key`, relative to the directory of runs."""
+        """Return the pin files that mark an entry as in use, relative to the directory of runs.
+
+        `key` is the entry's key, or "*" for all entries.
+        """
         # Another thread may remove a run meanwhile, which makes `Path.glob` fail in Python 3.11.
         pattern = f"*/{LOGS}/{_PIN}{key}"
         pins = glob.glob(pattern, root_dir=self._runs)  # noqa: PTH207 - see above

@@ -14,7 +14,7 @@ from tests.support.waiting import eventually_sync
 from tools.environment import FLOWER_VENV
 
 WAIT_S = 800
-"""Flower starts PyTorch again for each round, so a training takes 8 minutes on one slow core."""
+"""Timeout of one training. It is long because Flower starts PyTorch again for each round."""
 
 pytestmark = [
     pytest.mark.heavy,
