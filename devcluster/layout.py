@@ -10,13 +10,14 @@ import random
 import re
 import socket
 import threading
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Self
 
 from devcluster.plan import ClusterPlan, RegionPlan
+from devcluster.ports import PortAllocator
 from intertie.errors import Reason, check_format_version, error
 
 REGION = "suzhou-core"
@@ -26,8 +27,6 @@ PROJECT = "demo"
 FORMAT = 3
 ETCD_MEMBERS = 3
 """Size of etcd in a cluster with several replicas. It tolerates the loss of one member."""
-FIRST_PORT, LAST_PORT = 10_000, 30_000
-"""The ports above are for the rendezvous of gangs, which share the host's network here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -351,7 +350,7 @@ def describe(
     """Describe a new single-region cluster, choosing free ports."""
     assert postgres or replicas == 1, "several replicas require PostgreSQL"
     with ExitStack() as stack:
-        ports = _PortAllocator(stack, rng)
+        ports = _ClusterPortAllocator(stack, rng)
         members = {
             f"agent-{n}": Agent(Ports(0, ports.take()), JURISDICTION) for n in range(1, agents + 1)
         }
@@ -384,7 +383,7 @@ def describe_plan(
     """Describe a new multi-region cluster. Each region's process is named after the region."""
     assert postgres or replicas == 1, "several replicas require PostgreSQL"
     with ExitStack() as stack:
-        ports = _PortAllocator(stack, rng)
+        ports = _ClusterPortAllocator(stack, rng)
         shared = _shared(ports, replicas, [each.id for each in plan.region], postgres=postgres)
         names = ["federation", *shared["standbys"]]
         return Description(
@@ -411,7 +410,7 @@ def with_free_telemetry(description: Description, name: str) -> Description:
         return description
     known = {int(number) for number in re.findall(r"\d+", json.dumps(asdict(description)))}
     with ExitStack() as stack:
-        return description.with_telemetry(name, _PortAllocator(stack, None, known).take())
+        return description.with_telemetry(name, _ClusterPortAllocator(stack, None, known).take())
 
 
 def _is_free(port: int) -> bool:
@@ -423,7 +422,7 @@ def _is_free(port: int) -> bool:
 
 
 def _shared(
-    ports: "_PortAllocator", replicas: int, regions: Sequence[str], *, postgres: bool
+    ports: "_ClusterPortAllocator", replicas: int, regions: Sequence[str], *, postgres: bool
 ) -> dict[str, Any]:
     """Allocate ports for consoles, standby replicas, PostgreSQL and additional etcd members."""
     members = range(2, ETCD_MEMBERS + 1) if replicas > 1 else ()
@@ -438,7 +437,7 @@ def _shared(
 
 
 def _planned(
-    region: RegionPlan, plan: ClusterPlan, replicas: Sequence[str], ports: "_PortAllocator"
+    region: RegionPlan, plan: ClusterPlan, replicas: Sequence[str], ports: "_ClusterPortAllocator"
 ) -> DevRegion:
     members = {
         f"{region.id}-{n + 1}": Agent(Ports(0, ports.take()), region.site(n))
@@ -462,29 +461,8 @@ def _planned(
     )
 
 
-class _PortAllocator:
-    """Allocates free ports and keeps them bound until `stack` closes, so that all are distinct.
-
-    The ports are below the ephemeral range. Otherwise an outgoing connection could take the port of
-    a killed process before it restarts.
-    """
-
-    def __init__(
-        self, stack: ExitStack, rng: random.Random | None, known: Collection[int] = ()
-    ) -> None:
-        self._stack = stack
-        self._candidates = [p for p in range(FIRST_PORT, _first_ephemeral_port()) if p not in known]
-        (rng or random.SystemRandom()).shuffle(self._candidates)
-
-    def take(self, *, udp: bool = False) -> int:
-        """Allocate a TCP or UDP port."""
-        kind = socket.SOCK_DGRAM if udp else socket.SOCK_STREAM
-        while True:
-            port = self._candidates.pop()
-            listener = self._stack.enter_context(socket.socket(type=kind))
-            with suppress(OSError):
-                listener.bind(("127.0.0.1", port))
-                return port
+class _ClusterPortAllocator(PortAllocator):
+    """Allocates the groups of ports that the processes of a cluster need."""
 
     def pair(self) -> Ports:
         """Allocate the gRPC and telemetry ports of a process."""
@@ -538,12 +516,3 @@ def _region(raw: Mapping[str, Any]) -> DevRegion:
         joins=raw.get("joins", False),
         is_pending=raw.get("is_pending", False),
     )
-
-
-def _first_ephemeral_port() -> int:
-    """Return the start of the ephemeral port range, clamped to the usable range."""
-    try:
-        first, _ = Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()
-    except OSError:
-        return LAST_PORT
-    return min(max(int(first), FIRST_PORT + 1_000), LAST_PORT)

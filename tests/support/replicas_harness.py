@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import socket
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -12,6 +11,7 @@ from typing import Protocol
 
 import grpc.aio
 
+from devcluster.ports import free_ports
 from devcluster.postgres import LocalPostgres
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
@@ -79,7 +79,7 @@ class Replicas:
 
     def command(self, name: str, changes: Mapping[str, object] = NO_CHANGES) -> list[str]:
         """Return the command line of a replica, with optional overrides."""
-        port = self.ports.setdefault(name, self.free_port())
+        port = self.ports.setdefault(name, free_ports(1)[0])
         identity = self.root / f"identity-{name}"
         if not identity.exists():
             self.pki.directory(f"federation/{name}", path=identity)
@@ -107,12 +107,6 @@ class Replicas:
         }
         settings = (part for key, value in flags.items() for part in ("--set", f"{key}={value}"))
         return [sys.executable, "-m", "federation", *settings]
-
-    @staticmethod
-    def free_port() -> int:
-        with socket.socket() as listener:
-            listener.bind(("127.0.0.1", 0))
-            return int(listener.getsockname()[1])
 
     def address(self, name: str) -> str:
         return f"127.0.0.1:{self.ports[name]}"

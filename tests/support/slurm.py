@@ -9,17 +9,17 @@ import os
 import secrets
 import shlex
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from devcluster.ports import free_ports
 from tests.support.waiting import eventually_sync
 from tools.environment import ROOT, SLURM_PROGRAMS, install_debian_packages
 
@@ -167,7 +167,7 @@ def _write_files(root: Path) -> None:
     (root / "jobs").chmod(0o1777)
     (root / "munge.key").touch(0o600)
     (root / "munge.key").write_bytes(secrets.token_bytes(128))
-    port, *node_ports = _free_ports(1 + NODES)
+    port, *node_ports = free_ports(1 + NODES)
     nodes = "\n".join(
         f"NodeName=n{n} NodeHostname=localhost NodeAddr=127.0.0.1 Port={node_port} "
         f"CPUs={CORES} RealMemory={MEMORY_MIB} Gres=gpu:{GPUS}"
@@ -179,14 +179,6 @@ def _write_files(root: Path) -> None:
         )
     )
     (root / "gres.conf").write_text("Name=gpu File=/dev/null\nName=gpu File=/dev/zero\n")
-
-
-def _free_ports(count: int) -> Sequence[int]:
-    with contextlib.ExitStack() as stack:
-        sockets = [
-            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
-        ]
-        return [each.getsockname()[1] for each in sockets]
 
 
 def _start_script(root: Path) -> str:

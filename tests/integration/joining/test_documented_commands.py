@@ -5,23 +5,20 @@ as real processes.
 """
 
 import os
-import random
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
 
 from devcluster.cluster import supervisor_pids
-from devcluster.layout import FIRST_PORT, LAST_PORT
+from devcluster.ports import free_ports
 from intertie.sdk.membership.selftest import host_problems
 
 PAGE = Path(__file__).parents[3] / "docs" / "operate" / "joining.md"
@@ -146,28 +143,14 @@ class Hosts:
         shutil.rmtree(self.root, ignore_errors=True)
 
 
-def free_ports() -> dict[str, str]:
-    """Choose free ports outside the ephemeral range, as `intertie dev` does."""
-    with ExitStack() as stack:
-        found: list[str] = []
-        while len(found) < len(PORTS):
-            listener = stack.enter_context(socket.socket())
-            port = random.SystemRandom().randrange(FIRST_PORT, LAST_PORT)
-            try:
-                listener.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            found.append(str(port))
-        return dict(zip(PORTS, found, strict=True))
-
-
 @pytest.fixture
 def hosts() -> Iterator[Hosts]:
     agent = {"INTERTIE_AGENT_UID_BASE": str(FIRST_UID), "INTERTIE_AGENT_TASK__CGROUP": "none"}
     agent["INTERTIE_AGENT_SANDBOX__VETH"] = "false"
     if host_problems()["sandbox"]:
         agent["INTERTIE_AGENT_SANDBOX__GUESTS_WITHOUT_SANDBOX"] = "true"
-    hosts = Hosts(Path(tempfile.mkdtemp(prefix="three-")), free_ports(), agent)
+    ports = dict(zip(PORTS, map(str, free_ports(len(PORTS))), strict=True))
+    hosts = Hosts(Path(tempfile.mkdtemp(prefix="three-")), ports, agent)
     yield hosts
     hosts.end()
 

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 
 import pytest
 
+from devcluster.ports import free_ports
 from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
 from intertie.identity.ca_files import write_authority
@@ -65,7 +66,7 @@ async def test_new_leader_serves_while_a_frozen_leader_holds_the_join_port(
     replicas: Replicas,
 ) -> None:
     write_authority(replicas.root / "ca", replicas.pki.root)
-    listen = f"127.0.0.1:{replicas.free_port()}"
+    listen = f"127.0.0.1:{free_ports(1)[0]}"
     replicas.settings = {
         "enrollment.ca_dir": replicas.root / "ca",
         "enrollment.listen": listen,

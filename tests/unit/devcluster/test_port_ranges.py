@@ -1,8 +1,17 @@
 """A development federation and the gangs that it runs listen on the same machine."""
 
-from devcluster import layout
+from pathlib import Path
+
+from devcluster.ports import LAST_PORT, free_ports
 from intertie.model.egress import RENDEZVOUS_PORTS
 
 
 def test_no_service_can_take_the_rendezvous_port_of_a_gang() -> None:
-    assert RENDEZVOUS_PORTS.start >= layout.LAST_PORT
+    assert RENDEZVOUS_PORTS.start >= LAST_PORT
+
+
+def test_the_kernel_cannot_give_a_free_port_to_another_socket() -> None:
+    first, last = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
+    ports = free_ports(50)
+    assert len(set(ports)) == 50
+    assert not [port for port in ports if first <= port <= last]

@@ -1,25 +1,20 @@
 """The gang example, with two local processes as its ranks."""
 
 import json
-import socket
 
 import pytest
 
+from devcluster.ports import free_ports
 from tests.support.examples import CopyExample
 
 pytest.importorskip("sklearn", reason="the extra `examples` is not installed")
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port: int = listener.getsockname()[1]
-        return port
-
-
 def test_two_ranks_train_identical_model(
     copy_example: CopyExample,
 ) -> None:
-    where = {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(free_port()), "INTERTIE_NODES": "2"}
+    (port,) = free_ports(1)
+    where = {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(port), "INTERTIE_NODES": "2"}
     tasks = [copy_example("gang", f"rank{rank}") for rank in range(2)]
     started = [
         task.start(extra={**where, "INTERTIE_NODE_RANK": str(rank)})
