@@ -154,7 +154,7 @@ class RegionBlobs:
         """Upload a chunk that is in memory, unless the region has it. Raises as `upload`."""
         offset = (await self._resume_offsets([chunk.sha256])).get(chunk.sha256, 0)
         if offset is not None:
-            await self._retry(partial(self._upload, chunk, offset, in_memory=True))
+            await self._upload(chunk, offset, in_memory=True)
 
     async def get(self, sha256: str, max_bytes: int, restoring_task: str = "") -> bytes:
         """Return the content of a small blob.
@@ -232,7 +232,7 @@ class RegionBlobs:
         large = [source for source in distinct if source.size > SMALL_BYTES or len(distinct) > 2]
         offsets = await self._resume_offsets([source.sha256 for source in large])
         uploads = (
-            self._retry(partial(self._upload, source, offset))
+            self._upload(source, offset)
             for source in distinct
             if (offset := offsets.get(source.sha256, 0)) is not None
         )
@@ -262,6 +262,15 @@ class RegionBlobs:
         return reply
 
     async def _upload(self, source: UploadSource, offset: int, *, in_memory: bool = False) -> None:
+        """Upload one blob, with retries.
+
+        The region keeps one unfinished upload per node and digest. Equal chunks of a file and equal
+        files of two runs share it, so a call can be overtaken. It then waits for the other call.
+        """
+        attempt = partial(self._try_upload, source, offset, in_memory)
+        await self._retry(attempt, _TRANSIENT | {Reason.OFFSET_MISMATCH})
+
+    async def _try_upload(self, source: UploadSource, offset: int, in_memory: bool) -> None:
         try:
             if offset or not await self._send_directly(source, in_memory):
                 await self._send(source, offset, in_memory)
@@ -292,8 +301,14 @@ class RegionBlobs:
         return False
 
     async def _send(self, source: UploadSource, offset: int, in_memory: bool) -> None:
-        async with self._slots:
-            await self._call_upload(_requests(source, offset, in_memory))
+        try:
+            async with self._slots:
+                await self._call_upload(_requests(source, offset, in_memory))
+        except grpc.aio.AioRpcError as failure:
+            if not offset or error_from_rpc(failure).reason is not Reason.DIGEST_MISMATCH:
+                raise
+            # The first bytes may be from another run, whose file changed. They are now discarded.
+            await self._send(source, 0, in_memory)
 
     async def _call_upload(
         self, requests: AsyncIterator[pb.UploadBlobRequest]
@@ -312,7 +327,9 @@ class RegionBlobs:
         finally:
             call.cancel()
 
-    async def _retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _retry(
+        self, attempt: Callable[[], Awaitable[T]], transient: frozenset[Reason] = _TRANSIENT
+    ) -> T:
         """Retry with backoff while the region is unreachable or overloaded."""
         backoff_s = MIN_BACKOFF_S
         while True:
@@ -324,7 +341,7 @@ class RegionBlobs:
                 last_error = error(
                     Reason.DEADLINE_EXCEEDED, "The transfer from or to the region timed out."
                 )
-            if not (isinstance(last_error, InfrastructureError) or last_error.reason in _TRANSIENT):
+            if not (isinstance(last_error, InfrastructureError) or last_error.reason in transient):
                 raise last_error
             if last_error.reason is Reason.STORE_UNAVAILABLE and backoff_s > MIN_BACKOFF_S:
                 report_blocked(f"waiting for the region: {last_error.message}")

@@ -1,5 +1,7 @@
 """Runs with real processes, from the start command to the final update."""
 
+from hashlib import sha256
+
 import pytest
 
 from intertie.model.states import Outcome, RunState
@@ -199,6 +201,31 @@ async def test_outputs_are_uploaded_and_missing_one_is_reported(site: Site, agen
     assert [file.path for file in end.outputs] == ["a.txt", "d/b.txt"]
     assert await site.region.blobs.get(end.outputs[1].sha256, 100) == b"two\n"
     assert "c.txt" in end.evidence["output"]
+
+
+@pytest.mark.parametrize(("runs", "size"), [(1, 64 * MIB), (4, 8 * MIB)], ids=["chunks", "runs"])
+async def test_equal_content_is_uploaded_concurrently(
+    site: Site, agent: Agent, runs: int, size: int
+) -> None:
+    code = f'head -c {size} /dev/zero > "$INTERTIE_OUTPUT_DIR/a"'
+    commands = [site.command(code, shell=True, disk=128 * MIB) for _ in range(runs)]
+    for command in commands:
+        site.region.send("n1", command)
+    for command in commands:
+        end = await site.region.ended(command)
+        assert dict(end.evidence) == {}
+        assert [file.sha256 for file in end.outputs] == [sha256(bytes(size)).hexdigest()]
+
+
+async def test_wrong_bytes_of_another_run_do_not_fail_an_upload(site: Site, agent: Agent) -> None:
+    digest, node = sha256(bytes(MIB)).hexdigest(), str(site.pki.spiffe_id("eu:node/n1"))
+    unfinished = await site.region.blobs.begin(digest, MIB, owner=node)
+    await unfinished.append(0, b"a file that changed")
+    command = site.command(f'head -c {MIB} /dev/zero > "$INTERTIE_OUTPUT_DIR/a"', shell=True)
+    site.region.send("n1", command)
+    end = await site.region.ended(command)
+    assert dict(end.evidence) == {}
+    assert await site.region.blobs.get(digest, MIB) == bytes(MIB)
 
 
 async def test_sparse_outputs_above_disk_limit_fail_task(site: Site, agent: Agent) -> None:
