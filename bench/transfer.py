@@ -195,7 +195,8 @@ def peak_mib(pid: int) -> float:
 def large_file(out: Report, cluster: Cluster, root: Path) -> None:
     """Measure one large file in both directions."""
     block = random.Random(0).randbytes(MIB)
-    store((block for _ in range(LARGE_MIB)), root / "large")
+    # The blocks differ, because equal chunks of an output are sent only once.
+    store((number.to_bytes(8) + block[8:] for number in range(LARGE_MIB)), root / "large")
     bare_up, bare_down = bare_transfer(root)
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         job = pool.submit(measure_client, cluster.layout.context_file, root)

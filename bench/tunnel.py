@@ -99,6 +99,8 @@ def running(*command: str, **options: Any) -> Iterator[bytes]:
 def measure_ssh(out: Report, directory: Path) -> dict[str, float]:
     """Return the rates of `ssh -L`, and the time of a `direct` keystroke."""
     sshd = shutil.which("sshd", path=f"{os.environ['PATH']}:/usr/sbin") or sys.exit("install sshd")
+    if os.geteuid() == 0:  # sshd needs this directory, which its system service would create.
+        Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)
     port, ssh_port, local = free_ports(3)
     key = str(directory / "key")
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
