@@ -8,6 +8,7 @@ import asyncio
 import random
 import time
 from dataclasses import replace
+from statistics import median
 from urllib.request import urlopen
 
 from bench.harness import Figure, Report, report
@@ -21,7 +22,7 @@ from tests.support import fake_nvml
 from tests.support.fake_nvml import FakeGpu, FakeLink
 from tests.support.waiting import eventually
 
-WINDOW_S, SCRAPE_EVERY_S = 45, 15
+PERIODS, SCRAPE_EVERY_S = 5, 15
 LINKS = [FakeLink("00000000:C0:00.0", peer=2)] * 18
 GPUS = [FakeGpu(f"GPU-{i}", f"00000000:1{i}:00.0", links=LINKS) for i in range(8)]
 
@@ -51,21 +52,32 @@ def cpu_s(pid: int) -> float:
     return sum(each.cpu_ticks for each in family) / TICKS
 
 
-def measure_cost(cluster: NvmlCluster, out: Report) -> None:
-    """Compare the two agents, with their monitor processes, while both are scraped."""
-    agents, rng = {name: pids(cluster)[name] for name in ("agent-1", "agent-2")}, random.Random(0)
+def measure_period(cluster: NvmlCluster, rng: random.Random) -> list[float]:
+    """Return the CPU of both agents, in percent of a core, from one scrape to the next."""
+    agents = {name: pids(cluster)[name] for name in ("agent-1", "agent-2")}
     before, started = [cpu_s(pid) for pid in agents.values()], time.perf_counter()
-    for second in range(WINDOW_S):
+    for name in agents:
+        port = cluster.description.agents[name].telemetry
+        urlopen(f"http://127.0.0.1:{port}/metrics").close()
+    for _ in range(SCRAPE_EVERY_S):
         cluster.write(
             [replace(g, utilization=(rng.randrange(99), rng.randrange(80))) for g in GPUS]
         )
-        for name in agents if second % SCRAPE_EVERY_S == 0 else ():
-            port = cluster.description.agents[name].telemetry
-            urlopen(f"http://127.0.0.1:{port}/metrics").close()
         time.sleep(1)
     elapsed_s = time.perf_counter() - started
     used = zip(map(cpu_s, agents.values()), before, strict=True)
-    busy, idle = (100 * (after - start) / elapsed_s for after, start in used)
+    return [100 * (after - start) / elapsed_s for after, start in used]
+
+
+def measure_cost(cluster: NvmlCluster, out: Report) -> None:
+    """Compare the two agents, with their monitor processes, while both are scraped.
+
+    The median leaves out the self-test, which an agent with a problem repeats after 30 s and then
+    less and less often.
+    """
+    rng = random.Random(0)
+    periods = [measure_period(cluster, rng) for _ in range(PERIODS)]
+    busy, idle = map(median, zip(*periods, strict=True))
     baseline = f"target: under 2; beyond {idle:.2f} for an agent without devices"
     out.add(Figure("sampling_cpu_percent", busy - idle, "% of a core", baseline))
 
