@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 FIRST_PORT, LAST_PORT = 10_000, 30_000
-"""The ports above are for the rendezvous of gangs, which share the host's network here."""
+"""The range to allocate from. Gangs on the same machine use higher ports for their rendezvous."""
 
 
 class PortAllocator:
