@@ -14,6 +14,7 @@ from intertie.terminal import escape
 
 DOMAIN = "intertie"
 """The `domain` of google.rpc.ErrorInfo in all Intertie errors."""
+_MAX_TEXT_CHARS = 32_768
 
 
 class Reason(StrEnum):
@@ -298,7 +299,8 @@ class IntertieError(Exception):
         retry_after_ms: int | None = None,
     ) -> None:
         # A traceback prints this text, which may come from an untrusted region.
-        super().__init__(escape(f"{message} {remedy}".strip(), keep="\n\t"))
+        text = f"{_bounded(message)} {_bounded(remedy)}".strip()
+        super().__init__(escape(text, keep="\n\t"))
         self.reason = reason
         self.message = message
         self.remedy = remedy
@@ -310,6 +312,12 @@ class IntertieError(Exception):
     def entry(self) -> CatalogueEntry:
         """The catalogue entry of this error's reason."""
         return CATALOGUE[self.reason]
+
+
+def _bounded(text: str) -> str:
+    """An error can quote megabytes of a request. Escaping them would block the event loop."""
+    excess = len(text) - _MAX_TEXT_CHARS
+    return f"{text[:_MAX_TEXT_CHARS]} [{excess} more characters]" if excess > 0 else text
 
 
 class CallerError(IntertieError):

@@ -61,3 +61,11 @@ def test_log_filter_is_independent_of_chunk_boundaries(data: bytes, expected: st
     for cut in range(len(data) + 1):
         log = LogFilter()
         assert log.feed(data[:cut]) + log.feed(data[cut:], final=True) + log.interrupt() == expected
+
+
+def test_an_error_escapes_only_the_beginning_of_a_huge_text() -> None:
+    huge = "\x1b" * 4_000_000
+    text = str(error(Reason.NOT_FOUND, huge, remedy="List the regions."))
+    assert len(text) < 200_000
+    assert text.endswith("\\x1b [3967232 more characters] List the regions.")
+    assert len(str(error(Reason.NOT_FOUND, "No such region.", remedy=huge))) < 200_000
