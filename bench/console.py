@@ -2,7 +2,8 @@
 
 `page_cost_ratio` compares the first page of the task list, over HTTP, on two replicas: one stores
 a million tasks and the other a thousand. In both, the newest 100 are pending and the others have
-ended. Requests alternate between the replicas, and the figure is that of the worst filter.
+ended. Requests alternate between the replicas, and the figure is that of the worst filter that
+uses the index. The others have a figure each.
 
 `console_throughput_loss` compares phases of submission with and without fifty open consoles. A
 console follows the `hx-get` triggers of its page and the server's pacing, as `console.js` does.
@@ -52,15 +53,20 @@ BASELINE_TASKS, PENDING, RARE, REPEATS = 1_000, 100, 20, 15
 FILTERS = (
     *(f"state={state}" for state in ("SUCCEEDED", "FAILED", "CANCELLED", "PENDING", "RUNNING")),
     *(f"region={region}" for region in ("eu", "rare", "unused")),
-    *(f"name={name}" for name in ("nightly", "rare", "run-1", "absent")),
+    *(f"exact_name={name}" for name in ("nightly", "rare", "run-1", "absent")),
     *(f"label={label}" for label in ("team=t1", "team=rare", "team=absent", "absent=x")),
     "state=FAILED&region=eu",
     "state=SUCCEEDED&label=team=t1",
     "region=rare&label=team=rare",
-    "state=SUCCEEDED&name=absent",
+    "state=SUCCEEDED&exact_name=absent",
 )
-DISJOINT = "state=FAILED&label=team=t1"
-"""Two common values that no task has together. No index on single fields can answer it quickly."""
+SCANS = {
+    "disjoint_cost_ratio": "state=FAILED&label=team=t1",
+    "prefix_cost_ratio": "name=rare",
+    "user_cost_ratio": "user=absent",
+}
+"""Filters that the index cannot answer quickly, by metric: two common values that no task has
+together, the beginning of a name, and a user. Their pages can be short."""
 CONSOLES, SUBMITTERS = 50, 100
 _PART = re.compile(r'hx-get="([^"]+)" hx-trigger="(load)?(?:, )?(?:every (\d+)s)?"')
 
@@ -129,7 +135,7 @@ async def get(web: httpx.AsyncClient, url: str, *, is_poll: bool = False) -> htt
 async def measure_pages(out: Report, small: httpx.AsyncClient, large: httpx.AsyncClient) -> None:
     """Report the largest ratio of the median times of a filter."""
     clock, medians = time.perf_counter, dict[str, list[float]]()
-    for query in (*FILTERS, DISJOINT):
+    for query in (*FILTERS, *SCANS.values()):
         took: tuple[list[float], list[float]] = ([], [])
         for _ in range(REPEATS):
             rows = []
@@ -139,12 +145,13 @@ async def measure_pages(out: Report, small: httpx.AsyncClient, large: httpx.Asyn
                 times.append(clock() - started)
                 rows.append(page.count('<tr id="task-'))
                 is_short = rows[-1] < 50 and 'rel="next"' in page
-                assert not is_short or query == DISJOINT, f"{query}: a short page"
+                assert not is_short or query not in FILTERS, f"{query}: a short page"
                 assert "not valid" not in page, query
-            assert rows[0] == rows[1], f"{query}: the replicas show {rows} tasks"
+            assert rows[0] == rows[1] or is_short, f"{query}: the replicas show {rows} tasks"
         medians[query] = [median(times) * 1000 for times in took]
-    few, many = medians.pop(DISJOINT)
-    out.add(Figure("disjoint_cost_ratio", many / few, "times", f"{many:.1f} ms against {few:.1f}"))
+    for metric, query in SCANS.items():
+        few, many = medians.pop(query)
+        out.add(Figure(metric, many / few, "times", f"{many:.1f} ms against {few:.1f}"))
     worst = max(medians, key=lambda query: medians[query][1] / medians[query][0])
     few, many = medians[worst]
     note = f"<= 3; worst is {worst}: {many:.1f} ms against {few:.1f} ms"

@@ -155,6 +155,20 @@ async def test_a_restricted_payload_is_neither_stored_nor_logged(
     assert not any(b"patient" in f.read_bytes() for f in harness.state.rglob("*") if f.is_file())
 
 
+async def test_a_search_that_stops_early_links_to_the_tasks_with_exactly_that_name(
+    tasks: TaskServiceStub, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for n in range(1, 60):
+        name = (await tasks.CreateTask(make_create(n, name="old" if n == 1 else "new"))).name
+        await tasks.CancelTask(pb.CancelTaskRequest(name=name, request_id=make_request_id(100 + n)))
+    assert "exact_name" not in (await web.get("/tasks?name=old")).text
+    monkeypatch.setattr("federation.server.task.lists.MAX_SCANNED", 2)
+    page = (await web.get("/tasks?name=old")).text
+    assert "Older tasks have not been searched yet" in page
+    (link,) = re.findall(r'href="([^"]*exact_name[^"]*)"', page)
+    assert (await web.get(f"/tasks{html.unescape(link)}")).text.count('<tr id="task-') == 1
+
+
 async def test_tasks_are_grouped_and_a_pipeline_is_one_row(
     tasks: TaskServiceStub, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
