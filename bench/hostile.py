@@ -123,7 +123,16 @@ async def _attack_console(client: Client, seconds: float, seed: int) -> None:
     ) as browser:
         response = await browser.post("/login", data={"token": token})
         assert response.is_redirect, "the login failed"
-        await _send_all(web.requests(seed), lambda r: web.send(browser, r, task), 2, seconds)
+
+        async def send(request: web.PageRequest) -> str:
+            try:
+                return await web.send(browser, request, task)
+            except httpx.TransportError:
+                # The console closes a connection that is idle for 5 s, and this process has so low
+                # a priority that it can pause for longer in the middle of a request.
+                return "DISCONNECTED"
+
+        await _send_all(web.requests(seed), send, 2, seconds)
 
 
 async def _attack_join_port(client: Client, layout: Layout, seconds: float, seed: int) -> None:
@@ -254,6 +263,14 @@ def _worst_steps(cluster: RealCluster) -> dict[str, float]:
     return worst
 
 
+def _print_slow_steps(cluster: RealCluster) -> None:
+    """Print the warnings that name the requests, because the logs are deleted with the cluster."""
+    for name in cluster.description.servers:
+        for line in cluster.layout.log(name).read_text(errors="replace").splitlines():
+            if "blocked the event loop" in line:
+                print(line, file=sys.stderr)
+
+
 # --- the figures ---------------------------------------------------------------------------------
 
 
@@ -279,6 +296,7 @@ async def under_attack(out: Report, cluster: RealCluster, options: argparse.Name
     p99 = {k: (quantile(during[k], 0.99) * 1000, quantile(quiet[k], 0.99) * 1000) for k in quiet}
     note = "; ".join(f"{k}: p99 {a:.1f} ms, quiet {b:.1f} ms" for k, (a, b) in p99.items())
     out.add(Figure("victim_p99_ratio", max(a / b for a, b in p99.values()), "x", note))
+    _print_slow_steps(cluster)
     if steps := _worst_steps(cluster):
         note = ", ".join(f"{n} {ms:.0f} (quiet {steps_before[n]:.0f})" for n, ms in steps.items())
         out.add(Figure("worst_loop_cpu_ms", max(steps.values()), "ms", note))
@@ -292,7 +310,9 @@ def _add_results(out: Report, name: str, results: list[Any]) -> None:
     out.add(Figure(f"{name}_sent", len(results), "inputs", note))
     internal = [each for each in results if each[1] == "INTERNAL"]
     out.add(Figure(f"{name}_internal_errors", len(internal), "inputs"))
-    for took_s, result, recipe in (*internal[:10], *sorted(results, reverse=True)[:5]):
+    disconnected = [each for each in results if each[1] == "DISCONNECTED"]
+    slowest = sorted(results, reverse=True)[:5]
+    for took_s, result, recipe in (*internal[:10], *disconnected[:10], *slowest):
         print(f"{took_s:6.2f} s {result} {recipe}", file=sys.stderr)
 
 

@@ -161,7 +161,10 @@ async def bench_kubernetes(results: Report) -> None:
     """Measure the first task and the owner's delay on an installation by the Helm chart."""
     with deployed_federation() as deployment:
         size = {"cpu": 1, "memory": "2GiB", "disk": "2GiB"}
-        deployment.install_region(size | {"idle_timeout": "1s", "grace": f"{GRACE_S}s"})
+        timing = {"idle_timeout": "1s", "grace": f"{GRACE_S}s"}
+        # An unprivileged pod cannot have a sandbox, and the chart asks for consent to that.
+        environment = {"INTERTIE_AGENT_SANDBOX__MODE": "auto"}
+        deployment.install_region(size | timing | {"environment": environment})
         async with Client.from_context("ann", config=deployment.contexts) as client:
             await first_task(results, User(client), kubernetes_owner(deployment))
             await owner_delay(results, User(client), kubernetes_owner(deployment))
