@@ -35,12 +35,21 @@ class ExclusionChecker(Checker):
     def _on_restore(self, entry: StoreRestored) -> None:
         self._tasks = {id_: task for id_, task in self._tasks.items() if not entry.lacks(id_)}
         self._tasks.update((task.id, task) for task in entry.tasks)
+        for task in entry.tasks:
+            self._keep_only_stored_exclusions(task)
         self._update_unschedulable(entry.as_commit)
         for kind, key, run in entry.rows:
             if kind in ("run", "done"):
                 self._excluded_nodes.pop((entry.host, key.partition("@")[0]), None)
             if kind == "run" and isinstance(run, RegionRun):
                 self._tokens[key] = run.token
+
+    def _keep_only_stored_exclusions(self, task: Task) -> None:
+        """A resync does not return the exclusions of the runs that ended after the backup."""
+        stored = {node for run in task.runs for node in run.excluded}
+        for (_, name), nodes in self._excluded_nodes.items():
+            if name == str(task.name):
+                nodes.intersection_update(stored)
 
     def _update_unschedulable(self, entry: Committed) -> None:
         for kind, key, value in entry.rows:
