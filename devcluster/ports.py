@@ -11,17 +11,25 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 FIRST_PORT, LAST_PORT = 10_000, 30_000
-"""The range to allocate from. Gangs on the same machine use higher ports for their rendezvous."""
+"""The range of clusters. Gangs on the same machine use higher ports for their rendezvous."""
+_OTHER_PORTS = range(2_000, 7_000)
+"""The range of `free_ports`, below the services' default ports. It must not overlap the range of
+clusters, because a cluster's ports look free until its processes have started."""
 
 
 class PortAllocator:
     """Allocates free ports and keeps them bound until `stack` closes, so that all are distinct."""
 
     def __init__(
-        self, stack: ExitStack, rng: random.Random | None = None, known: Collection[int] = ()
+        self,
+        stack: ExitStack,
+        rng: random.Random | None = None,
+        known: Collection[int] = (),
+        ports: range | None = None,
     ) -> None:
         self._stack = stack
-        self._candidates = [p for p in range(FIRST_PORT, _first_ephemeral_port()) if p not in known]
+        ports = ports or range(FIRST_PORT, _first_ephemeral_port())
+        self._candidates = [port for port in ports if port not in known]
         (rng or random.SystemRandom()).shuffle(self._candidates)
 
     def take(self, *, udp: bool = False) -> int:
@@ -38,7 +46,7 @@ class PortAllocator:
 def free_ports(count: int) -> Sequence[int]:
     """Return `count` free loopback ports. Another process may bind them before the caller."""
     with ExitStack() as stack:
-        allocator = PortAllocator(stack)
+        allocator = PortAllocator(stack, ports=_OTHER_PORTS)
         return [allocator.take() for _ in range(count)]
 
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from devcluster.ports import LAST_PORT, free_ports
+from devcluster.ports import FIRST_PORT, LAST_PORT, free_ports
 from intertie.model.egress import RENDEZVOUS_PORTS
 
 
@@ -15,3 +15,7 @@ def test_the_kernel_cannot_give_a_free_port_to_another_socket() -> None:
     ports = free_ports(50)
     assert len(set(ports)) == 50
     assert not [port for port in ports if first <= port <= last]
+
+
+def test_a_free_port_cannot_belong_to_a_cluster_that_has_not_started() -> None:
+    assert max(free_ports(50)) < FIRST_PORT
