@@ -21,6 +21,15 @@ pytestmark = pytest.mark.alone
 Connect = Callable[..., EtcdClient]
 
 
+async def wait_for_all_members(client: EtcdClient) -> None:
+    """A client skips its first endpoint for as long as only another one is connected."""
+
+    async def are_connected() -> bool:
+        return not any(status.error for status in await client.status())
+
+    await eventually(are_connected)
+
+
 async def test_write_with_a_lost_response_has_an_unknown_outcome(
     proxy: FaultProxy, connect: Connect, direct: EtcdClient, root: str
 ) -> None:
@@ -39,7 +48,7 @@ async def test_write_with_unknown_outcome_is_not_retried(
     single_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, direct: EtcdClient, root: str
 ) -> None:
     both = connect(proxy.endpoint, *single_etcd.endpoints)
-    assert await both.get(root + "a") is None
+    await wait_for_all_members(both)
     proxy.muted = True
     with pytest.raises(OutcomeUnknownError):
         await both.txn((), (WriteKey(root + "a", b"1"),))
@@ -52,6 +61,7 @@ async def test_claim_with_a_lost_response_succeeds_on_retry(
     single_etcd: EtcdServers, proxy: FaultProxy, connect: Connect, root: str
 ) -> None:
     both = connect(proxy.endpoint, *single_etcd.endpoints)
+    await wait_for_all_members(both)
     lease = (await both.grant(30)).lease
     proxy.muted = True
     assert await claim(both, root + "a", b"me", lease) is None
