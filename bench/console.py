@@ -65,8 +65,10 @@ SCANS = {
     "prefix_cost_ratio": "name=rare",
     "user_cost_ratio": "user=absent",
 }
-"""Filters that the index cannot answer quickly, by metric: two common values that no task has
-together, the beginning of a name, and a user. Their pages can be short."""
+"""The slow filters, by metric name. The server scans tasks for them, and may return a short page.
+
+They are two common values that never occur together, a name prefix, and a user.
+"""
 CONSOLES, SUBMITTERS = 50, 100
 _PART = re.compile(r'hx-get="([^"]+)" hx-trigger="(load)?(?:, )?(?:every (\d+)s)?"')
 

@@ -264,7 +264,7 @@ def _worst_steps(cluster: RealCluster) -> dict[str, float]:
 
 
 def _print_slow_steps(cluster: RealCluster) -> None:
-    """Print the warnings that name the requests, because the logs are deleted with the cluster."""
+    """Print the log lines about requests that blocked a server, before the logs are deleted."""
     for name in cluster.description.servers:
         for line in cluster.layout.log(name).read_text(errors="replace").splitlines():
             if "blocked the event loop" in line:

@@ -11,10 +11,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 FIRST_PORT, LAST_PORT = 10_000, 30_000
-"""The range of clusters. Gangs on the same machine use higher ports for their rendezvous."""
+"""Ports for development clusters. Gangs on the same machine use higher ports for rendezvous."""
 _OTHER_PORTS = range(2_000, 7_000)
-"""The range of `free_ports`, below the services' default ports. It must not overlap the range of
-clusters, because a cluster's ports look free until its processes have started."""
+"""Ports for `free_ports`. They are below the services' default ports, and separate from the ports
+of development clusters, which look free until a cluster's processes have started."""
 
 
 class PortAllocator:

@@ -315,7 +315,7 @@ class IntertieError(Exception):
 
 
 def _bounded(text: str) -> str:
-    """An error can quote megabytes of a request. Escaping them would block the event loop."""
+    """Truncate a long text. Escaping megabytes quoted from a request would block the event loop."""
     excess = len(text) - _MAX_TEXT_CHARS
     return f"{text[:_MAX_TEXT_CHARS]} [{excess} more characters]" if excess > 0 else text
 

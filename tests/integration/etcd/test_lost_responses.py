@@ -22,7 +22,7 @@ Connect = Callable[..., EtcdClient]
 
 
 async def wait_for_all_members(client: EtcdClient) -> None:
-    """A client skips its first endpoint for as long as only another one is connected."""
+    """Wait until all endpoints are connected. Before that, a call may bypass the proxy."""
 
     async def are_connected() -> bool:
         return not any(status.error for status in await client.status())

@@ -45,7 +45,7 @@ class ExclusionChecker(Checker):
                 self._tokens[key] = run.token
 
     def _keep_only_stored_exclusions(self, task: Task) -> None:
-        """A resync does not return the exclusions of the runs that ended after the backup."""
+        """Drop the task's node exclusions that are not in the backup. A restore can lose them."""
         stored = {node for run in task.runs for node in run.excluded}
         for (_, name), nodes in self._excluded_nodes.items():
             if name == str(task.name):
