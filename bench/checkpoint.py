@@ -35,7 +35,7 @@ from bench.processes import federation, pids
 from bench.transfer import MIB, chunks, peak_mib, store
 from devcluster import configs
 from devcluster.cluster import Cluster
-from edge_agent.workspace.chunks import WINDOW
+from edge_agent.run_files.chunks import WINDOW
 from intertie.base.clock import SystemClock
 from intertie.model.chunks import CHUNK_BYTES, chunk_ranges
 from intertie.model.spec import CheckpointSpec, Gang, Resources, RestoreScope, RunSpec, TaskSpec

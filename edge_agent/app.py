@@ -46,6 +46,14 @@ from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.drivers.watchdog import MemoryWatchdog
 from edge_agent.fingerprint.machine_id import machine_id
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.directories import Directories, RunDirectories
+from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.steps import StagingStep
+from edge_agent.run_files.tree_pool import TreePool
+from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.sandbox.addresses import default_address, local_address
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.runtime import FILTERED, Sandbox
@@ -64,14 +72,6 @@ from edge_agent.telemetry.coolant import coolant_sensors
 from edge_agent.telemetry.host_usage import OwnerUsage
 from edge_agent.telemetry.probes import with_performance
 from edge_agent.telemetry.reporter import TelemetryReporter
-from edge_agent.workspace.blobs import RegionBlobs
-from edge_agent.workspace.cache import BlobCache
-from edge_agent.workspace.directories import Directories, RunDirectories
-from edge_agent.workspace.directory_cache import DirectoryCache
-from edge_agent.workspace.secrets import RunSecrets
-from edge_agent.workspace.steps import StagingStep
-from edge_agent.workspace.tree_pool import TreePool
-from edge_agent.workspace.workers import MAX_THREADS, ProjectExecutor
 from intertie.base.background import cancel_and_wait, wait_first
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.codec import decoder, encode

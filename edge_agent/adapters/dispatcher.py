@@ -31,15 +31,15 @@ from edge_agent.domain.events import (
     ToRegion,
 )
 from edge_agent.drivers.base import TaskDriver
+from edge_agent.run_files.progress import TransferWatch, current_watch
+from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.tree_pool import TreePool
+from edge_agent.run_files.workers import ProjectWorkers, current_workers
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.crashes import CrashRecords
 from edge_agent.staging.stager import Stager
-from edge_agent.workspace.progress import TransferWatch, current_watch
-from edge_agent.workspace.secrets import RunSecrets
-from edge_agent.workspace.tree_pool import TreePool
-from edge_agent.workspace.workers import ProjectWorkers, current_workers
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import IntertieError

@@ -13,10 +13,10 @@ from pathlib import Path
 
 from edge_agent.data.jobs import GetObjects, Object, PutObjects
 from edge_agent.data.transfers import Transfers
-from edge_agent.workspace.cache import BlobCache
-from edge_agent.workspace.sources import Bytes, TaskFile
-from edge_agent.workspace.steps import StagingContext
-from edge_agent.workspace.tree_pool import remove_tree
+from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.sources import Bytes, TaskFile
+from edge_agent.run_files.steps import StagingContext
+from edge_agent.run_files.tree_pool import remove_tree
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, Manifest

@@ -5,7 +5,7 @@ import glob
 
 from edge_agent.data.jobs import Object, PutObjects
 from edge_agent.data.transfers import Transfers
-from edge_agent.workspace.outputs import Outputs, select_outputs
+from edge_agent.run_files.outputs import Outputs, select_outputs
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_FILES
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns

@@ -9,14 +9,14 @@ from pathlib import Path
 from edge_agent.data.jobs import SINGLE_FILE, Download, Object, PutObjects, Resolve, SourceVersion
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.settings import Volume
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.directories import INSIDE
+from edge_agent.run_files.directory_cache import DirectoryCache, cache_full_error
+from edge_agent.run_files.files import FileStager, space_needed
+from edge_agent.run_files.steps import Mount, Prepared, StagingContext
 from edge_agent.software.limits import with_size_limit
 from edge_agent.supervisor.machine.walk import for_each
-from edge_agent.workspace.blobs import RegionBlobs
-from edge_agent.workspace.cache import BlobCache
-from edge_agent.workspace.directories import INSIDE
-from edge_agent.workspace.directory_cache import DirectoryCache, cache_full_error
-from edge_agent.workspace.files import FileStager, space_needed
-from edge_agent.workspace.steps import Mount, Prepared, StagingContext
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model import inputs

@@ -17,12 +17,12 @@ from edge_agent.data.jobs import (
     TransferRequest,
 )
 from edge_agent.domain.events import RunKey
+from edge_agent.run_files.progress import TransferText
+from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.steps import Mount
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox
 from edge_agent.supervisor.masking import mask_text
-from edge_agent.workspace.progress import TransferText
-from edge_agent.workspace.secrets import RunSecrets
-from edge_agent.workspace.steps import Mount
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.agent_session import StartRun

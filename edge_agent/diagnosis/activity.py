@@ -15,9 +15,9 @@ from edge_agent.drivers import translate
 from edge_agent.drivers.exec import ExecProcess
 from edge_agent.drivers.stats import StatsReader
 from edge_agent.drivers.supervisor_session import SupervisorSession
+from edge_agent.run_files.directories import Directories
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.staging.bulkhead import Bulkhead
-from edge_agent.workspace.directories import Directories
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed

@@ -10,12 +10,12 @@ from functools import cache
 from pathlib import Path
 
 from edge_agent.domain.events import Collect
+from edge_agent.run_files.cpu_allowance import CpuAllowance
+from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.steps import Prepared
 from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.masking import mask_text
-from edge_agent.workspace.cpu_allowance import CpuAllowance
-from edge_agent.workspace.directories import Directories
-from edge_agent.workspace.secrets import RunSecrets
-from edge_agent.workspace.steps import Prepared
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import IntertieError

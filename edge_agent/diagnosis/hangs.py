@@ -12,10 +12,10 @@ from edge_agent.domain.events import EventSink, ProgressChanged, RunKey
 from edge_agent.domain.progress import ActivitySample, ProcessActivity, describe_stall, has_progress
 from edge_agent.drivers import translate
 from edge_agent.drivers.supervisor_session import SupervisorSession
+from edge_agent.run_files.directories import Directories, RunDirectories
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.machine import procfs
-from edge_agent.workspace.directories import Directories, RunDirectories
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.errors import IntertieError

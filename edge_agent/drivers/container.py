@@ -11,6 +11,16 @@ from pathlib import Path
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.environment import entrypoint_of
 from edge_agent.drivers.peers import gang_of
+from edge_agent.run_files.directories import (
+    INSIDE,
+    LOGS,
+    TASK_DIRECTORIES,
+    RunDirectories,
+    has_entries,
+)
+from edge_agent.run_files.image_users import run_tree, share_directories
+from edge_agent.run_files.results import WorkDirectory
+from edge_agent.run_files.steps import Image, Mount, Prepared
 from edge_agent.sandbox import image, oci, toolbox
 from edge_agent.sandbox.image import SandboxUser
 from edge_agent.sandbox.overlay import Overlay
@@ -24,16 +34,6 @@ from edge_agent.sandbox.runtime import (
 from edge_agent.supervisor.container import links, reusable_network
 from edge_agent.supervisor.container.spec import STOP_SIGNAL, WRITABLE_LAYER, ContainerSpec
 from edge_agent.supervisor.protocol import SHARED_TMP
-from edge_agent.workspace.directories import (
-    INSIDE,
-    LOGS,
-    TASK_DIRECTORIES,
-    RunDirectories,
-    has_entries,
-)
-from edge_agent.workspace.image_users import run_tree, share_directories
-from edge_agent.workspace.results import WorkDirectory
-from edge_agent.workspace.steps import Image, Mount, Prepared
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model import inputs

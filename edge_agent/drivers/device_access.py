@@ -9,9 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from edge_agent.devices.inventory import NodeDevices
+from edge_agent.run_files.steps import Mount
 from edge_agent.sandbox import oci
 from edge_agent.sandbox.runtime import bind
-from edge_agent.workspace.steps import Mount
 
 _RDMA_PATTERNS = ("dev/infiniband/uverbs*", "dev/infiniband/rdma_cm")
 """Not `umad*` and `issm*`, with which a task could manage the fabric."""

@@ -8,13 +8,13 @@ from collections.abc import Callable, Mapping, Sequence
 
 from edge_agent.drivers.devices import format_variables, share_variables
 from edge_agent.drivers.peers import peer_variables, processes_per_node
+from edge_agent.run_files.directories import INSIDE, RunDirectories
+from edge_agent.run_files.steps import Image, Prepared
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.image import ImageError, resolve
 from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV, needs_pip
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE
-from edge_agent.workspace.directories import INSIDE, RunDirectories
-from edge_agent.workspace.steps import Image, Prepared
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.inputs import VARIABLE

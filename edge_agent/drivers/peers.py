@@ -3,10 +3,10 @@
 import shlex
 from pathlib import Path
 
+from edge_agent.run_files.directories import RunDirectories
 from edge_agent.sandbox.nat import MixedGang
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.sandbox.runtime import GangNetwork
-from edge_agent.workspace.directories import RunDirectories
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.egress import has_overlay, parse_rank_endpoint

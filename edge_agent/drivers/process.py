@@ -19,6 +19,7 @@ from edge_agent.drivers.peers import write_peer_files
 from edge_agent.drivers.start_spec import StartSpecBuilder
 from edge_agent.drivers.supervisor_client import SupervisorClient, TooLargeError
 from edge_agent.drivers.supervisor_session import Request, SupervisorSession, run_request
+from edge_agent.run_files.tree_pool import TreePool
 from edge_agent.sandbox.image import ImageError
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor import protocol
@@ -26,7 +27,6 @@ from edge_agent.supervisor.container.id_ranges import has_range
 from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import RunView
 from edge_agent.supervisor.spec import StartSpec
-from edge_agent.workspace.tree_pool import TreePool
 from intertie.base.logs import logger
 from intertie.errors import CallerError, IntertieError
 

@@ -35,6 +35,9 @@ from edge_agent.drivers.environment import (
 )
 from edge_agent.drivers.peers import rank_aliases, with_launcher
 from edge_agent.drivers.rank_address import host_rank_address, with_rank_variables
+from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
+from edge_agent.run_files.image_users import allow_host_access
+from edge_agent.run_files.steps import Mount, Prepared
 from edge_agent.sandbox.addresses import with_own_address
 from edge_agent.sandbox.image import SandboxUser, read_file
 from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox
@@ -42,9 +45,6 @@ from edge_agent.software.python import setup_venv_of
 from edge_agent.staging.checkpoints import Restored
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.spec import Limits, StartSpec
-from edge_agent.workspace.directories import INSIDE, Directories, RunDirectories
-from edge_agent.workspace.image_users import allow_host_access
-from edge_agent.workspace.steps import Mount, Prepared
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.pool import Device

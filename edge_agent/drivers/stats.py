@@ -11,8 +11,8 @@ from edge_agent.domain.events import RunKey
 from edge_agent.drivers import translate
 from edge_agent.drivers.start_spec import disk_limit_bytes
 from edge_agent.drivers.supervisor_session import SupervisorSession
+from edge_agent.run_files.directories import Directories
 from edge_agent.supervisor.logs import LogReader
-from edge_agent.workspace.directories import Directories
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.model.agent_session import StartRun
 from intertie.model.debug import DeviceStats, RankStats

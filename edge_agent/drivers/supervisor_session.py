@@ -15,10 +15,10 @@ from edge_agent.domain.events import (
 from edge_agent.drivers import translate
 from edge_agent.drivers.supervisor_client import SupervisorClient
 from edge_agent.drivers.supervisor_process import SupervisorProcess
+from edge_agent.run_files.directories import Directories
 from edge_agent.supervisor import protocol
 from edge_agent.supervisor.protocol import LINKS, Hello, ProtocolError
 from edge_agent.supervisor.report import RunView
-from edge_agent.workspace.directories import Directories
 from intertie import errors
 from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger

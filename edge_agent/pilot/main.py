@@ -14,9 +14,9 @@ from edge_agent.config import Config
 from edge_agent.pilot.agent import PilotAgent
 from edge_agent.pilot.config import PilotConfig, agent_defaults
 from edge_agent.pilot.identity import MemoryIdentity, enroll
+from edge_agent.run_files.directories import TRAVERSABLE, UMASK
+from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.supervisor.machine import linux
-from edge_agent.workspace.directories import TRAVERSABLE, UMASK
-from edge_agent.workspace.tree_pool import remove_tree
 from intertie.base import garbage_collection, logs
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed

@@ -22,6 +22,8 @@ import edge_agent
 import intertie
 import serverlib
 from edge_agent.domain.settings import SandboxSettings
+from edge_agent.run_files.steps import Mount
+from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox import host, image, oci
 from edge_agent.sandbox.egress import SUBNET, EgressPolicy
 from edge_agent.sandbox.image import SandboxUser
@@ -36,8 +38,6 @@ from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import remove_helper_groups
 from edge_agent.supervisor.spec import Limits
-from edge_agent.workspace.steps import Mount
-from edge_agent.workspace.tree_pool import remove_tree
 from intertie.base.logs import logger
 from intertie.errors import Reason, error
 from intertie.model.egress import EgressRule

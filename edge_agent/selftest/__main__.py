@@ -15,12 +15,12 @@ import msgspec
 from edge_agent.devices.inventory import NodeDevices
 from edge_agent.devices.monitor import discover_devices
 from edge_agent.domain.settings import SandboxSettings
+from edge_agent.run_files.directories import TRAVERSABLE, UMASK
 from edge_agent.sandbox import toolbox
 from edge_agent.selftest.checks import check_node
 from edge_agent.selftest.computation import check_computation
 from edge_agent.selftest.result import needs_sandbox
 from edge_agent.selftest.trials import TrialSettings
-from edge_agent.workspace.directories import TRAVERSABLE, UMASK
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.debug import SSH_COMMAND, UPLOAD_COMMAND

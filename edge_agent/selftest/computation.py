@@ -10,9 +10,9 @@ import msgspec
 
 import edge_agent.devices
 from edge_agent.devices.inventory import NodeDevices
+from edge_agent.run_files.steps import Mount
 from edge_agent.selftest.result import Support, restrict
 from edge_agent.selftest.trials import Trial, TrialResult, TrialSettings, open_trials
-from edge_agent.workspace.steps import Mount
 from intertie.base.values import Value, changed
 from intertie.model.pool import Device
 from intertie.rules.capability.simulated import is_simulated

@@ -17,15 +17,15 @@ from edge_agent.domain.settings import CDI_DIRECTORIES, AgentSettings, SandboxSe
 from edge_agent.drivers.start_spec import StartSpecBuilder, TaskSettings
 from edge_agent.drivers.supervisor_client import SupervisorClient
 from edge_agent.drivers.supervisor_process import LOG_NAME, SupervisorProcess
+from edge_agent.run_files.directories import Directories, RunDirectories
+from edge_agent.run_files.steps import Image, Mount, Prepared
+from edge_agent.run_files.tree_pool import TreePool, remove_tree
 from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
 from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import Ended, RunView
 from edge_agent.supervisor.spec import StartSpec
-from edge_agent.workspace.directories import Directories, RunDirectories
-from edge_agent.workspace.steps import Image, Mount, Prepared
-from edge_agent.workspace.tree_pool import TreePool, remove_tree
 from intertie.base.timeouts import scaled
 from intertie.base.values import Value, changed
 from intertie.model.agent_session import StartRun

@@ -21,6 +21,10 @@ import msgspec
 import uv
 
 from edge_agent.domain.settings import PythonSettings
+from edge_agent.run_files.directories import INSIDE
+from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage, kernel_limit
+from edge_agent.run_files.steps import Image, Mount, StagingContext
+from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.limits import DEFAULT_BUILD_MEMORY_BYTES, MIN_BUILD_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import NO_NETWORK, HelperResult, Sandbox
@@ -30,10 +34,6 @@ from edge_agent.software.build_plan import BUILD_HOME, BuildPlan
 from edge_agent.software.index import PYPI_SERVERS, index_servers, server_of
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
 from edge_agent.software.planner import PlanRequest, PlanResult
-from edge_agent.workspace.directories import INSIDE
-from edge_agent.workspace.directory_cache import DirectoryCache, disk_usage, kernel_limit
-from edge_agent.workspace.steps import Image, Mount, StagingContext
-from edge_agent.workspace.tree_pool import remove_tree
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.egress import EgressRule

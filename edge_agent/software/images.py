@@ -20,13 +20,13 @@ import msgspec
 
 from edge_agent.devices.cdi import device_edits
 from edge_agent.domain.settings import ImageSettings
+from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
+from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.sandbox.image_files import create_directories, restore_owners
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.limits import error_output, with_size_limit
-from edge_agent.workspace.directory_cache import DirectoryCache
-from edge_agent.workspace.steps import Image, Mount, Prepared, StagingContext
-from edge_agent.workspace.tree_pool import remove_tree
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model.images import ImageReference, parse_image

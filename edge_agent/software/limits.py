@@ -7,9 +7,9 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from edge_agent.run_files.directory_cache import disk_usage
+from edge_agent.run_files.steps import StagingContext
 from edge_agent.sandbox.runtime import HelperResult
-from edge_agent.workspace.directory_cache import disk_usage
-from edge_agent.workspace.steps import StagingContext
 from intertie.base.background import cancel_and_wait
 from intertie.errors import Reason, error
 from intertie.model.spec import Resources

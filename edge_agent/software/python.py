@@ -13,6 +13,9 @@ from functools import partial
 from pathlib import Path
 
 from edge_agent.domain.settings import PythonSettings
+from edge_agent.run_files.directories import INSIDE
+from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.build_output import format_warnings
@@ -29,9 +32,6 @@ from edge_agent.software.builder import (
 )
 from edge_agent.software.limits import error_output
 from edge_agent.software.planner import PlanRequest
-from edge_agent.workspace.directories import INSIDE
-from edge_agent.workspace.directory_cache import DirectoryCache
-from edge_agent.workspace.steps import Image, Mount, Prepared, StagingContext
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model.agent_session import StartRun

@@ -21,17 +21,17 @@ from edge_agent.domain.snapshot import (
     SnapshotPolicy,
     is_log,
 )
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.chunks import ChunkReader
+from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
+from edge_agent.run_files.image_users import run_tree
+from edge_agent.run_files.observer import DirectoryScan, Observer
+from edge_agent.run_files.progress import report_blocked
+from edge_agent.run_files.sources import Bytes, task_files
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.home_save import HomeSaver
 from edge_agent.supervisor.machine.process import NOTICE_FILE
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
-from edge_agent.workspace.blobs import RegionBlobs
-from edge_agent.workspace.chunks import ChunkReader
-from edge_agent.workspace.directories import INSIDE, Directories, RunDirectories
-from edge_agent.workspace.image_users import run_tree
-from edge_agent.workspace.observer import DirectoryScan, Observer
-from edge_agent.workspace.progress import report_blocked
-from edge_agent.workspace.sources import Bytes, task_files
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import Value, changed

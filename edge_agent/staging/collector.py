@@ -12,16 +12,16 @@ from contextlib import suppress
 from edge_agent.data.exports import export_outputs
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import Collect, Collected, EventSink, SnapshotTaken
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
+from edge_agent.run_files.image_users import run_tree
+from edge_agent.run_files.outputs import Outputs, read_outputs, upload_outputs
+from edge_agent.run_files.results import WorkDirectory
+from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.sources import log_pieces
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.supervisor.logs import LogReader
-from edge_agent.workspace.blobs import RegionBlobs
-from edge_agent.workspace.directories import INSIDE, Directories, RunDirectories
-from edge_agent.workspace.image_users import run_tree
-from edge_agent.workspace.outputs import Outputs, read_outputs, upload_outputs
-from edge_agent.workspace.results import WorkDirectory
-from edge_agent.workspace.secrets import RunSecrets
-from edge_agent.workspace.sources import log_pieces
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError

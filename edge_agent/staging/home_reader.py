@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from itertools import islice
 from typing import NamedTuple
 
-from edge_agent.workspace.sources import Bytes
+from edge_agent.run_files.sources import Bytes
 from intertie.base.values import changed
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import Manifest, encode_manifest

@@ -6,12 +6,12 @@ import stat
 from collections.abc import Sequence
 from pathlib import Path
 
-from edge_agent.workspace.blobs import RegionBlobs
-from edge_agent.workspace.chunks import write_chunked
-from edge_agent.workspace.files import space_needed
-from edge_agent.workspace.progress import TransferText
-from edge_agent.workspace.steps import StagingContext
-from edge_agent.workspace.tree_pool import remove_tree
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.chunks import write_chunked
+from edge_agent.run_files.files import space_needed
+from edge_agent.run_files.progress import TransferText
+from edge_agent.run_files.steps import StagingContext
+from edge_agent.run_files.tree_pool import remove_tree
 from intertie.errors import Reason, error
 from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest
 from intertie.model.spec import FileRef

@@ -12,10 +12,10 @@ from typing import NamedTuple
 import msgspec
 
 from edge_agent.domain.events import SavedCheckpoint, SnapshotTaken, TakeSnapshot
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.chunks import ChunkReader
+from edge_agent.run_files.sources import Bytes
 from edge_agent.staging.home_reader import HomeEntry, HomeReader
-from edge_agent.workspace.blobs import RegionBlobs
-from edge_agent.workspace.chunks import ChunkReader
-from edge_agent.workspace.sources import Bytes
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S, Clock
 from intertie.base.values import changed
 from intertie.errors import IntertieError

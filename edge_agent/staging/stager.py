@@ -22,20 +22,20 @@ from edge_agent.domain.events import (
     StagingProgress,
 )
 from edge_agent.domain.frameworks import missing_last_ckpt
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.files import FileStager
+from edge_agent.run_files.image_users import share_checkpoint
+from edge_agent.run_files.progress import ProgressReporter, TransferWatch, current_watch
+from edge_agent.run_files.results import mark_staged
+from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.steps import Prepared, StagingContext, StagingStep
+from edge_agent.run_files.tree_pool import TreePool
 from edge_agent.staging.checkpoints import Restored
 from edge_agent.staging.home_restore import HomeRestorer
 from edge_agent.staging.time_limit import with_time_limit
 from edge_agent.supervisor.masking import mask_text
-from edge_agent.workspace.blobs import RegionBlobs
-from edge_agent.workspace.cache import BlobCache
-from edge_agent.workspace.directories import Directories
-from edge_agent.workspace.files import FileStager
-from edge_agent.workspace.image_users import share_checkpoint
-from edge_agent.workspace.progress import ProgressReporter, TransferWatch, current_watch
-from edge_agent.workspace.results import mark_staged
-from edge_agent.workspace.secrets import RunSecrets
-from edge_agent.workspace.steps import Prepared, StagingContext, StagingStep
-from edge_agent.workspace.tree_pool import TreePool
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error

@@ -15,14 +15,14 @@ from packaging.requirements import Requirement
 from edge_agent.config import PythonSection, SandboxSection
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.container import link_mounts
+from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
+from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.steps import Mount, Prepared, StagingContext
+from edge_agent.run_files.tree_pool import TreePool, remove_tree
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.limits import HelperLimits
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.python import PythonStep
-from edge_agent.workspace.directories import INSIDE, Directories, RunDirectories
-from edge_agent.workspace.directory_cache import DirectoryCache
-from edge_agent.workspace.steps import Mount, Prepared, StagingContext
-from edge_agent.workspace.tree_pool import TreePool, remove_tree
 from intertie.base.values import changed
 from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.token import Epoch, Token

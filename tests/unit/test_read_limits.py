@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from edge_agent.adapters.region import logs
-from edge_agent.workspace.directories import RunDirectories
+from edge_agent.run_files.directories import RunDirectories
 from intertie.model.agent_session import AgentByteChunk, AgentRead
 from intertie.model.federation_session import ReadBytes
 from regional.adapters import run_reader

@@ -6,7 +6,7 @@ from typing import TypeVar
 
 import grpc.aio
 
-from edge_agent.workspace.blobs import RegionBlobs
+from edge_agent.run_files.blobs import RegionBlobs
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceStub
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub

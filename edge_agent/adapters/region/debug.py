@@ -13,11 +13,11 @@ from edge_agent.domain.idle import MIN_DOWNLOAD_BYTES, InputDetector
 from edge_agent.domain.run import NodeRun, Phase
 from edge_agent.drivers.exec import STDOUT, ExecProcess
 from edge_agent.drivers.stats import StatsReader
+from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.sandbox import toolbox
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.staging.bulkhead import Bulkhead
-from edge_agent.workspace.directories import Directories
-from edge_agent.workspace.secrets import RunSecrets
 from intertie.api.federation.v1.debug_service_pb2 import DebugResponse, DebugStart
 from intertie.base.background import cancel_and_wait
 from intertie.errors import IntertieError, Reason, error, invalid

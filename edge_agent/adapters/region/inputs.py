@@ -5,8 +5,8 @@ import asyncio
 import grpc.aio
 
 from edge_agent.adapters.region.connection import RegionConnection
-from edge_agent.workspace.progress import report_received
-from edge_agent.workspace.steps import StagingContext
+from edge_agent.run_files.progress import report_received
+from edge_agent.run_files.steps import StagingContext
 from intertie.api.agent.v1.input_service_pb2 import ListInputFilesRequest
 from intertie.errors import CallerError, error
 from intertie.model.spec import FileRef

@@ -7,9 +7,9 @@ runs are served from the region's blob store instead.
 import asyncio
 from collections.abc import Callable
 
+from edge_agent.run_files.directories import RunDirectories
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor.logs import Chunk, LogReader
-from edge_agent.workspace.directories import RunDirectories
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import AgentByteChunk, AgentRead
 from intertie.model.names import project_of

@@ -24,10 +24,10 @@ from tests.support.waiting import WAIT_TIMEOUT_S
 
 WRITE = "echo a > $INTERTIE_OUTPUT_DIR/a; echo b > $INTERTIE_CHECKPOINT_DIR/b; echo done; "
 BUGS = {
-    "edge_agent.workspace.files.FileStager.expand": ("staging", "true"),
+    "edge_agent.run_files.files.FileStager.expand": ("staging", "true"),
     "edge_agent.drivers.start_spec.task_argv": ("start", "true"),
     "edge_agent.supervisor.spec.StartSpec.to_body": ("start", "true"),
-    "edge_agent.workspace.observer.Observer.scan": ("snapshot", "sleep 1000"),
+    "edge_agent.run_files.observer.Observer.scan": ("snapshot", "sleep 1000"),
     "edge_agent.staging.checkpoints.Snapshotter._upload": ("snapshot", "sleep 1000"),
     "edge_agent.staging.collector.read_outputs": ("outputs", "true"),
     "edge_agent.staging.collector.log_pieces": ("logs", "true"),
@@ -114,7 +114,7 @@ async def test_names_that_are_not_utf8_survive_every_transfer(
 CRASHING_AGENT = """
 import os, signal, sys
 from edge_agent import __main__ as program
-from edge_agent.workspace.files import FileStager
+from edge_agent.run_files.files import FileStager
 FileStager._write = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)
 os.execv = lambda _, command: program.exit_process(program.main(command[3:]))
 program.main(sys.argv[4:])

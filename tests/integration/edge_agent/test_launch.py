@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.workspace import launch
+from edge_agent.run_files import launch
 
 pytestmark = pytest.mark.heavy
 

@@ -8,10 +8,10 @@ import pytest
 
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.settings import SandboxSettings
+from edge_agent.run_files.directories import Directories
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.machine import procfs
 from edge_agent.supervisor.machine.network_pool import MAX_IDLE_VETH
-from edge_agent.workspace.directories import Directories
 from intertie.base.values import changed
 from tests.integration.edge_agent import test_network
 from tests.integration.edge_agent.test_network import PRELUDE, STATE, World, proceed

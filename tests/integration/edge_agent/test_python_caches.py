@@ -8,8 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from edge_agent.run_files.directory_cache import disk_usage
 from edge_agent.software import planner
-from edge_agent.workspace.directory_cache import disk_usage
 from intertie.model.spec import PythonSpec
 from tests.support.python_builds import BuildNode, build_node, tiny_project, write_files
 from tests.support.registry import package_index, write_wheel

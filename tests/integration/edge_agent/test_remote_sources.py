@@ -19,7 +19,7 @@ from edge_agent.data.worker import transfer
 from edge_agent.data.worker.sources import Sources
 from edge_agent.data.worker.transfer import Transfer
 from edge_agent.data.worker.web import WebFile
-from edge_agent.workspace.sources import Bytes, task_files
+from edge_agent.run_files.sources import Bytes, task_files
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason

@@ -18,16 +18,16 @@ import uv
 
 from edge_agent.config import ImageSection, PythonSection, SandboxSection
 from edge_agent.domain.events import RunKey
+from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.directory_cache import DirectoryCache, disk_usage
+from edge_agent.run_files.steps import Prepared, StagingContext
+from edge_agent.run_files.tree_pool import TreePool, remove_tree
 from edge_agent.sandbox.host import SYSTEM_PATH
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software import images
 from edge_agent.software import python as python_step
 from edge_agent.software.images import ImageStep, node_architecture
 from edge_agent.software.python import PythonStep
-from edge_agent.workspace.directories import Directories
-from edge_agent.workspace.directory_cache import DirectoryCache, disk_usage
-from edge_agent.workspace.steps import Prepared, StagingContext
-from edge_agent.workspace.tree_pool import TreePool, remove_tree
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason

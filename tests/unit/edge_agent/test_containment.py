@@ -11,12 +11,12 @@ import pytest
 
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.translate import to_start_rejected
+from edge_agent.run_files import cpu_allowance, observer
+from edge_agent.run_files.outputs import Outputs, select_outputs
+from edge_agent.run_files.privileges import strip_privileges
 from edge_agent.sandbox.image import ImageError, find_user
 from edge_agent.staging.crashes import CrashRecords, RepeatedCrashError
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, ProtocolError
-from edge_agent.workspace import cpu_allowance, observer
-from edge_agent.workspace.outputs import Outputs, select_outputs
-from edge_agent.workspace.privileges import strip_privileges
 from intertie.base.clock import SystemClock
 from intertie.model.token import Epoch, Token
 from intertie.tree.reader import RefusedError, TreeReader

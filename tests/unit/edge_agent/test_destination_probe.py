@@ -7,7 +7,7 @@ import pytest
 
 from edge_agent.data.inputs import InputStep
 from edge_agent.data.jobs import PutObjects
-from edge_agent.workspace.steps import Prepared
+from edge_agent.run_files.steps import Prepared
 from intertie.errors import CallerError, Reason, error
 from intertie.model.spec import OutputSpec
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from edge_agent.domain.events import RunKey
-from edge_agent.workspace.directories import LOGS, Directories
-from edge_agent.workspace.directory_cache import DirectoryCache
-from edge_agent.workspace.steps import StagingContext
-from edge_agent.workspace.tree_pool import TreePool, remove_tree
+from edge_agent.run_files.directories import LOGS, Directories
+from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.steps import StagingContext
+from edge_agent.run_files.tree_pool import TreePool, remove_tree
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.token import Epoch, Token

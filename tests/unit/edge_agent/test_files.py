@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from edge_agent.domain.events import RunKey
-from edge_agent.workspace.cache import BlobCache
-from edge_agent.workspace.directories import TASK_DIRECTORIES, Directories
-from edge_agent.workspace.tree_pool import TreePool, remove_tree
+from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.directories import TASK_DIRECTORIES, Directories
+from edge_agent.run_files.tree_pool import TreePool, remove_tree
 from intertie.errors import IntertieError
 from intertie.model.token import Epoch, Token
 from tests.support.waiting import eventually_sync

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.workspace.directories import Directories
+from edge_agent.run_files.directories import Directories
 from intertie.errors import IntertieError, Reason
 
 

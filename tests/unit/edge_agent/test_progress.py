@@ -1,6 +1,6 @@
 """The text that `task show` has while a node downloads."""
 
-from edge_agent.workspace.progress import TransferText
+from edge_agent.run_files.progress import TransferText
 from tests.support.clock import FakeClock
 
 GIB = 1 << 30

@@ -12,6 +12,7 @@ from edge_agent.config import SandboxSection
 from edge_agent.domain.settings import SandboxSettings
 from edge_agent.drivers.environment import task_argv
 from edge_agent.pilot.config import PilotConfig, agent_defaults
+from edge_agent.run_files.steps import Image
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.image import SandboxUser, find_user, read_file
 from edge_agent.sandbox.runtime import Sandbox
@@ -19,7 +20,6 @@ from edge_agent.selftest.result import Support, advertise, restrict
 from edge_agent.software.index import index_servers
 from edge_agent.supervisor.container import hooks, veth
 from edge_agent.supervisor.container.spec import ContainerSpec
-from edge_agent.workspace.steps import Image
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.egress import parse_egress_rule

@@ -14,9 +14,9 @@ from edge_agent.adapters.dispatcher import EffectDispatcher
 from edge_agent.data.jobs import PutObjects, SourceVersion, TransferReport
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import Collect, LimitUploads, StopProcess
+from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.staging.crashes import CrashRecords
-from edge_agent.workspace.workers import MAX_THREADS, ProjectExecutor
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from tests.support.edge_agent import TASK, key_of

@@ -15,9 +15,9 @@ from edge_agent.domain.events import (
     SnapshotTaken,
     TakeSnapshot,
 )
+from edge_agent.run_files.directories import RunDirectories
 from edge_agent.staging import checkpoints
 from edge_agent.staging.checkpoints import Snapshotter
-from edge_agent.workspace.directories import RunDirectories
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed

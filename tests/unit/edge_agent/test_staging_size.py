@@ -12,14 +12,14 @@ import pytest
 
 from edge_agent.data.inputs import InputStep
 from edge_agent.data.jobs import SINGLE_FILE, Download, Job, SourceVersion
-from edge_agent.workspace import files
-from edge_agent.workspace.blobs import RegionBlobs
-from edge_agent.workspace.cache import BlobCache
-from edge_agent.workspace.directories import Directories
-from edge_agent.workspace.directory_cache import DirectoryCache
-from edge_agent.workspace.files import FileStager
-from edge_agent.workspace.steps import Prepared, StagingContext
-from edge_agent.workspace.tree_pool import TreePool
+from edge_agent.run_files import files
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.directories import Directories
+from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.files import FileStager
+from edge_agent.run_files.steps import Prepared, StagingContext
+from edge_agent.run_files.tree_pool import TreePool
 from intertie.api.federation.v1.blob_service_pb2 import ReadBlobResponse
 from intertie.errors import IntertieError, Reason
 from intertie.model.manifest import count_directories, merge_trees

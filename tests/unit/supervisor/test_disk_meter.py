@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.supervisor.machine import quota, walk
-from edge_agent.workspace.tree_pool import remove_tree
 
 SIZE = 1 << 20
 

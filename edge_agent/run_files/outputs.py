@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import asdict
 
-from edge_agent.workspace.blobs import RegionBlobs, UploadSource
-from edge_agent.workspace.chunks import ChunkReader
-from edge_agent.workspace.cpu_allowance import CpuAllowance
-from edge_agent.workspace.sources import Bytes, task_files
+from edge_agent.run_files.blobs import RegionBlobs, UploadSource
+from edge_agent.run_files.chunks import ChunkReader
+from edge_agent.run_files.cpu_allowance import CpuAllowance
+from edge_agent.run_files.sources import Bytes, task_files
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.chunks import CHUNK_BYTES

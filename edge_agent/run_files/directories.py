@@ -28,7 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.domain.events import RunKey
-from edge_agent.workspace.task_commands import install_task_commands
+from edge_agent.run_files.task_commands import install_task_commands
 from intertie.errors import Reason, error, older_state_error
 from intertie.model.names import TaskName
 

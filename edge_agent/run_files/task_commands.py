@@ -19,7 +19,7 @@ _SCRIPTS = {
 def install_task_commands(directory: Path) -> None:
     """Write the commands. Each is replaced atomically, because tasks outlive their agent."""
     texts = {name: f"#!/bin/sh\n{script}\n" for name, script in _SCRIPTS.items()}
-    texts["launch.d/launch.py"] = (files("edge_agent.workspace") / "launch.py").read_text("utf-8")
+    texts["launch.d/launch.py"] = (files("edge_agent.run_files") / "launch.py").read_text("utf-8")
     (directory / "launch.d").mkdir(exist_ok=True)
     (directory / "launch.d").chmod(0o755)
     for name, text in texts.items():

@@ -40,14 +40,14 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from edge_agent.run_files.directories import LOGS, TRAVERSABLE, Directories, has_entries
+from edge_agent.run_files.privileges import strip_privileges
+from edge_agent.run_files.steps import StagingContext
+from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.supervisor.machine import project_quota
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES, ProjectQuota
 from edge_agent.supervisor.machine.quota import MAX_FAILED_SCANS
 from edge_agent.supervisor.machine.walk import WalkError, walk
-from edge_agent.workspace.directories import LOGS, TRAVERSABLE, Directories, has_entries
-from edge_agent.workspace.privileges import strip_privileges
-from edge_agent.workspace.steps import StagingContext
-from edge_agent.workspace.tree_pool import remove_tree
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.names import TaskName

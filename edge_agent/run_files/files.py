@@ -11,11 +11,11 @@ from itertools import groupby
 from pathlib import Path
 from typing import Self
 
+from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.chunks import ReadChunk, write_chunked
+from edge_agent.run_files.progress import TransferText
+from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
-from edge_agent.workspace.cache import BlobCache
-from edge_agent.workspace.chunks import ReadChunk, write_chunked
-from edge_agent.workspace.progress import TransferText
-from edge_agent.workspace.tree_pool import remove_tree
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES, ChunkLists
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, count_directories

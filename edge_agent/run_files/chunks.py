@@ -11,7 +11,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import chain
 
-from edge_agent.workspace.blobs import MESSAGE_BYTES, UploadSource
+from edge_agent.run_files.blobs import MESSAGE_BYTES, UploadSource
 from intertie.base.background import in_order
 from intertie.model.chunks import ChunkLists, chunk_ranges
 from intertie.model.spec import FileRef

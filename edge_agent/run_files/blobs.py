@@ -16,9 +16,9 @@ from typing import Any, Protocol, TypeVar
 
 import grpc.aio
 
-from edge_agent.workspace.direct import DirectStore, StoreRequestError
-from edge_agent.workspace.progress import report_blocked, report_received
-from edge_agent.workspace.workers import MAX_TRANSFERS, current_workers
+from edge_agent.run_files.direct import DirectStore, StoreRequestError
+from edge_agent.run_files.progress import report_blocked, report_received
+from edge_agent.run_files.workers import MAX_TRANSFERS, current_workers
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.base.background import in_order

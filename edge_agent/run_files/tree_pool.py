@@ -22,15 +22,15 @@ from contextlib import suppress
 from itertools import islice
 
 from edge_agent.domain.events import RunKey
-from edge_agent.supervisor.machine import project_quota
-from edge_agent.supervisor.machine.walk import WalkError, walk
-from edge_agent.workspace.directories import (
+from edge_agent.run_files.directories import (
     LOGS,
     PRIVATE,
     TASK_DIRECTORIES,
     Directories,
     RunDirectories,
 )
+from edge_agent.supervisor.machine import project_quota
+from edge_agent.supervisor.machine.walk import WalkError, walk
 from intertie.base.logs import logger
 
 MAX_SPARE = 64

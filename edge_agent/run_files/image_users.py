@@ -11,10 +11,10 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
+from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, RunDirectories
+from edge_agent.run_files.tree_pool import ROOT_MODE
 from edge_agent.supervisor.container.id_ranges import block_of
 from edge_agent.supervisor.machine.walk import for_each
-from edge_agent.workspace.directories import LOGS, PRIVATE, TRAVERSABLE, RunDirectories
-from edge_agent.workspace.tree_pool import ROOT_MODE
 from intertie.tree.reader import TreeReader
 
 

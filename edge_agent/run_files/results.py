@@ -13,9 +13,9 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from edge_agent.run_files.cpu_allowance import CpuAllowance
+from edge_agent.run_files.directories import RunDirectories, has_entries
 from edge_agent.supervisor.masking import Masker
-from edge_agent.workspace.cpu_allowance import CpuAllowance
-from edge_agent.workspace.directories import RunDirectories, has_entries
 from intertie.model.manifest import tree_size
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef

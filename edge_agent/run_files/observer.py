@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from edge_agent.domain.snapshot import ObservedFile, is_log
-from edge_agent.workspace.cpu_allowance import CpuAllowance
-from edge_agent.workspace.image_users import shared_mode
+from edge_agent.run_files.cpu_allowance import CpuAllowance
+from edge_agent.run_files.image_users import shared_mode
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed
 from intertie.model.manifest import MAX_FILES

@@ -14,7 +14,7 @@ from typing import Protocol
 import msgspec
 
 from edge_agent.devices.cdi import ContainerEdits
-from edge_agent.workspace.directories import RunDirectories
+from edge_agent.run_files.directories import RunDirectories
 from intertie.base.values import Value, field
 from intertie.model.agent_session import StartRun
 
