@@ -41,6 +41,11 @@ class LocalConnection(Connection):
         self._on_retry = self._target = None
         self._has_answered = self._awaits_leader = False
 
+    @property
+    def user(self) -> str:
+        """The name of the user for whom the server makes the calls."""
+        return self._channel.identity.name
+
     async def close(self) -> None:
         """Do nothing. Each call ends with its caller."""
 

@@ -100,10 +100,10 @@ class LocalChannel:
 
     def __init__(self, handlers: Mapping[str, object], identity: Identity) -> None:
         self._handlers = handlers
-        self._identity = identity
+        self.identity = identity
 
     def unary_unary(self, method: str, **_: object) -> Callable[..., _LocalCall]:
         """Return the function that calls a method, given its full name."""
-        return partial(_LocalCall, self._handlers[method], self._identity)
+        return partial(_LocalCall, self._handlers[method], self.identity)
 
     unary_stream = stream_unary = stream_stream = unary_unary

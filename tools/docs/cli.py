@@ -32,8 +32,10 @@ identity (`intertie auth context list`). Select another context with `--context 
 - If a list is incomplete, a notice appears on stderr in every format. On a terminal, long messages
   in a table end in `...`; `-o wide` shows them in full.
 - A member of an array is named `NAME[INDEX]`.
-- Identify a task by its full name, ID, display name, or a unique prefix of its ID or display name.
-  If several tasks share a display name, commands that only read take the newest and say so.
+- Identify a task by its ID, full name or display name. A display name selects your own task first.
+  Commands that change or enter a task need the exact name, or the ID if it is another user's.
+  Commands that only read also take another user's name, a unique prefix of an ID or name, or the
+  newest of several tasks with one name. They say which task they chose.
   Commands that connect to a task ignore those that have ended.
   Identify other resources by ID or full name: `eu` or `regions/eu`.
 - An error prints a line `error: ...`, usually followed by a line `remedy: ...`.

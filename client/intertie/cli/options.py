@@ -36,12 +36,7 @@ Project = Annotated[
     str, typer.Option("--project", help="Project. Default: the project of your identity.")
 ]
 
-TaskId = Annotated[
-    str,
-    typer.Argument(
-        metavar="ID", help="Task ID, display name, a unique prefix of either, or full name."
-    ),
-]
+TaskId = Annotated[str, typer.Argument(metavar="ID", help="Task ID, display name or full name.")]
 
 Wait = Annotated[bool, typer.Option("--wait", help="Wait until the task ends.")]
 

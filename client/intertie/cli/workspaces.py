@@ -32,7 +32,7 @@ app = typer.Typer(no_args_is_help=True, help="Work on a GPU in a shell, editor o
 
 Name = Annotated[
     str,
-    typer.Argument(metavar="[WORKSPACE]", help="Name of the workspace. Default: your only one."),
+    typer.Argument(metavar="[WORKSPACE]", help="Its name or task ID. Default: your only one."),
 ]
 Cpu = Annotated[str, typer.Option("--cpu", metavar="N", help="CPU cores.")]
 Memory = Annotated[str, typer.Option("--memory", metavar="SIZE", help="Memory.")]
@@ -161,9 +161,10 @@ def start(
     fields = [*_overrides(gpus, cpu, memory, disk, region, idle_timeout), *(changes or ())]
 
     async def call(client: Client) -> Workspace:
-        workspace = await _find(client, name)
+        target = await _name_or_default(client, name)
+        workspace = await client.get_workspace(target)
         new = _changes_of(workspace.spec, parse_changes(fields)) if fields else None
-        workspace = await client.start_workspace(workspace.name, new)
+        workspace = await client.start_workspace(target, new)
         return await _wait_until_running(client, workspace, timeout) if wait else workspace
 
     _print(call_api(open_client(ctx, project), call), output)
@@ -191,11 +192,11 @@ def open_(
     """
 
     async def call(client: Client) -> Workspace:
-        workspace = await client.start_workspace((await _find(client, name)).name)
+        workspace = await client.start_workspace(await _name_or_default(client, name))
         workspace = await _wait_until_running(client, workspace, None)
         if shell or not workspace.settings.jupyter:
             return workspace
-        server = await client.wait_for_jupyter(workspace.name)
+        server = await client.wait_for_jupyter(name or workspace.name)
         task = workspace.task
         forward = await client.forward_port(str(task.name), server.port, local_port=port)
         async with forward:
@@ -230,7 +231,7 @@ def stop(
     """
 
     async def call(client: Client) -> Workspace:
-        workspace = await client.stop_workspace((await _find(client, name)).name, force=force)
+        workspace = await client.stop_workspace(await _name_or_default(client, name), force=force)
         return await _wait(client, workspace.name, timeout) if wait else workspace
 
     workspace = call_api(open_client(ctx, project), call)
@@ -252,7 +253,7 @@ def list_(ctx: typer.Context, project: Project = "", output: Output = Format.TAB
 @app.command()
 def delete(
     ctx: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="WORKSPACE", help="Name of the workspace.")],
+    name: Annotated[str, typer.Argument(metavar="WORKSPACE", help="Its name or task ID.")],
     yes: Yes = False,
     project: Project = "",
     output: Output = Format.TABLE,
@@ -266,10 +267,6 @@ def delete(
     print_result({"deleted": name, "pending_regions": pending}, output, [f"deleted {name}"])
     for region in pending:
         print_notice(f"notice: {region} has not confirmed yet; it deletes its copy when it can")
-
-
-def _user(client: Client) -> str:
-    return client.connection.identity.current.identity.name
 
 
 async def _default_gpu_sizes(client: Client, fields: Sequence[str]) -> Sequence[str]:
@@ -287,7 +284,7 @@ async def _default_gpu_sizes(client: Client, fields: Sequence[str]) -> Sequence[
 
 
 def _default_name(client: Client) -> str:
-    name = re.sub("[^a-z0-9]+", "-", _user(client).lower()).lstrip("0123456789-")
+    name = re.sub("[^a-z0-9]+", "-", client.connection.user.lower()).lstrip("0123456789-")
     return name[:40].rstrip("-") or "workspace"
 
 
@@ -336,16 +333,16 @@ def _warn_if_unsaved(workspace: Workspace) -> None:
         print_notice(f"warning: {workspace.name}: {workspace.unsaved} (last save: {saved})")
 
 
-async def _find(client: Client, name: str) -> Workspace:
-    own = [each for each in await _list(client) if each.task.user == _user(client)]
+async def _name_or_default(client: Client, name: str) -> str:
+    own = [each for each in await _list(client) if each.task.user == client.connection.user]
     if name:
-        return await client.get_workspace(name)
+        return name
     if not own:
         remedy = "Run: intertie workspace create"
         raise error(Reason.NOT_FOUND, "You have no workspace.", remedy=remedy)
     if len(own) > 1:
         raise invalid("WORKSPACE", f"name one of {', '.join(each.name for each in own)}")
-    return own[0]
+    return own[0].name
 
 
 class _StatusPrinter:
@@ -375,7 +372,7 @@ async def _wait(client: Client, name: str, timeout_s: float | None) -> Workspace
 
 
 async def _wait_until_running(client: Client, old: Workspace, timeout_s: float | None) -> Workspace:
-    workspace = await _wait(client, old.name, timeout_s)
+    workspace = await _wait(client, old.task.id, timeout_s)
     run = workspace.task.run
     if workspace.state is WorkspaceState.STOPPED or run is None:
         print_notice(f"{old.name} did not start: {workspace.details}")

@@ -404,22 +404,17 @@ class Client(WorkspaceCalls, ServiceCalls):
         request = pb.GetTaskRequest(name=name)
         return task_from_pb(await self.connection.unary(TaskServiceStub, "GetTask", request))
 
-    async def find_task(
-        self, text: str, *, on_newest: Callable[[Task], None] | None = None
-    ) -> Task:
-        """Return a task by full name, ID, display name, or a unique prefix of an ID or name.
-
-        `[INDEX]` after any of these selects a member of an array.
+    async def find_task(self, text: str, *, any_user: bool = False) -> Task:
+        """Return a task by its ID or full name, or one of your own by its exact display name.
 
         Args:
-            text: The name, ID or prefix.
-            on_newest: If set, a display name that several tasks share selects the newest of them,
-                and this function is called with it.
+            text: The name or ID. `[INDEX]` after it selects a member of an array.
+            any_user: Also accept the display name of another user's task, if none of yours has it.
 
         Raises:
             IntertieError: NOT_FOUND if none matches; INVALID_FIELD if several do.
         """
-        return await find_task(self, text, on_newest=on_newest)
+        return await find_task(self, text, any_user=any_user)
 
     def list_members(self, array: Task, *, created_only: bool = False) -> AsyncIterator[Task]:
         """Yield the members of an array by index. `created_only` omits future members."""

@@ -156,6 +156,11 @@ class Connection:
         self._target: Target | None = None
         self._check_not_expired()
 
+    @property
+    def user(self) -> str:
+        """The caller's name, as in `Task.user`."""
+        return self.identity.current.identity.name
+
     def _check_not_expired(self) -> None:
         """Raise if the client certificate has expired. TLS would only report a failed handshake."""
         expired_error = expiry_error(self.identity, self.clock.now())

@@ -387,6 +387,10 @@ async def test_operator_lists_evicts_and_adjusts_usage(pool: Pool, node: Agent) 
     assert (await pool.cli("pool", "node", "show", "n9")).exit_code == Exit.NOT_FOUND
     (live,) = (await pool.ok("pool", "run", "list", "--live"))["runs"]
     assert (live["task"], live["native"]) == (task, True)
+    by_prefix = await pool.cli(
+        "pool", "run", "evict", task.rpartition("/")[2][:-1], "--reason", "x"
+    )
+    assert by_prefix.exit_code == Exit.NOT_FOUND
     evicted = await pool.ok("pool", "run", "evict", task.rpartition("/")[2], "--reason", "space")
     assert evicted["task"] == task
     assert (await pool.ended(task))["outcome"] == "EVICTED"

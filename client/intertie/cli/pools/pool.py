@@ -40,9 +40,7 @@ DeviceId = Annotated[
         help="Index or UUID of one device, instead of the whole node.",
     ),
 ]
-RunTask = Annotated[
-    str, typer.Argument(metavar="TASK", help="Task ID, a unique prefix of it, or full name.")
-]
+RunTask = Annotated[str, typer.Argument(metavar="TASK", help="Task ID or full name.")]
 
 
 @nodes.command("list")
@@ -156,7 +154,7 @@ def evict(
 ) -> None:
     """Stop a run. A guest task returns to the federation for rescheduling.
 
-    Example: intertie pool run evict 2a-01a2b204 --reason "it overloads the network"
+    Example: intertie pool run evict TASK_ID --reason "it overloads the network"
     """
 
     async def call() -> PoolRun:
@@ -180,7 +178,7 @@ def fence(
     Intertie ignores the results of the old run, but cannot prevent its side effects, such as writes
     to other systems.
 
-    Example: intertie pool run fence 2a-01a2b204 --attest "the machine is off"
+    Example: intertie pool run fence TASK_ID --attest "the machine is off"
     """
 
     async def call() -> PoolRun:
@@ -193,11 +191,10 @@ def fence(
 
 def _resolve(text: str, live: list[str]) -> str:
     matches = sorted({task for task in live if text in (task, task.rpartition("/")[2])})
-    matches = matches or sorted({t for t in live if t.rpartition("/")[2].startswith(text)})
-    if not matches or not text:
+    if not matches:
         raise error(
             Reason.NOT_FOUND,
-            f"No active run matches the task {text!r}.",
+            f"No active run has the task ID {text!r}.",
             remedy="List them: intertie pool run list --live.",
         )
     if len(matches) > 1:

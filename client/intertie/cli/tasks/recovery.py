@@ -16,7 +16,6 @@ from intertie.cli.options import (
     WaitTimeout,
     reject_options,
 )
-from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.views import TASKS
 from intertie.cli.tasks.waiting import combined_exit_code, wait_for
 from intertie.model.task import Task
@@ -69,7 +68,7 @@ def retry(
 
     async def call() -> Task:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
+            name = str((await client.find_task(task_id)).name)
             updated = await client.retry_task(
                 name, reason, limits=limits, previous_checkpoint=previous, from_start=from_start
             )
@@ -101,7 +100,7 @@ def fence(
 
     async def call() -> Task:
         async with open_client(ctx, project) as client:
-            name = str((await resolve(client, task_id)).name)
+            name = str((await client.find_task(task_id, any_user=True)).name)
             return await client.fence_run(name, attest)
 
     TASKS.print_list([run(call())], output)

@@ -29,23 +29,16 @@ Selector = Annotated[
 ]
 
 
-async def resolve(client: Client, text: str) -> Task:
-    """Return the only task that a command's argument names. See `Client.find_task`."""
-    return await client.find_task(text)
-
-
 async def resolve_live(client: Client, text: str) -> Task:
-    """Like `resolve`, but ended tasks with the same name do not count. Use it to connect."""
+    """Find a task to connect to. Ended tasks with the same name do not count."""
     return await find_task(client, text, prefer_live=True)
 
 
 async def resolve_newest(client: Client, text: str) -> Task:
-    """Like `resolve`, but take the newest of several tasks with that name. Use it only to read."""
-
-    def notify(task: Task) -> None:
-        print_notice(f"note: several tasks have this name; using the newest, {task.id}")
-
-    return await client.find_task(text, on_newest=notify)
+    """Find a task only to read it. Accept a prefix, or the newest of several with that name."""
+    return await find_task(
+        client, text, any_user=True, on_guess=lambda note: print_notice(f"note: {note}")
+    )
 
 
 def label_filter(selector: Sequence[str] | None) -> list[str]:
@@ -79,7 +72,7 @@ async def select(
     if bool(names) == bool(selector):
         raise typer.BadParameter("give either task names or --label", param_hint="ID")
     if names:
-        find = resolve_newest if newest else resolve
+        find = resolve_newest if newest else find_task
         return [await find(client, text) for text in names]
     tasks = [task async for task in client.list_tasks(" AND ".join(label_filter(selector)))]
     if not tasks:

@@ -65,30 +65,13 @@ def ssh_config(
 
     Example: intertie task ssh-config finetune
     """
-    task = call_api(open_client(ctx, project), lambda client: resolve_live(client, task_id))
-    host = host or _default_alias(task_id, rank)
-    if task_id != task.display_name:
-        task_id = str(task.name)  # A prefix could match another task later.
-    alias = write_entry(ctx, project, task_id, host, rank=rank, config=out)
-    lines = [f"{out} now includes the host {alias}. Connect with: ssh {alias}"]
-    print_result({"host": alias, "config": str(out.expanduser())}, output, lines)
-
-
-def write_entry(
-    ctx: typer.Context,
-    project: str,
-    task_id: str,
-    host: str = "",
-    *,
-    rank: int = 0,
-    config: Path = _USER_CONFIG,
-) -> str:
-    """Write an entry that looks up `task_id` for each connection. Return its host name."""
+    call_api(open_client(ctx, project), lambda client: resolve_live(client, task_id))
     alias = host or _default_alias(task_id, rank)
     with _files() as files:
         files.write_entry(alias, _options(ctx, project, task_id, rank))
-        files.include_in(config.expanduser())
-    return alias
+        files.include_in(out.expanduser())
+    lines = [f"{out} now includes the host {alias}. Connect with: ssh {alias}"]
+    print_result({"host": alias, "config": str(out.expanduser())}, output, lines)
 
 
 def exec_ssh(

@@ -33,7 +33,6 @@ from intertie.cli.tasks import inline
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
 from intertie.cli.tasks.plan_view import suggest_interruptible, warn_about
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
-from intertie.cli.tasks.resolve import resolve
 from intertie.cli.tasks.specs import Changes, TaskFile, read_tasks
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.cli.tasks.views import TASK, TASKS
@@ -203,7 +202,9 @@ def _with_source(ctx: typer.Context, project: str, spec: TaskSpec, option: str) 
     """Replace `resume_from`, or the option that overrides it, with the task's full name."""
     if not (source := option or spec.resume_from):
         return spec
-    task = call_api(open_client(ctx, project), lambda client: resolve(client, source))
+    task = call_api(
+        open_client(ctx, project), lambda client: client.find_task(source, any_user=True)
+    )
     return changed(spec, resume_from=str(task.name))
 
 

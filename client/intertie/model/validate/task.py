@@ -3,7 +3,7 @@
 import re
 from functools import lru_cache
 
-from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT
+from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT, TASK_ID
 from intertie.model.spec import CheckpointSpec, Estimate, RestoreScope, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect
 from intertie.model.texts import relative_path_error, text_error
@@ -24,6 +24,8 @@ def check_task(spec: TaskSpec, violations: Violations) -> None:
             f"{spec.name[:80]!r} is not a valid name: use up to 63 letters, digits, spaces and "
             "_.-, starting with a letter or digit",
         )
+    if TASK_ID.fullmatch(spec.name):
+        violations.add("name", "would be taken for the ID of another task: add a word to it")
     if spec.project and not PROJECT.fullmatch(spec.project):
         violations.add(
             "project",

@@ -1,4 +1,4 @@
-"""Find a task by full name, ID, display name, or a unique prefix of an ID or display name."""
+"""Find the task that a name or ID refers to."""
 
 import re
 from collections.abc import AsyncIterator, Callable
@@ -7,8 +7,9 @@ from typing import Protocol
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import indexes_of, member_id
 from intertie.model.names import TASK_ID, TaskName
-from intertie.model.states import TaskState
+from intertie.model.spec import Kind
 from intertie.model.task import Task
+from intertie.sdk.connection import Connection
 
 _MEMBER = re.compile(r"(.+)\[([0-9]{1,9})\]")
 MAX_NAMED = 8
@@ -16,6 +17,8 @@ MAX_NAMED = 8
 
 class TaskSource(Protocol):
     """The part of `Client` that reads tasks."""
+
+    connection: Connection
 
     @property
     def project(self) -> str:
@@ -41,18 +44,20 @@ async def find_task(
     client: TaskSource,
     text: str,
     *,
-    by_prefix: bool = True,
+    any_user: bool = False,
     prefer_live: bool = False,
-    on_newest: Callable[[Task], None] | None = None,
+    on_guess: Callable[[str], None] | None = None,
 ) -> Task:
-    """Return the only task that matches `text`. See `Client.find_task`.
+    """Return the task that `text` refers to. See `Client.find_task`.
 
     With `prefer_live`, tasks that have ended or are being cancelled count only if no other matches.
+    With `on_guess`, a unique prefix also matches, and a shared name selects the newest task. The
+    function then gets a note for the user. Never change or enter a task that was found this way.
     """
     if not text:  # an unset shell variable must not select a task
         raise invalid("ID", "is empty", remedy="Pass the name or ID of a task.")
     name, index = split_member(text)
-    task = await _find(client, name, by_prefix, prefer_live, on_newest)
+    task = await _find(client, name, any_user, prefer_live, on_guess)
     if index is None:
         return task
     if task.members is None or task.spec is None:
@@ -66,34 +71,55 @@ async def find_task(
 async def _find(
     client: TaskSource,
     text: str,
-    by_prefix: bool,
+    any_user: bool,
     prefer_live: bool,
-    on_newest: Callable[[Task], None] | None,
+    on_guess: Callable[[str], None] | None,
 ) -> Task:
     if text.startswith("projects/"):
         return await client.get_task(str(TaskName.parse(text)))
     if TASK_ID.fullmatch(text):
         return await client.get_task(f"projects/{client.project}/tasks/{text}")
-    exact = client.list_tasks(f"display_name = {quoted(text)}", limit=MAX_NAMED + 1)
-    matches = [task async for task in exact if task.display_name == text]  # `*` is no wildcard.
-    if by_prefix and not matches:
+    user = client.connection.user
+    matches = await _find_by_name(client, text, prefer_live, f"user = {quoted(user)}")
+    # The revisions of a service share its name, whoever deployed them.
+    if not matches or all(task.spec and task.spec.kind is Kind.SERVICE for task in matches):
+        matches = await _find_by_name(client, text, prefer_live)
+    if on_guess and not matches:
         matches = await _find_by_prefix(client, text)
     if not matches:
-        what = "a name or ID that starts with" if by_prefix else "the name"
         raise error(
             Reason.NOT_FOUND,
-            f"No task in project {client.project} has {what} {text!r}.",
+            f"No task in project {client.project} has the name or ID {text!r}.",
             remedy="List the tasks: intertie task list.",
         )
-    if prefer_live:
-        live = [t for t in matches if not t.is_final and t.state is not TaskState.CANCELLING]
-        matches = live or matches[:1]
+    if not any_user and all(task.user != user for task in matches):
+        raise other_user_error(matches)
+    task = matches[0]
     if len(matches) > 1:
         # A prefix can match unrelated tasks, so only an exact name selects the newest.
-        if on_newest is None or matches[0].display_name != text:
-            raise _ambiguous(text, matches)
-        on_newest(matches[0])
-    return matches[0]
+        if on_guess is None or task.display_name != text:
+            message = f"{text!r} is not unique: {_candidates(matches)}."
+            raise error(Reason.INVALID_FIELD, message, remedy="Pass the ID of one of them.")
+        on_guess(f"several tasks have this name; using the newest, {task.id}")
+    elif on_guess and (task.display_name != text or task.user != user):
+        on_guess(f"using {_candidates(matches)}")
+    return task
+
+
+async def _find_by_name(
+    client: TaskSource, name: str, prefer_live: bool, *comparisons: str
+) -> list[Task]:
+    # The server applies every condition, so that the limit cannot hide a match.
+    query = " AND ".join((f"display_name = {quoted(name)}", *comparisons))
+    searches = [(query, MAX_NAMED + 1)]
+    if prefer_live:
+        live = f"{query} AND finished = false AND state != CANCELLING"
+        searches = [(live, MAX_NAMED + 1), (query, 1)]
+    for expression, limit in searches:
+        tasks = client.list_tasks(expression, limit=limit)
+        if matches := [t async for t in tasks if t.display_name == name]:  # `*` is no wildcard.
+            return matches
+    return []
 
 
 async def _find_by_prefix(client: TaskSource, text: str) -> list[Task]:
@@ -106,16 +132,17 @@ async def _find_by_prefix(client: TaskSource, text: str) -> list[Task]:
     return matches
 
 
-def _ambiguous(text: str, matches: list[Task]) -> IntertieError:
-    candidates = [
-        f"{task.id} ({task.display_name or '-'}, {task.state})" for task in matches[:MAX_NAMED]
+def other_user_error(matches: list[Task]) -> IntertieError:
+    """Return the error for a name that only tasks of other users have."""
+    message = f"{matches[0].display_name!r} belongs to another user: {_candidates(matches)}."
+    return error(Reason.NOT_FOUND, message, remedy="If you mean that one, pass its ID.")
+
+
+def _candidates(matches: list[Task]) -> str:
+    named = [
+        f"{t.id} ({t.display_name or '-'} of {t.user}, {t.state})" for t in matches[:MAX_NAMED]
     ]
-    more = "" if len(matches) <= MAX_NAMED else ", ..."
-    return error(
-        Reason.INVALID_FIELD,
-        f"{text!r} is not unique: {', '.join(candidates)}{more}.",
-        remedy="Pass the ID of one of them.",
-    )
+    return ", ".join(named) + (", ..." if len(matches) > MAX_NAMED else "")
 
 
 def quoted(text: str) -> str:

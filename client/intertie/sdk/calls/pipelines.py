@@ -228,7 +228,7 @@ async def _find_upstream(
         remedy = f"Name a task of project {client.project}."
         raise invalid(field, f"{text} belongs to another project", remedy=remedy)
     try:
-        return await find_task(client, text, by_prefix=False, prefer_live=prefer_live)
+        return await find_task(client, text, any_user=True, prefer_live=prefer_live)
     except IntertieError as exc:
         if exc.reason not in (Reason.NOT_FOUND, Reason.INVALID_FIELD):
             raise

@@ -17,7 +17,7 @@ from intertie.model.task import Task
 from intertie.model.workspaces import Workspace, WorkspaceChanges, WorkspaceState
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.debug import ExecOutput
-from intertie.sdk.calls.names import TaskSource
+from intertie.sdk.calls.names import TaskSource, other_user_error
 from intertie.wire.tasks import WORKSPACE_CHANGES, task_from_pb
 
 _POLL_S = 0.5
@@ -67,7 +67,10 @@ class _TaskCalls(TaskSource, Protocol):
 
 
 class WorkspaceCalls(ServiceClient):
-    """Manages the project's workspaces by name. Methods raise NOT_FOUND for an unknown name."""
+    """Manages the project's workspaces by name or task ID. An unknown one raises NOT_FOUND.
+
+    To change or enter the workspace of another user, pass its task ID.
+    """
 
     @property
     def _tasks(self) -> _TaskCalls:
@@ -98,13 +101,20 @@ class WorkspaceCalls(ServiceClient):
     async def get_workspace(self, name: str) -> Workspace:
         """Return a workspace. Its `task` works with all methods for tasks, such as `exec`."""
         for workspace in await self.list_workspaces():
-            if workspace.name == name:
+            if name in (workspace.name, workspace.task.id):
                 return workspace
         raise error(
             Reason.NOT_FOUND,
             f"The project {self._tasks.project} has no workspace named {name[:80]!r}.",
             remedy="See `intertie workspace list`. `intertie task list` also shows expired ones.",
         )
+
+    async def _workspace_to_use(self, name: str) -> Workspace:
+        """Refuse another user's workspace by name: they may have reused that of a deleted one."""
+        workspace = await self.get_workspace(name)
+        if name != workspace.task.id and workspace.task.user != self.connection.user:
+            raise other_user_error([workspace.task])
+        return workspace
 
     async def wait_for_workspace(
         self, name: str, on_poll: Callable[[Workspace], None] = lambda _: None
@@ -125,11 +135,11 @@ class WorkspaceCalls(ServiceClient):
         Raises:
             IntertieError: WRONG_STATE if its saves are failing, unless `force` is set.
         """
-        workspace = await self.get_workspace(name)
+        workspace = await self._workspace_to_use(name)
         if workspace.state is WorkspaceState.RUNNING and workspace.unsaved and not force:
             raise error(
                 Reason.WRONG_STATE,
-                f"Stopping {name} could lose files: {workspace.unsaved}.",
+                f"Stopping {workspace.name} could lose files: {workspace.unsaved}.",
                 remedy=f"Copy them elsewhere, then run: intertie workspace stop {name} --force",
             )
         return Workspace(await self._tasks.cancel_task(str(workspace.task.name), "it was stopped"))
@@ -145,9 +155,9 @@ class WorkspaceCalls(ServiceClient):
         """
         changes = changes or WorkspaceChanges()
         while True:
-            workspace = await self.get_workspace(name)
+            workspace = await self._workspace_to_use(name)
             if workspace.state is WorkspaceState.STOPPING:
-                workspace = await self.wait_for_workspace(name)
+                workspace = await self.wait_for_workspace(workspace.task.id)
             if workspace.state is not WorkspaceState.STOPPED:
                 if changes.applied_to(workspace.spec) != workspace.spec:
                     message = f"{name} is {workspace.state}, so its settings cannot change."
@@ -185,7 +195,7 @@ class WorkspaceCalls(ServiceClient):
         Raises:
             IntertieError: WRONG_STATE if the workspace has no JupyterLab, or stops meanwhile.
         """
-        workspace = await self.get_workspace(name)
+        workspace = await self._workspace_to_use(name)
         if not workspace.settings.jupyter:
             raise error(Reason.WRONG_STATE, f"{name} was created without --jupyter.")
         text = b""
