@@ -52,7 +52,7 @@ def test_shared_name_selects_the_newest_task_only_for_reading(harness: CliHarnes
 def test_connecting_ignores_an_ended_task_with_the_same_name(harness: CliHarness) -> None:
     harness.cli("task", "cancel", harness.submit("reused"))
     for is_ambiguous in (False, True):
-        harness.submit("reused")
+        harness.submit("reused", "--set", "resources.cpu=999")  # Pending, so exec fails at once.
         result = harness.cli("task", "exec", "reused", "--", "true")
         assert ("is not unique" in result.stderr) is is_ambiguous
 
