@@ -2,13 +2,13 @@
 
 import asyncio
 import logging
-import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING
 
 from intertie.base.logs import logger
+from intertie.base.system_trust import system_tls_context
 from serverlib.blobs.upload_urls import required_headers
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ class DirectStore:
 
         logging.getLogger("httpx").setLevel(logging.WARNING)  # It logs each URL.
         timeout = httpx.Timeout(IDLE_TIMEOUT_S, connect=CONNECT_TIMEOUT_S, pool=None)
-        return httpx.Client(timeout=timeout, verify=ssl.create_default_context())
+        return httpx.Client(timeout=timeout, verify=system_tls_context())
 
 
 def _check(response: "httpx.Response") -> None:

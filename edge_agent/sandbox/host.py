@@ -22,7 +22,7 @@ _ETC = (
     "openmpi/openmpi-mca-params.conf",
 )
 """The files of /etc that programs need and that hold no secrets."""
-_PREFIX = ("pyvenv.cfg", "bin", "lib", "lib64", "include", "ssl")
+_PREFIX = ("pyvenv.cfg", "bin", "lib", "lib64", "include", "ssl", "share/zoneinfo")
 
 
 def system_files() -> tuple[list[str], dict[str, str]]:

@@ -32,11 +32,12 @@ from edge_agent.sandbox.nat import MixedGang, describe_veth, with_overlay
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.supervisor import container
 from edge_agent.supervisor.container import id_ranges, sockets, veth
-from edge_agent.supervisor.container.launcher import ContainerCommand, memory_file
+from edge_agent.supervisor.container.launcher import ContainerCommand
 from edge_agent.supervisor.container.limited_helper import KERNEL, NOT_STARTED
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import remove_helper_groups
+from edge_agent.supervisor.machine.linux import memory_file
 from edge_agent.supervisor.spec import Limits
 from intertie.base.logs import logger
 from intertie.errors import Reason, error

@@ -153,7 +153,7 @@ class _Checks:
             if await self._works_without_host_paths(support):
                 # A mistake in the settings must not switch the sandbox off.
                 return changed(support, tasks=f"{result.error}; check sandbox.host_paths")
-            weaker = _without_sandbox(f"{result.error}; {remedies.for_sandbox()}")
+            weaker = _without_sandbox(f"{result.error}; {remedies.for_sandbox(result.stage)}")
             plain = await self._run(Trial(), weaker)
             if plain.stage in ("logs", "staging", "journal"):  # The disk fails, not the sandbox.
                 return changed(support, tasks=f"{plain.error}; check the disk of {self._disk}")

@@ -26,9 +26,8 @@ _CRUN_TIMEOUT_S = 30
 _NAMESPACE_SETTINGS = (
     ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
     ("kernel.unprivileged_userns_clone", "0", "1"),
-    ("user.max_user_namespaces", "0", "15000"),
 )
-"""Each sysctl that can forbid user namespaces, the value that does, and one that allows them."""
+"""Each sysctl that can deny namespaces to users, the value that does, and one that allows them."""
 _WITHOUT_CONTROLLER = {
     "cpu": "CPU is not limited",
     "memory": "memory is only sampled",
@@ -80,10 +79,14 @@ def unreadable_installation() -> str:
     return ""
 
 
-def for_sandbox() -> str:
-    """Return the remedy for a sandbox that does not start."""
+def for_sandbox(stage: str) -> str:
+    """Return the remedy for a sandbox whose start has failed at a stage."""
+    if read_text("/proc/sys/user/max_user_namespaces").strip() == "0":
+        return "user namespaces are restricted: set sysctl user.max_user_namespaces=15000"
+    if stage != "namespace":
+        return "check that crun can start a container here; if it can, report this error to us"
     for name, forbidding, allowing in _NAMESPACE_SETTINGS:
-        if read_text(Path("/proc/sys", *name.split("."))).strip() == forbidding:
+        if os.geteuid() and read_text(Path("/proc/sys", *name.split("."))).strip() == forbidding:
             remedy = f"run the agent as root, or set sysctl {name}={allowing}"
             return f"user namespaces are restricted: {remedy}"
     return (

@@ -10,7 +10,6 @@ import errno
 import json
 import os
 import re
-import ssl
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -34,6 +33,7 @@ from edge_agent.software.build_plan import BUILD_HOME, BuildPlan
 from edge_agent.software.index import PYPI_SERVERS, index_servers, server_of
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
 from edge_agent.software.planner import PlanRequest, PlanResult
+from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.egress import EgressRule
@@ -244,7 +244,7 @@ class PythonBuilder:
         if sandbox.unavailable:
             result = await sandbox.run_process(argv, limits=limits, env=sandbox.settings.env)
         else:
-            ca = ssl.get_default_verify_paths().cafile
+            ca = system_ca_file()
             mounts = [Mount(source=ca, target=f"{TOOLS}/ca.pem")] if ca else []
             env = {"SSL_CERT_FILE": f"{TOOLS}/ca.pem"} | dict(sandbox.settings.env)
             result = await sandbox.run_helper(argv, limits=limits, mounts=mounts, env=env)
@@ -303,7 +303,7 @@ class PythonBuilder:
             "uv": uv.find_uv_bin(),
             "install_packages.py": str(Path(__file__).with_name("install_packages.py")),
             # An image may have no certificates, or lack the CA of the operator's index.
-            "ca.pem": ssl.get_default_verify_paths().cafile,
+            "ca.pem": system_ca_file(),
             "wheels": self._settings.wheel_dir,
         }
         mounts = [Mount(source=at, target=f"{TOOLS}/{name}") for name, at in tools.items() if at]

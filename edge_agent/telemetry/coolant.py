@@ -5,7 +5,6 @@ of DMTF DSP0268.
 """
 
 import re
-import ssl
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -15,6 +14,7 @@ from typing import Any
 from edge_agent.devices.pci import read_attribute
 from edge_agent.domain.settings import TelemetrySettings
 from intertie.base.logs import logger
+from intertie.base.system_trust import system_tls_context
 
 MAX_MISSED_POLLS = 3
 _TIMEOUT_S = 20
@@ -85,7 +85,7 @@ def _read_redfish(settings: TelemetrySettings) -> float:
     response = httpx.get(
         settings.redfish_url,
         auth=auth,
-        verify=ssl.create_default_context(cafile=settings.redfish_ca_file or None),
+        verify=system_tls_context(settings.redfish_ca_file),
         timeout=_TIMEOUT_S,
         trust_env=False,  # A management network is not behind the site's proxy.
     )

@@ -1,7 +1,6 @@
 """Read a region's grid intensity and PUE from a file or a URL (docs/tasks/savings.md)."""
 
 import asyncio
-import ssl
 from collections.abc import Callable
 from email.utils import parsedate_to_datetime
 from pathlib import Path
@@ -9,6 +8,7 @@ from pathlib import Path
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
+from intertie.base.system_trust import system_tls_context
 from intertie.model.grid import GridData
 from regional.adapters.grid_formats import parse_feed, with_history
 from regional.config import GridSection
@@ -88,7 +88,7 @@ class GridFeed:
         headers = {"accept": "application/json"}
         if (token_file := self._config.token_file) is not None:
             headers["auth-token"] = (await asyncio.to_thread(token_file.read_text)).strip()
-        trust = await asyncio.to_thread(ssl.create_default_context)
+        trust = await asyncio.to_thread(system_tls_context)
         content = b""
         try:
             async with (

@@ -8,9 +8,10 @@ includes the header with an empty value, so that no other value is valid.
 import hashlib
 import hmac
 import logging
-import ssl
 from http import HTTPStatus
 from urllib.parse import parse_qsl, quote, urlencode, urlsplit
+
+from intertie.base.system_trust import system_tls_context
 
 COPY_SOURCE = "x-amz-copy-source"
 _REFUSALS = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
@@ -52,7 +53,7 @@ def only_uploads(url: str, source: str) -> bool:
 
     logging.getLogger("httpx").setLevel(logging.WARNING)  # It logs each URL.
     try:
-        with httpx.Client(timeout=10, verify=ssl.create_default_context()) as client:
+        with httpx.Client(timeout=10, verify=system_tls_context()) as client:
             copy = client.put(url, headers={COPY_SOURCE: quote(f"/{source}")})
             upload = client.put(url, headers=required_headers(url), content=b"probe")
     except httpx.TransportError as exc:

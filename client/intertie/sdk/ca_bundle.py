@@ -9,6 +9,7 @@ from pathlib import Path
 
 import certifi
 
+from intertie.base.system_trust import SYSTEM_BUNDLES
 from intertie.identity.files import write_private
 
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
@@ -21,7 +22,7 @@ def write_ca_bundle(directory: Path, trust_pem: str) -> Path:
         OSError: The file cannot be written.
     """
     defaults = ssl.get_default_verify_paths()
-    chosen = (os.environ.get(name) for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"))
+    chosen = (*SYSTEM_BUNDLES, os.getenv("SSL_CERT_FILE"), os.getenv("REQUESTS_CA_BUNDLE"))
     # Python's HTTP clients use certifi, and macOS has no file with its roots.
     files = [Path(name) for name in (defaults.openssl_cafile, certifi.where(), *chosen) if name]
     files += sorted(Path(defaults.capath or defaults.openssl_capath).glob("*.[0-9]"))

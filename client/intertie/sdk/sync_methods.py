@@ -137,9 +137,9 @@ class SyncMethods:
         """Return a task by its full name."""
         return self._loop.run(self._client.get_task(name))
 
-    def find_task(self, text: str, *, on_newest: Callable[[Task], None] | None = None) -> Task:
-        """Return a task by full name, ID, display name, or a unique prefix of an ID or name."""
-        return self._loop.run(self._client.find_task(text, on_newest=on_newest))
+    def find_task(self, text: str, *, any_user: bool = False) -> Task:
+        """Return a task by its ID or full name, or one of your own by its exact display name."""
+        return self._loop.run(self._client.find_task(text, any_user=any_user))
 
     def list_members(self, array: Task, *, created_only: bool = False) -> Iterator[Task]:
         """Yield the members of an array by index. `created_only` omits future members."""

@@ -3,7 +3,6 @@
 import hashlib
 import os
 import socket
-import ssl
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -18,6 +17,7 @@ from edge_agent.data.jobs import SINGLE_FILE
 from edge_agent.data.worker.errors import name_error
 from edge_agent.data.worker.web import WebFile, version_of
 from edge_agent.sandbox.egress import EgressPolicy
+from intertie.base.system_trust import system_tls_context
 from intertie.errors import Reason, error
 from intertie.model import inputs
 from intertie.model.outputs import OutputPatterns
@@ -188,7 +188,7 @@ class Sources:
             follow_redirects=True,
             max_redirects=MAX_REDIRECTS,
             timeout=TIMEOUT_S,
-            verify=ssl.create_default_context(),
+            verify=system_tls_context(),
             headers={"Accept-Encoding": "identity"},
             event_hooks={"request": [check_request], "response": [check_response]},
         )

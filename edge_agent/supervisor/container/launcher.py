@@ -83,13 +83,17 @@ def launch(
         network: A network that can outlive the container, or None for one that crun creates.
 
     Raises:
-        StageError: The command's program is missing or not executable, or a hook or `join` failed.
+        StageError: The command's program cannot run, namespaces are denied, or a hook or `join`
+            failed.
         OSError: The container could not be started.
     """
     linux.become_subreaper()
     os.umask(0o022)
     os.makedirs(spec.state_dir, 0o700, exist_ok=True)
-    rootfs.enter_namespace(uid)
+    try:
+        rootfs.enter_namespace(uid)
+    except PermissionError as error:
+        raise StageError("namespace", error.errno, f"cannot create namespaces: {error}") from None
     if isinstance(network, NewNetwork):
         # Before the root is mounted, because slirp4netns would keep that mount alive.
         network = _create_network(spec, network.lifeline)
@@ -121,7 +125,7 @@ def launch(
     _wait_for_exec(init)
     for pid in (*helpers, 0):
         join(pid)
-    process = memory_file(json.dumps(process_config(spec.config, command)))
+    process = linux.memory_file(json.dumps(process_config(spec.config, command)))
     arguments = ("exec", "--detach", "--process", f"/proc/{os.getpid()}/fd/{process}")
     return Started(_crun(spec, arguments, {}), helpers)
 
@@ -155,19 +159,10 @@ def process_config(
     return {**config["process"], "args": list(command.argv), "env": env, "cwd": command.cwd}
 
 
-def memory_file(text: str = "") -> int:
-    """Return a descriptor of a file that never reaches the disk, positioned at its start."""
-    fd = os.memfd_create("intertie", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
-    os.pwrite(fd, text.encode(), 0)
-    return fd
-
-
 def _start_init(spec: ContainerSpec, command: ContainerCommand, lifeline: int) -> int:
     """Start the container. The init keeps the command's environment for `task exec`."""
     rootfs.write_file(f"{spec.mount_dir}/config.json", json.dumps(spec.config))
-    environment = memory_file(json.dumps([command.env, command.cwd]))
-    seals = fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK
-    fcntl.fcntl(environment, fcntl.F_ADD_SEALS, seals)
+    environment = linux.memory_file(json.dumps([command.env, command.cwd]), sealed=True)
     streams = {0: lifeline, 1: environment, 2: environment}
     init = _crun(spec, ("run", "--detach", "--bundle", spec.mount_dir), streams)
     fcntl.fcntl(lifeline, fcntl.F_SETOWN, init)
@@ -237,7 +232,7 @@ def _connect(spec: ContainerSpec, namespace: str, lifeline: int) -> tuple[int, l
     veth_spec = veth.VethSpec.parse(annotation) if annotation else None
     link = veth.create(veth_spec, namespace) if veth_spec else None
     ready, ready_writer = os.pipe()
-    output = memory_file()
+    output = linux.memory_file()
     options = ("--exit-fd=0", f"--ready-fd={_READY_FD}", "--netns-type=path", namespace, "tap0")
     streams = {0: lifeline, 1: output, 2: output, _READY_FD: ready_writer}
     # Slurm sends SIGTERM to all processes of a job, and the task still needs its network then.

@@ -18,7 +18,7 @@ from edge_agent.supervisor.container.limited_helper import (
     run_limited,
 )
 from edge_agent.supervisor.container.spec import NAME, ContainerSpec, runtime_command
-from edge_agent.supervisor.machine import procfs
+from edge_agent.supervisor.machine import linux, procfs
 from edge_agent.supervisor.machine.cgroup import read_mounts
 from edge_agent.supervisor.protocol import Body
 from edge_agent.supervisor.spec import Limits
@@ -122,7 +122,7 @@ def _enter(state_dir: str, runtime: str, argv: list[str], *, tty: bool) -> NoRet
         config = json.load(file)
     command = launcher.ContainerCommand(argv, {"TERM": "xterm", **env} if tty else env, cwd)
     process = {**launcher.process_config(config, command), "terminal": tty}
-    path = f"/proc/{os.getpid()}/fd/{launcher.memory_file(json.dumps(process))}"
+    path = f"/proc/{os.getpid()}/fd/{linux.memory_file(json.dumps(process))}"
     os.set_inheritable(int(os.path.basename(path)), True)
     os.umask(0o022)
     for number in (signal.SIGPIPE, signal.SIGXFSZ):

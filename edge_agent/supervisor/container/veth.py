@@ -241,8 +241,8 @@ def _locked() -> Iterator[None]:
 
 def _ip(program: str, *commands: str) -> str:
     """Run commands of ip(8) or bridge(8), and return their output. Raises OSError."""
-    with open(os.memfd_create("ip"), "r+b") as script, open(os.memfd_create("ip"), "rb") as output:
-        os.pwrite(script.fileno(), os.fsencode("\n".join((*commands, ""))), 0)
+    batch = "\n".join((*commands, ""))
+    with open(linux.memory_file(batch), "rb") as script, open(linux.memory_file(), "rb") as output:
         streams = enumerate((script, output, output))
         actions = [(os.POSIX_SPAWN_DUP2, file.fileno(), number) for number, file in streams]
         pid = os.posix_spawn(program, [program, "-json", "-batch", "-"], {}, file_actions=actions)

@@ -1,10 +1,13 @@
-"""Linux system calls that Python may lack: prctl, namespaces, mount, signalfd, pidfd and timerfd.
+"""Linux system calls that Python may lack: prctl, namespaces, mount, and special file descriptors.
+
+Portable builds of Python, as from conda-forge, omit what glibc 2.17 and its kernel headers lack.
 
 Deadlines must use CLOCK_BOOTTIME, which advances during suspend. The timeout of `select` and
 `time.monotonic` do not.
 """
 
 import ctypes
+import fcntl
 import os
 import signal
 import sys
@@ -43,6 +46,10 @@ _AT_EMPTY_PATH: Final = 0x1000
 _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
 _MOUNT_ATTR_IDMAP: Final = 0x100000
+_MFD_CLOEXEC: Final = 1
+_MFD_ALLOW_SEALING: Final = 2
+_F_ADD_SEALS: Final = 1033
+_F_SEAL_SHRINK_GROW_WRITE: Final = 2 | 4 | 8
 
 
 class _Timespec(ctypes.Structure):
@@ -140,6 +147,15 @@ def quotactl(fd: int, command: int, identifier: int, data: bytes) -> bytes:
     arguments = (fd, ctypes.c_uint(command), ctypes.c_uint(identifier), buffer)
     _check(_LIBC.syscall(_SYS_QUOTACTL_FD, *arguments), "quotactl")
     return buffer.raw
+
+
+def memory_file(text: str = "", *, sealed: bool = False) -> int:
+    """Return a file that never reaches the disk, at offset 0. Nobody can change a `sealed` one."""
+    fd = _check(_LIBC.memfd_create(b"intertie", _MFD_CLOEXEC | _MFD_ALLOW_SEALING), "memfd_create")
+    os.pwrite(fd, os.fsencode(text), 0)
+    if sealed:
+        fcntl.fcntl(fd, _F_ADD_SEALS, _F_SEAL_SHRINK_GROW_WRITE)
+    return fd
 
 
 def unblock_signals() -> None:

@@ -146,6 +146,21 @@ def test_an_old_crun_is_named_and_not_used(host: Host) -> None:
     assert parts["tasks"] == ""
 
 
+def test_a_broken_runtime_is_not_blamed_on_a_security_profile(host: Host) -> None:
+    host.tool("crun", {"--version": "crun version 1.21\n"})
+
+    problem = selftest(host)["parts"]["sandbox"]
+
+    assert "check that crun can start a container" in problem
+    assert "apparmor" not in problem.lower()
+
+
+def test_denied_namespaces_are_named(host: Host) -> None:
+    problem = selftest(host, prefix=("setpriv", "--bounding-set=-sys_admin"))["parts"]["sandbox"]
+
+    assert "allow user namespaces in the AppArmor or seccomp profile" in problem
+
+
 def test_a_state_directory_on_a_noexec_file_system_runs_no_tasks(host: Host) -> None:
     mount = f'mount -t tmpfs -o noexec tmpfs {host.root}/state && exec "$@"'
 
