@@ -29,7 +29,7 @@ from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentHello
 from intertie.model.failure import Diagnosis, EvidenceSource, Failure
-from intertie.model.health import DEVICE_CHECKS, CheckDevices, DeviceError, DeviceReport
+from intertie.model.health import CheckDevices, DeviceError, DeviceReport
 from intertie.model.pool import Device, NodeCapability, ResourceRequest
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome
@@ -255,7 +255,6 @@ class Intertie(PlainRestart):
             software="",
             protocol_min=1,
             protocol_max=1,
-            features=(DEVICE_CHECKS,),
             capability=NodeCapability(
                 cpu=96_000, memory=1 << 40, disk=1 << 40, architecture="x86_64", devices=devices
             ),

@@ -37,7 +37,6 @@ from intertie.model.shards import METERING_LOG_SHARD
 from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
 from intertie.transport.channels import Channels
 from regional.adapters.federation_client import ClientDeps, FederationClient
-from regional.adapters.hello import FEATURES
 from regional.adapters.stubs import FederationStubs
 from regional.domain.events import FederationConnected, FederationDisconnected, FederationMessage
 from regional.metering.publisher import Publisher
@@ -205,7 +204,7 @@ class LightRegion(FakeRegion):
         self._channels = Channels(pki.identity(f"{name}:scheduler"), _clock)
         server_name = federation_dns_name(pki.trust_domain)
         place = f"{_rng.choice(PLACES)}/{name}"
-        super().__init__(self._channels.get(address, server_name), name, place, features=FEATURES)
+        super().__init__(self._channels.get(address, server_name), name, place)
         self._seen, self._witness = seen, witness
         self._stubs = FederationStubs(self._channels, [address], server_name)
         self._origin = f"{pki.trust_domain}/region/{name}/metering"

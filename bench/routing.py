@@ -27,7 +27,6 @@ from intertie.base.clock import SystemClock
 from intertie.base.garbage_collection import tune_for_service
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import RegionHello
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import (
@@ -154,7 +153,6 @@ class Setup:
         for number in range(regions):
             summary = summary_of(number, 1, self.rng)
             hello = RegionHello(
-                features=(LEVEL_2,),
                 region=summary.region,
                 incarnation="i1",
                 jurisdiction=summary.jurisdiction,

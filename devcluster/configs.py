@@ -54,7 +54,7 @@ def federation(
         },
         **_replicas(description, ports),
         "readers": readers,
-        "console": {"listen": f"127.0.0.1:{description.consoles.get(name, 0)}"},
+        "console": {"listen": f"127.0.0.1:{description.consoles[name]}"},
         "archive": {"url": str(layout.root / "archive")},
         "settlement": {"fee_percent": "5"},
         "region_prices": _region_prices(layout, description),
@@ -127,7 +127,7 @@ def region(layout: Layout, description: Description, name: str) -> dict[str, Tab
         "timing": timing.scale_durations(timing.REGION, description.timeout_scale),
         "log": {"heartbeat": "10s"},
         "gateway": {**_gateway(region_info), "public_services": True},
-        "console": {"listen": f"127.0.0.1:{description.consoles.get(name, 0)}"},
+        "console": {"listen": f"127.0.0.1:{description.consoles[name]}"},
         **_grid(layout.grid_file(region_info.id).absolute()),
         **_beacon(region_info, description.timeout_scale),
         **_region_enrollment(layout, region_info),
@@ -184,8 +184,6 @@ def _replicas(description: Description, ports: Ports) -> dict[str, Table]:
 
 def _federation_enrollment(layout: Layout, description: Description, name: str) -> dict[str, Table]:
     """Return a replica's enrollment settings. They list all replicas, since any may lead."""
-    if name not in description.joins:
-        return {}
     listen = f"127.0.0.1:{description.joins[name]}"
     join_endpoints = [f"127.0.0.1:{port}" for port in description.joins.values()]
     return {
@@ -199,8 +197,6 @@ def _federation_enrollment(layout: Layout, description: Description, name: str) 
 
 
 def _region_enrollment(layout: Layout, region_info: DevRegion) -> dict[str, Table]:
-    if not region_info.join:
-        return {}
     ca = (
         layout.joined(region_info.id) / "ca"
         if region_info.joins

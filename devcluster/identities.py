@@ -61,12 +61,7 @@ def identity_specs(description: Description) -> list[IdentitySpec]:
 
 def self_renewing_processes(description: Description) -> set[str]:
     """Return the processes that have access to their CA and renew their own certificates."""
-    if not description.join:
-        return set()
-    return {
-        *description.replicas,
-        *(name for name, region in description.regions.items() if region.join),
-    }
+    return {*description.replicas, *description.regions}
 
 
 def replica_id(process: str) -> str:

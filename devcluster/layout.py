@@ -16,6 +16,8 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Self
 
+import msgspec
+
 from devcluster.plan import ClusterPlan, RegionPlan
 from devcluster.ports import PortAllocator
 from intertie.errors import Reason, check_format_version, error
@@ -24,7 +26,7 @@ REGION = "suzhou-core"
 JURISDICTION = "CN/CN-JS/suzhou-park"
 TRUST_DOMAIN = "intertie.example"
 PROJECT = "demo"
-FORMAT = 3
+FORMAT = 4
 ETCD_MEMBERS = 3
 """Size of etcd in a cluster with several replicas. It tolerates the loss of one member."""
 
@@ -98,7 +100,7 @@ class Description:
         near: The region where the replicas are located. Empty without a delay proxy.
         rtts: Round-trip times between regions. Empty without a delay proxy.
         readers: Location from which logs and outputs are read, by project or `admin/NAME`.
-        join: Enrollment port of the first replica. 0 disables enrollment.
+        join: Enrollment port of the first replica.
         standbys: Ports of the other replicas, by process name.
         standby_joins: Enrollment ports of the other replicas.
         consoles: Console port of each replica and region, by process name.
@@ -137,8 +139,8 @@ class Description:
 
     @property
     def joins(self) -> Mapping[str, int]:
-        """Enrollment ports by replica name. Empty if enrollment is disabled."""
-        return {"federation": self.join, **self.standby_joins} if self.join else {}
+        """Enrollment ports by replica name."""
+        return {"federation": self.join, **self.standby_joins}
 
     @property
     def etcds(self) -> Mapping[str, tuple[int, int, int]]:
@@ -329,7 +331,7 @@ class Layout:
                 remedy="Start one with: intertie dev up",
             ) from None
         check_format_version(str(self.root), raw["format"], oldest=FORMAT, newest=FORMAT)
-        return _description(raw)
+        return msgspec.convert(raw, Description)
 
     @classmethod
     def at(cls, path: Path) -> Self:
@@ -471,48 +473,3 @@ class _ClusterPortAllocator(PortAllocator):
     def take_etcd_ports(self) -> tuple[int, int, int]:
         """Allocate the three ports of an etcd member."""
         return self.take(), self.take(), self.take()
-
-
-def _description(raw: Mapping[str, Any]) -> Description:
-    return Description(
-        etcd=tuple(raw["etcd"]),
-        federation=Ports(**raw["federation"]),
-        regions={name: _region(value) for name, value in raw["regions"].items()},
-        near=raw.get("near", ""),
-        rtts=tuple(DevRtt(**value) for value in raw.get("rtts", ())),
-        readers=raw.get("readers", {}),
-        join=raw.get("join", 0),
-        standbys={name: Ports(**value) for name, value in raw.get("standbys", {}).items()},
-        standby_joins=raw.get("standby_joins", {}),
-        consoles=raw.get("consoles", {}),
-        postgres=raw.get("postgres", 0),
-        etcd_others={name: tuple(ports) for name, ports in raw.get("etcd_others", {}).items()},
-        fake_gpus=raw.get("fake_gpus", ""),
-        same_user=raw.get("same_user", False),
-        allow_egress=tuple(raw.get("allow_egress", ())),
-        host_paths=tuple(raw.get("host_paths", ())),
-        timeout_scale=raw.get("timeout_scale", 1),
-    )
-
-
-def _region(raw: Mapping[str, Any]) -> DevRegion:
-    agents = {
-        name: Agent(Ports(**agent["ports"]), agent["site"]) for name, agent in raw["agents"].items()
-    }
-    where = raw.get("coordinates")
-    return DevRegion(
-        id=raw["id"],
-        jurisdiction=raw["jurisdiction"],
-        ports=Ports(**raw["ports"]),
-        agents=agents,
-        place=raw.get("place", ""),
-        coordinates=(where[0], where[1]) if where else None,
-        uplinks=raw.get("uplinks", {"federation": raw["uplink"]} if raw.get("uplink") else {}),
-        beacon=raw.get("beacon", 0),
-        beacon_routes=raw.get("beacon_routes", {}),
-        join=raw.get("join", 0),
-        gateway=raw.get("gateway", 0),
-        services=raw.get("services", 0),
-        joins=raw.get("joins", False),
-        is_pending=raw.get("is_pending", False),
-    )

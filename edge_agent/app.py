@@ -41,7 +41,7 @@ from edge_agent.drivers.devices import numa_cpus
 from edge_agent.drivers.process import ProcessDriver
 from edge_agent.drivers.start_spec import StartSpecBuilder, TaskSettings
 from edge_agent.drivers.stats import StatsReader
-from edge_agent.drivers.supervisor_process import SupervisorProcess
+from edge_agent.drivers.supervisor_process import SupervisorProcess, check_supervisor_format
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.drivers.watchdog import MemoryWatchdog
 from edge_agent.fingerprint.machine_id import machine_id
@@ -80,8 +80,6 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.identity.load import IdentityDirectory
 from intertie.model.agent_session import AgentHello, AgentRun, PurgeCache, StartRun, UsageSample
-from intertie.model.feature_level import LEVEL_2
-from intertie.model.health import DEVICE_CHECKS
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import LINKS
 from intertie.rules.capability.simulated import Simulation
@@ -95,7 +93,7 @@ from serverlib.rpc.tunnels import DialBacks
 from serverlib.runtime.bulkhead import CoreBulkhead
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import LoadedRow, LogEntry, Runtime
-from serverlib.store.journal import JournalStore
+from serverlib.store.journal import JournalStore, check_journal_format
 from serverlib.telemetry.alarms import INTERNAL_ERROR
 from serverlib.telemetry.http import TelemetryServer
 from serverlib.telemetry.metrics import (
@@ -233,6 +231,8 @@ class Application:
     async def _start(self) -> None:
         settings, directories = self.settings, self.directories
         asyncio.get_running_loop().set_default_executor(ProjectExecutor(MAX_THREADS))
+        await asyncio.to_thread(check_journal_format, directories.journal)
+        await asyncio.to_thread(check_supervisor_format, directories.supervisor)
         await asyncio.to_thread(directories.prepare)
         self._store = await asyncio.to_thread(JournalStore, directories.journal)
         await asyncio.to_thread(self.directory_cache.load)
@@ -246,8 +246,6 @@ class Application:
         assert self._links is not None, "not started"
         await self._commit_loop.start()
         self._links.start(self._runs())
-        # The node's tags depend on these features, and only a new hello reports them.
-        self.supervisor.on_features_change = self.session.reconnect
         self.supervisor.start()
         await self.supervisor.wait_ready()
         # The core must reconcile with the supervisor before the hello lists its runs.
@@ -614,7 +612,7 @@ class Application:
         if isinstance(core, AgentCore):
             listed += core.orphans.inventory
         capability = self._capability
-        if not self.support.sandbox and self.supervisor.has_links:
+        if not self.support.sandbox:
             tags = {**capability.sandbox_tags, LINKS: "true"}
             capability = changed(capability, sandbox_tags=tags)
         return AgentHello(
@@ -628,7 +626,6 @@ class Application:
             capability=capability,
             runs=tuple(listed),
             supervisor_incarnation=self.supervisor.incarnation,
-            features=(DEVICE_CHECKS, LEVEL_2),
             address=self._advertised_address,
             service_port=self._proxy.port,
             machine=machine_id(self.supervisor.journal),

@@ -29,7 +29,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.pilots import PilotStatus
-from intertie.model.shutdown import DRAIN_SIGNAL, NODE_DRAINS, stop_timeout_s
+from intertie.model.shutdown import DRAIN_SIGNAL, stop_timeout_s
 from serverlib.runtime.runtime import LogEntry
 
 _POLL_S = 0.1
@@ -177,7 +177,6 @@ class HostAgent(Application):
                 live_runs=sum(run.is_live for run in runs),
                 runs=len(runs),
                 disconnected_ms=disconnected_ms,
-                region_drains=NODE_DRAINS in self.session.features,
                 is_released=self._is_released,
             )
             step = next_step(state)

@@ -53,7 +53,6 @@ from federation.server.region.bans import BanPublisher
 from federation.server.region.latency import FIT_INTERVAL_S, LatencyTracker
 from federation.server.region.probes import AddressProbes, tls_probe
 from federation.server.region.sessions import RegionSessions
-from federation.server.region.validation import POLICY
 from federation.server.rows import DECODERS, UNCACHED_KINDS
 from federation.server.secrets import Secrets
 from federation.server.services import ServiceDeps, add_enrollment, add_services, open_server
@@ -91,7 +90,6 @@ from serverlib.enrollment.listener import JoinListener
 from serverlib.enrollment.registry import Registry
 from serverlib.etcd.client import EtcdClient
 from serverlib.gate.gate import ChangeGate
-from serverlib.gate.learning import LearningController
 from serverlib.gate.settings import RuntimeSettings
 from serverlib.gate.store import GateStore
 from serverlib.rpc.audit_trail import AuditTrail
@@ -435,7 +433,7 @@ class Application(BaseApplication):
         assert self._policies is not None, "policy store is not open"
         assert self._commit_loop is not None, "not started"
         self._commit_loop.post(PolicyChanged(policy=policy))
-        self._sessions.broadcast(POLICY, self._policies.update_message())
+        self._sessions.broadcast(self._policies.update_message())
 
     def _jurisdiction_of(self, region: str) -> str:
         record = self._record_of(region)
@@ -464,8 +462,6 @@ class Application(BaseApplication):
             GateStore(store), self.config, ("router",), self._on_settings_change
         )
         await self._settings.load()
-        self._learning = LearningController(self._settings, self._clock, self._alarm)
-        self._learning.report_retired_policy()
         reader = self._grant_reader = GrantReader(store, lambda read: commit_loop.post(read))
         reader.start()
         scanner = self._task_scanner = EndedTaskScanner(lambda: commit_loop)
@@ -645,7 +641,6 @@ class Application(BaseApplication):
             spending=SpendingReader(commit_loop, tasks, billing, self._clock),
             snapshots=snapshots,
             settings=self._settings,
-            learning=self._learning,
             gate=ChangeGate(self._settings.store, snapshots.capture, self.config.gate, self._clock),
             prices=prices,
             ceiling=self.config.price_ceiling.as_ceiling(),

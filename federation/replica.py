@@ -97,6 +97,8 @@ class FederationReplica:
     async def start(self) -> None:
         """Start as a standby. If a component fails, stop those that have started."""
         try:
+            # The lock writes to the state directory, so an old store must be refused first.
+            self._store = await asyncio.to_thread(open_store, self.config.store_url, shared=True)
             self._lock = await asyncio.to_thread(StateDirLock, self.config.state_dir)
             await finish_restore(self.config)
             await self._check_store()
@@ -141,7 +143,7 @@ class FederationReplica:
 
         The store stays open, because a standby writes rejected calls to the audit log.
         """
-        self._store = await asyncio.to_thread(open_store, self.config.store_url, shared=True)
+        assert self._store is not None, "not started"
         keys = load_keys(self.config.keys, self.config.trust_domain, self._ids)
         await claim_store(self._store, keys.statements.key.public)
         await register_location(self._store, self.config)

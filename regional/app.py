@@ -341,7 +341,6 @@ class Application(BaseApplication):
         self._learning = LearningController(
             self._settings, self._clock, self._alarm, self._shadow_counts
         )
-        self._learning.report_retired_policy()
         return CommitLoop(
             Runtime(
                 self._make_core,

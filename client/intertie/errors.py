@@ -398,8 +398,8 @@ def older_state_error(location: str) -> IntertieError:
         Reason.STATE_DIR_OLDER,
         f"{location} was written by an older version of Intertie and cannot be migrated.",
         remedy=(
-            "Finish its tasks with the version that wrote it, then start this version with an "
-            "empty state directory or database."
+            "It is unchanged. Use the version that wrote it to finish its tasks and stop it. Then "
+            "start this version with an empty directory or database (docs/operate/upgrade.md)."
         ),
         metadata={"path": location},
     )

@@ -20,7 +20,7 @@ class RegionClock:
     def period(self, from_ns: int, until_ns: int, now: Now) -> tuple[int, int]:
         """Return a period in the region's UTC ms that lies within the given one (boot_ns).
 
-        0 leaves an end open. An older region sends no time, so the node's wall clock is used.
+        0 leaves an end open. Before the first round trip, the node's wall clock is used.
         """
         own_ms = now.utc_ms - now.boot_ns // NS_PER_MS
         min_ms, max_ms = self._offsets_ms or (own_ms, own_ms)

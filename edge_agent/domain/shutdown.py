@@ -28,14 +28,12 @@ class DrainProgress(Value, frozen=True, kw_only=True):
         live_runs: The runs that are staging, or whose processes have not ended.
         runs: Those, and the runs whose files or end the region has not acknowledged.
         disconnected_ms: For how long the drain has had no session, or None if it has one.
-        region_drains: Whether the region of the last session has the feature `NODE_DRAINS`.
         is_released: Whether the region has closed the session for good.
     """
 
     live_runs: int
     runs: int
     disconnected_ms: int | None
-    region_drains: bool
     is_released: bool
 
 
@@ -44,8 +42,6 @@ def next_step(state: DrainProgress) -> DrainStep:
     is_connected = state.disconnected_ms is None
     if state.is_released or (state.disconnected_ms or 0) >= REGION_TIMEOUT_MS:
         return DrainStep.PREEMPT_RUNS if state.live_runs else DrainStep.EXIT
-    if is_connected and state.region_drains:
+    if is_connected:
         return DrainStep.WAIT  # Even without runs, because a start command may be on its way.
-    if is_connected and state.live_runs:
-        return DrainStep.PREEMPT_RUNS
     return DrainStep.WAIT if state.runs else DrainStep.EXIT

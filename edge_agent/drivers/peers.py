@@ -25,7 +25,7 @@ def gang_of(command: StartRun) -> GangNetwork | None:
 
 
 def rank_addresses(command: StartRun) -> tuple[str, ...]:
-    """Return the address of each rank. Empty on the host's network under an older region."""
+    """Return the address of each rank."""
     if command.nodes == 1:
         return ("127.0.0.1",)
     gang = gang_of(command)

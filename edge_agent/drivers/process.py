@@ -23,7 +23,6 @@ from edge_agent.run_files.tree_pool import TreePool
 from edge_agent.sandbox.image import ImageError
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor import protocol
-from edge_agent.supervisor.container.id_ranges import has_range
 from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import RunView
 from edge_agent.supervisor.spec import StartSpec
@@ -56,7 +55,6 @@ class ProcessDriver(TaskDriver):
             directories = self._trees.create(request.key, request.slot)
             write_peer_files(request.command, directories)
             spec = self._specs.build(request, directories)
-            self._check_supervisor(spec)
         except ImageError as error:
             evidence = {"staging_user": f"run.image: {error}"}
             self._post(StartRejected(key=request.key, retry=False, evidence=evidence))
@@ -91,17 +89,6 @@ class ProcessDriver(TaskDriver):
     def recover(self) -> None:
         """Reconnect to the supervisor, which lists all of its runs."""
         self._supervisor.reconnect()
-
-    def _check_supervisor(self, spec: StartSpec) -> None:
-        """Raise OSError if a supervisor from before an upgrade would give files wrong owners."""
-        hello = self._supervisor.hello
-        if hello is None or protocol.ID_RANGES in hello.features:
-            return
-        if spec.container is not None and has_range(spec.container.config):
-            raise OSError(
-                "its supervisor is too old to run images; the operator must drain the node and "
-                "restart the supervisor"
-            )
 
     def _submit(self, key: RunKey, step: str, request: Request) -> None:
         async def contained(client: SupervisorClient) -> None:

@@ -5,17 +5,28 @@ The agent never stops a supervisor, because that would kill its tasks. Only a pi
 
 import asyncio
 import hashlib
+import json
 import os
 import signal
 from contextlib import suppress
 from pathlib import Path
 
 from edge_agent.supervisor import launch
+from edge_agent.supervisor.disk.journal import SCHEMA, SCHEMA_NAME
 from edge_agent.supervisor.main import EXIT_ALREADY_RUNNING, EXIT_LOCKED, EXIT_SCHEMA
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import IntertieError, Reason, check_format_version, error
 
 LOG_NAME = "supervisor.log"
 MAX_LOG_BYTES = 8 << 20
+
+
+def check_supervisor_format(directory: Path) -> None:
+    """Raise STATE_DIR_OLDER or STATE_DIR_NEWER for the state of another version. Blocks."""
+    try:
+        found = int(json.loads((directory / SCHEMA_NAME).read_bytes())["schema"])
+    except (OSError, ValueError, KeyError, TypeError):
+        return  # The supervisor creates a missing file, and reports a damaged one.
+    check_format_version(str(directory), found, oldest=SCHEMA, newest=SCHEMA)
 
 
 class SupervisorProcess:

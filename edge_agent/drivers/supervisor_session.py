@@ -17,7 +17,7 @@ from edge_agent.drivers.supervisor_client import SupervisorClient
 from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.run_files.directories import Directories
 from edge_agent.supervisor import protocol
-from edge_agent.supervisor.protocol import LINKS, Hello, ProtocolError
+from edge_agent.supervisor.protocol import Hello, ProtocolError
 from edge_agent.supervisor.report import RunView
 from intertie import errors
 from intertie.base.background import cancel_and_wait
@@ -54,8 +54,6 @@ class SupervisorSession:
         """The runs that the supervisor listed at the last connect."""
         self.hello: Hello | None = None
         self.is_up = asyncio.Event()
-        self.on_features_change: Callable[[], None] = lambda: None
-        """Called when a supervisor with other features has replaced the previous one."""
 
     @property
     def incarnation(self) -> str:
@@ -67,13 +65,8 @@ class SupervisorSession:
 
     @property
     def journal(self) -> str:
-        """The ID of that supervisor's journal, or its boot ID if it does not report one."""
-        return (self.hello.journal or self.hello.boot_id) if self.hello else ""
-
-    @property
-    def has_links(self) -> bool:
-        """Whether it can listen for links. A supervisor from before an upgrade may not."""
-        return self.hello is None or LINKS in self.hello.features
+        """The ID of that supervisor's journal."""
+        return self.hello.journal if self.hello else ""
 
     def start(self) -> None:
         """Start connecting in the background."""
@@ -99,10 +92,9 @@ class SupervisorSession:
 
     async def stop(self) -> None:
         """Disconnect. The supervisor and its tasks keep running."""
-        if self.hello is not None and protocol.CLOSE_NETWORKS in self.hello.features:
-            # They must be gone before the agent can restore the host's forwarding.
-            with suppress(errors.IntertieError):
-                await self.call(protocol.CLOSE_NETWORKS, {})
+        # Idle networks must be gone before the agent can restore the host's forwarding.
+        with suppress(errors.IntertieError):
+            await self.call(protocol.CLOSE_NETWORKS, {})
         await cancel_and_wait(*self._requests, self._task)
         if self._client is not None:
             self._client.close()
@@ -156,14 +148,11 @@ class SupervisorSession:
             async with asyncio.timeout(_TIMEOUT_S):
                 body = await client.request("list")
             processes = [self._to_process(RunView.from_body(each)) for each in body["runs"]]
-            previous = self.hello or hello
             self._client, self.hello = client, hello
             self.listed_runs = frozenset(process.key for process in processes)
             listed = tuple(changed(p, slot=self._directories.slot(p.key)) for p in processes)
             self._post(SupervisorUp(incarnation=self.incarnation, processes=listed))
             self.is_up.set()
-            if hello.features != previous.features:
-                self.on_features_change()
             _log.info(
                 "supervisor connected", pid=hello.pid, backend=hello.backend, runs=len(processes)
             )

@@ -29,7 +29,7 @@ from pathlib import Path
 
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files.task_commands import install_task_commands
-from intertie.errors import Reason, error, older_state_error
+from intertie.errors import Reason, error
 from intertie.model.names import TaskName
 
 TRAVERSABLE = 0o711
@@ -142,14 +142,7 @@ class Directories:
         self.selftest = state / "selftest"
 
     def prepare(self) -> None:
-        """Create the directories that all runs share.
-
-        Raises:
-            IntertieError: STATE_DIR_OLDER if Intertie 0.1 wrote the state directory.
-        """
-        # Version 0.1 used other subdirectories, so the journals would not notice its state.
-        if (self.state / "link" / "journal").exists():
-            raise older_state_error(str(self.state))
+        """Create the directories that all runs share."""
         for directory, mode in (
             (self.state, TRAVERSABLE),
             (self.bin, 0o755),

@@ -4,7 +4,6 @@
       KEY.RANDOM/         0711   the random part keeps other users from finding the entry
         content/          what the builder made; runs get it read-only
         boot-ID           the boot in which the build started
-        version-2         missing if an older agent made the entry, which may have setuid files
         entry.json        written when the build has finished
         synced            written when the content is on disk
 
@@ -54,7 +53,6 @@ from intertie.model.names import TaskName
 from intertie.model.units import format_size
 
 _PIN = "pin-"
-_VERSION = "version-2"
 _MAX_TAGS = 4
 _MAX_OWNERS = 2_000
 _NOT_RESUMED = frozenset({Reason.CACHE_FULL, Reason.INVALID_FIELD})
@@ -114,23 +112,6 @@ class DirectoryCache:
                 self._entries[key] = _Entry(
                     path, record.size if record else _unfinished_size(path), record
                 )
-        self._remove_later(self._upgrade())
-
-    def _upgrade(self) -> list[str]:
-        """Repair the entries of an older agent that are in use, and return the keys of its others.
-
-        To repair all would delay the agent's start, and with it the leases of its runs.
-        """
-        pinned, outdated = self._pinned(), []
-        for key, entry in self._entries.items():
-            marker = entry.path / _VERSION
-            if key in pinned and not marker.exists():
-                with suppress(IntertieError, OSError):
-                    strip_privileges(entry.path / "content", "cache")
-                    marker.touch()
-            if not marker.exists():
-                outdated.append(key)
-        return outdated
 
     def summary(self) -> Mapping[str, int]:
         """Return the cached bytes by cache key (`intertie.rules.residency.cache_keys`)."""
@@ -249,8 +230,7 @@ class DirectoryCache:
         for path, mode in ((entry.path, TRAVERSABLE), (entry.path / "content", 0o755)):
             path.mkdir(exist_ok=True)
             path.chmod(mode)
-        for marker in (_VERSION, f"boot-{self._boot_id}"):
-            (entry.path / marker).touch()
+        (entry.path / f"boot-{self._boot_id}").touch()
 
     async def _build(
         self, field: str, entry: _Entry, build: Build, size: int, *, resume: bool

@@ -384,8 +384,6 @@ def _launch(arguments: list[str]) -> int:
     if options.accelerate:
         _accelerate(command)
     is_gang = os.environ["INTERTIE_NODES"] != "1"
-    if is_gang and "INTERTIE_GANG_KEY_FILE" not in os.environ:
-        raise OSError("this region is too old for it; ask the operator to upgrade")
     peers = _Peers()
     slots = _spread(options.processes or options.slots * len(peers.hosts), peers.hosts)
     with tempfile.TemporaryDirectory() as directory:

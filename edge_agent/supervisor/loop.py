@@ -222,7 +222,6 @@ class EventLoop:
             boot_ns=linux.boot_ns(),
             started_boot_ns=self._started_boot_ns,
             backend=self._backend.name if self._backend else NO_GROUPS,
-            features=protocol.FEATURES,
             journal=self._journal_id,
         )
 

@@ -3,8 +3,8 @@
 A request has `id` and `op`, and gets one reply with the same `id`. A notification has `note` and no
 `id`. The first request on a connection must be `hello`. Both sides import this module.
 
-    agent      -> {"id": 1, "op": "hello", "versions": [1, 1]}
-    supervisor -> {"id": 1, "ok": true, "result": {"version": 1, "pid": 4711, ...}}
+    agent      -> {"id": 1, "op": "hello", "versions": [2, 2]}
+    supervisor -> {"id": 1, "ok": true, "result": {"version": 2, "pid": 4711, ...}}
     agent      -> {"id": 2, "op": "stop", "run": "...", "token": [1, 4, 1], ...}
     supervisor -> {"id": 2, "ok": false, "error": {"reason": "STALE_TOKEN", "field": "token", ...}}
     supervisor -> {"note": "ended", "run": {...}}
@@ -13,21 +13,10 @@ A request has `id` and `op`, and gets one reply with the same `id`. A notificati
 import json
 from typing import Any, Final, NamedTuple
 
-VERSION_OLDEST: Final = 1
-VERSION_NEWEST: Final = 1
-ID_RANGES: Final = "id_ranges"
-LINKS: Final = "links"
+VERSION_OLDEST: Final = 2
+VERSION_NEWEST: Final = 2
 CLOSE_NETWORKS: Final = "close_networks"
-"""A feature and its request: destroy the idle networks, and keep none until the next `hello`."""
-FEATURES: Final = (
-    "notice",
-    "disk_quota",
-    "log_segments",
-    "containers",
-    ID_RANGES,
-    LINKS,
-    CLOSE_NETWORKS,
-)
+"""A request: destroy the idle networks, and keep none until the next `hello`."""
 SHARED_TMP: Final = ("/tmp", "/var/tmp")  # noqa: S108 - mount points, not temporary files
 
 SOCKET_NAME: Final = "supervisor.sock"
@@ -98,20 +87,18 @@ class Hello(NamedTuple):
     """
     backend: str
     """How tasks are contained, e.g. `cgroup1:memory,pids,freezer,cpu` or `rlimit`."""
-    features: tuple[str, ...]
-    journal: str = ""
+    journal: str
     """ID of the state directory. A later supervisor with the same ID has killed this one's tasks.
     """
 
     def to_body(self) -> Body:
         """Convert to JSON."""
-        return {**self._asdict(), "features": list(self.features)}
+        return self._asdict()
 
     @classmethod
     def from_body(cls, body: Body) -> "Hello":
         """Parse JSON, ignoring unknown keys from a newer supervisor."""
-        known = {name: body[name] for name in cls._fields if name in body and name != "features"}
-        return cls(**known, features=tuple(body["features"]))
+        return cls(**{name: body[name] for name in cls._fields})
 
 
 def encode(body: Body) -> bytes:

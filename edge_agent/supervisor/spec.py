@@ -17,7 +17,7 @@ MAX_REASON: Final = 200
 MAX_COUNT: Final = 1 << 62
 NOTICE_SIGNALS: Final = ("SIGUSR1", "SIGUSR2", "SIGHUP", "SIGINT", "SIGCONT")
 WARNINGS_VARIABLE: Final = "INTERTIE_STAGING_WARNINGS"
-"""Its value starts the run's standard error. An older supervisor would refuse a new field."""
+"""Its value starts the run's standard error."""
 
 
 class FencingToken(NamedTuple):
@@ -83,15 +83,13 @@ class StartSpec(NamedTuple):
 
     def to_body(self) -> Body:
         """Convert to request fields."""
-        fields = self._asdict()
-        if not self.groups:
-            del fields["groups"]  # A supervisor of version 0.2 may still be running.
         return {
-            **fields,
+            **self._asdict(),
             "container": self.container._asdict() if self.container else None,
             "token": list(self.token),
             "argv": list(self.argv),
             "cpus": list(self.cpus),
+            "groups": list(self.groups),
             "disk_dirs": list(self.disk_dirs),
             "limits": self.limits._asdict(),
         }

@@ -201,7 +201,7 @@ class FederationCore:
 
     def _init_links(self) -> None:
         """Create the components for groups of tasks that connect to each other."""
-        self._links = TaskLinks(self.effects, self.tasks, self.registry, self.router, self.fleet)
+        self._links = TaskLinks(self.effects, self.tasks, self.registry, self.router)
         self._spread = RegionSpread(self.effects, self.router)
         classes = self.router.classes
         classes.link_peers = self._links.peers

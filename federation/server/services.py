@@ -84,7 +84,6 @@ from intertie.rules.scheduling.rehearsal import Change
 from serverlib.blobs.service import BlobServicer
 from serverlib.blobs.store import BlobStore
 from serverlib.gate.gate import ChangeGate
-from serverlib.gate.learning import LearningController
 from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
 from serverlib.rpc.audit_trail import AuditTrail
@@ -141,7 +140,6 @@ class ServiceDeps:
     snapshots: FederationSnapshots
     settings: RuntimeSettings[Config]
     gate: ChangeGate
-    learning: LearningController
 
 
 def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
@@ -167,7 +165,7 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     serving = ServingServicer(deps.commit_loop, tasks, deps.clock)
     add_ServingServiceServicer_to_server(serving, server)
     SnapshotServicer(deps.snapshots.capture).add_to(server)
-    ChangeServicer(deps.settings, _as_change, deps.gate, deps.clock, deps.learning).add_to(server)
+    ChangeServicer(deps.settings, _as_change, deps.gate, deps.clock).add_to(server)
     policy_servicer = PolicyServicer(deps.policies, deps.gate, deps.tokens)
     add_PolicyServiceServicer_to_server(policy_servicer, server)
     add_FederationSessionServiceServicer_to_server(

@@ -11,9 +11,6 @@ from intertie.identity.bans import SESSION, Bans
 from intertie.identity.files import read_private, write_private
 from intertie.model.federation_session import BanList
 
-FEATURE = "bans"
-"""The protocol feature that enables `BanList` messages."""
-
 
 class FederationBans:
     """Applies the federation's list to `bans`, and saves it in the state `directory`."""

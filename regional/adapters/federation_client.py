@@ -25,7 +25,6 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.debug import DialBack
 from intertie.model.federation_session import (
-    RESTORES,
     Assign,
     BanList,
     Beacons,
@@ -139,7 +138,6 @@ class FederationClient:
         self._task: asyncio.Task[None] | None = None
         self._renew_s = FIRST_RENEWAL_S
         self._seq = 0
-        self._features: tuple[str, ...] = ()
         self._regions_trust_pem = ""
         self._last_logged = (0, "")
 
@@ -165,11 +163,6 @@ class FederationClient:
             self._outbox.put(region_message_to_pb(message))
             if isinstance(message, Summary):
                 self._summary_sent.set()
-
-    def send_if_supported(self, feature: str, message: FromRegion) -> None:
-        """Queue a message on the current session, if the replica supports the feature."""
-        if self._outbox is not None and feature in self._features:
-            self._outbox.put(region_message_to_pb(message))
 
     def disconnect(self, reason: IntertieError, number: int = 0) -> None:
         """Close the session with this number (0 for the current one). The client reconnects."""
@@ -234,7 +227,7 @@ class FederationClient:
         if not isinstance(hello, FederationHello):
             raise error(Reason.VERSION_UNSUPPORTED, f"{self._target} did not send a hello.")
         negotiate(self._target, hello.protocol, hello.protocol)
-        self._features, self._regions_trust_pem = hello.features, hello.regions_trust_pem
+        self._regions_trust_pem = hello.regions_trust_pem
         self._deps.on_regions_trust(hello.regions_trust_pem)
         _log.info("attached to the federation", target=self._target, replica=hello.replica)
         return hello
@@ -256,7 +249,6 @@ class FederationClient:
                 replica=hello.replica,
                 generation=hello.generation,
                 shard_epoch=hello.shard_epoch,
-                supports_resync=RESTORES in hello.features,
             )
         )
         try:

@@ -1,17 +1,12 @@
 """Build the first message of a federation session."""
 
-from intertie.model.feature_level import LEVEL_2
-from intertie.model.federation_session import GATED_DRAINS, RESTORES, RegionHello
+from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
-from regional.adapters.bans import FEATURE as BANS
-from regional.adapters.beacon.monitor import BEACONS
 from regional.adapters.keys import Keys
 from regional.adapters.rows import high_water
 from regional.config import Config
 from serverlib.runtime.commit_loop import CommitLoop
-
-FEATURES = ("read_bytes", "run_inventory", "policy", BEACONS, BANS, RESTORES, LEVEL_2)
 
 
 def region_hello(
@@ -30,7 +25,7 @@ def region_hello(
         software=software(),
         protocol_min=PROTOCOL_MIN,
         protocol_max=PROTOCOL_MAX,
-        features=(*FEATURES, GATED_DRAINS) if config.gate.mandatory else FEATURES,
+        gates_drains=config.gate.mandatory,
         log_vkey=keys.log.signer.key.vkey,
         log_key_rotations=keys.log.rotations,
         beacon=beacon,

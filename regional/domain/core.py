@@ -182,7 +182,6 @@ class RegionCore:
             restore,
             build_summary=self._build_summary,
             on_lease_change=self._on_lease_change,
-            on_resync_done=lambda: self._restorer.on_resync_done(),
         )
         self._init_runs(site, timing)
         self._init_nodes(site, timing)

@@ -36,8 +36,6 @@ class FederationConnected(Value, frozen=True, kw_only=True):
     replica: str
     generation: int = 1
     shard_epoch: int = 0
-    supports_resync: bool = False
-    """Whether the federation resends the runs that a restored region has lost."""
 
 
 class FederationDisconnected(Value, frozen=True, kw_only=True):
@@ -122,6 +120,8 @@ class NodeConnected(Value, frozen=True, kw_only=True):
 
     session_id: int
     hello: AgentHello
+    protocol: int = 0
+    """The negotiated protocol version, which the welcome repeats."""
 
 
 class NodeDisconnected(Value, frozen=True, kw_only=True):

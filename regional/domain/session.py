@@ -56,12 +56,10 @@ class FederationSession:
     restore: RestoreStatus
     build_summary: Callable[[int], Summary]
     on_lease_change: Callable[[], None]
-    on_resync_done: Callable[[], None]
 
     def __post_init__(self) -> None:
         self.id = 0
         """The current session, or 0 while disconnected."""
-        self.supports_resync = False
         self.min_generation = 0
         """Guest runs of an older generation may not start. Set by the newest lease."""
         self.high_water: HighWater | None = None
@@ -82,7 +80,7 @@ class FederationSession:
     @property
     def awaits_resync(self) -> bool:
         """Whether the federation may still resend runs that were lost in a restore."""
-        return self.restore.in_progress and self.supports_resync
+        return self.restore.in_progress
 
     # --- connection ------------------------------------------------------------------------------
 
@@ -90,7 +88,7 @@ class FederationSession:
         """Adopt a new session and report all guest runs, unless its leader is stale."""
         if not self._accept_leader(event):
             return
-        self.id, self.supports_resync = event.session_id, event.supports_resync
+        self.id = event.session_id
         self._renewals_sent_ns.clear()
         for run in self._guest_runs():
             self.report(run)
@@ -151,8 +149,6 @@ class FederationSession:
             self._lease_expiry_ns = max(expiry_ns, self._lease_expiry_ns)
             self.min_generation = grant.min_generation
             self.on_lease_change()
-        if not self.supports_resync:
-            self.on_resync_done()
 
     def lease_left_ms(self) -> int:
         """Return the remaining time of the federation's lease, minus the safety margin."""

@@ -13,7 +13,6 @@ from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.note import Note, NoteKey
 from intertie.errors import Reason, error
-from intertie.model.feature_level import FEATURE_LEVEL
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_from_rpc
 
@@ -129,9 +128,7 @@ class WitnessClient:
             IntertieError: LOG_FORK if the mirror skips an entry; UNREACHABLE if it ends early.
         """
         call = self._stub().PullEntries(
-            pb.PullEntriesRequest(
-                origin=self._origin, start=start, end=end, feature_level=FEATURE_LEVEL
-            ),
+            pb.PullEntriesRequest(origin=self._origin, start=start, end=end),
             timeout=PULL_TIMEOUT_S,
             metadata=clock_metadata(self._clock),
         )

@@ -125,12 +125,6 @@ def restore(
         )
     _print_backup(restored, output)
     manifest, config = restored[1], directory / CONFIG
-    if not manifest.settings:
-        print_notice(
-            f"This backup of Intertie 0.2 has only a state_dir, which is now {directory}. Set "
-            "state_dir to it."
-        )
-        return
     service: units.Service = "regional" if manifest.owner.service == "regional" else "federation"
     for line in _add_context(directory, manifest):
         print_notice(line)

@@ -15,7 +15,7 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model.changes import LEARNING_MODE, Setting
-from intertie.rules.scheduling.learned import RETIRED, QueueScore, parse_policy
+from intertie.rules.scheduling.learned import QueueScore, parse_policy
 from intertie.rules.scheduling.rehearsal import Change, RehearsalReport
 from serverlib.gate.gate import ChangeGate, Rules
 from serverlib.gate.settings import Learned, RuntimeSettings
@@ -23,7 +23,6 @@ from serverlib.scheduling.capture import DEFAULT_SINCE_MS
 from serverlib.scheduling.promotion import MIN_TASKS, Outcomes, baseline_of, review_promotion
 
 MODES = ("off", "shadow", "active")
-_RETIRED_NOTICE = f"the stored policy is not used: {RETIRED}. Reset {LEARNING_MODE} to remove it"
 _log = logger(__name__)
 
 
@@ -31,14 +30,13 @@ _log = logger(__name__)
 class LearningController:
     """Controls the stored policy of a region. The server counts `outcomes`.
 
-    `shadow_counts` returns in how many passes the policy chose differently, and of how many. It is
-    None in the federation, which can only report and remove a policy of version 1.
+    `shadow_counts` returns in how many passes the policy chose differently, and of how many.
     """
 
     settings: RuntimeSettings[Any]
     clock: Clock
     alarm: Callable[[str], None]
-    shadow_counts: Callable[[], tuple[int, int]] | None = None
+    shadow_counts: Callable[[], tuple[int, int]]
     outcomes: Outcomes = field(default_factory=Outcomes)
 
     def __post_init__(self) -> None:
@@ -52,23 +50,16 @@ class LearningController:
         by_mode = {learned.mode: learned.policy.score} if learned.policy else {}
         return by_mode.get("active"), by_mode.get("shadow")
 
-    def report_retired_policy(self) -> None:
-        """Raise the alarm if a policy of version 1 was in use before an upgrade."""
-        learned = self._current()
-        if learned.retired and learned.mode != "off":
-            self._raise_alarm(_RETIRED_NOTICE)
-
     def describe(self) -> Iterator[Setting]:
         """Yield the mode, and the read-only state of the policy."""
         learned = self._current()
-        policy = learned.policy or learned.retired
-        mode = learned.mode if learned.policy else "off"
-        if policy or self.shadow_counts:
-            source = "default" if mode == "off" else "override"
-            yield Setting(name=LEARNING_MODE, value=mode, source=source)
+        policy = learned.policy
+        mode = learned.mode
+        source = "default" if mode == "off" else "override"
+        yield Setting(name=LEARNING_MODE, value=mode, source=source)
         state = {"policy": policy.fingerprint[:12] if policy else ""}
-        state["fallback"] = _RETIRED_NOTICE if learned.retired else learned.fallback
-        if mode == "shadow" and self.shadow_counts:
+        state["fallback"] = learned.fallback
+        if mode == "shadow":
             different, passes = self.shadow_counts()
             state["different_choices"] = f"{different} of {passes}"
         for name, value in state.items():
@@ -85,7 +76,8 @@ class LearningController:
         if problem := self.outcomes.regression(learned.baseline):
             revision = self.settings.overrides.revision + 1
             claim = NameClaim("request", f"fallback-{revision}-{now.utc_ms}", "", "", now.utc_ms)
-            self._raise_alarm(problem)
+            _log.error("ALARM: the learned policy fell back", error=problem)
+            self.alarm("policy_fallback")
             await self._save(Learned("shadow", learned.policy, fallback=problem), revision, claim)
         return 0
 
@@ -102,9 +94,6 @@ class LearningController:
         if request.HasField("gate") and mode != "active":
             remedy = f"Omit --dry-run and --rehearse: the mode {mode} keeps the configured order."
             raise invalid("gate", "only the mode active is rehearsed", remedy=remedy)
-        if self.shadow_counts is None and (request.policy or mode != "off"):
-            remedy = "Set it in a region, with `intertie pool scheduler set`."
-            raise invalid(LEARNING_MODE, "the router has no learned policy", remedy=remedy)
         if request.policy:
             policy = parse_policy(request.policy, "policy")
         if mode != "off" and policy is None:
@@ -141,7 +130,3 @@ class LearningController:
             self._learned = learned
             self.outcomes.decay(math.inf)
         return learned
-
-    def _raise_alarm(self, problem: str) -> None:
-        _log.error("ALARM: the learned policy fell back", error=problem)
-        self.alarm("policy_fallback")

@@ -29,7 +29,7 @@ class ChangeServicer(pb_grpc.ChangeServiceServicer, Generic[S]):
     as_change: Callable[[S], Change]
     gate: ChangeGate
     clock: Clock
-    learning: LearningController
+    learning: LearningController | None = None
 
     def add_to(self, server: Server) -> None:
         """Add the service to a server that has not started yet."""
@@ -48,6 +48,9 @@ class ChangeServicer(pb_grpc.ChangeServiceServicer, Generic[S]):
         now_ms = self.clock.now().utc_ms
         claim = NameClaim("request", request.request_id, request_digest(request), "", now_ms)
         if request.policy or LEARNING_MODE in (*request.values, *request.reset):
+            if self.learning is None:
+                remedy = "Set it in a region, with `intertie pool scheduler set`."
+                raise invalid(LEARNING_MODE, "the router has no learned policy", remedy=remedy)
             await self.learning.update(request, self.gate, claim)
             return self._to_pb(self.settings.overrides)
         proposed = self.settings.propose(request.values, request.reset)
@@ -75,5 +78,7 @@ class ChangeServicer(pb_grpc.ChangeServiceServicer, Generic[S]):
         return pb.ListRehearsalsResponse(rehearsals=map(REHEARSAL.to_pb, rehearsals))
 
     def _to_pb(self, overrides: Overrides) -> pb.Settings:
-        settings = (*self.settings.describe(overrides), *self.learning.describe())
+        settings = list(self.settings.describe(overrides))
+        if self.learning is not None:
+            settings += self.learning.describe()
         return pb.Settings(settings=map(SETTING.to_pb, settings))

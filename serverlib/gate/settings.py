@@ -21,25 +21,13 @@ OVERRIDES = "overrides"
 MAX_VALUE_LENGTH = 500
 
 
-class RetiredPolicy(Value, frozen=True):
-    """A stored policy of version 1. It is kept and reported until `learning.mode` is next set."""
-
-    version: int
-    period_ms: int
-    trained_ms: tuple[int, int]
-    fingerprint: str
-    ranges: Mapping[str, tuple[tuple[float, float], ...]]
-    layers: tuple[tuple[tuple[float, ...], ...], ...]
-
-
 class Learned(Value, frozen=True):
     """A learned policy and its mode. Only an active one has a `baseline`."""
 
     mode: str = "off"
-    policy: LearnedPolicy | None = field(default=None, name="queue_policy")
+    policy: LearnedPolicy | None = None
     baseline: Baseline | None = None
     fallback: str = ""
-    retired: RetiredPolicy | None = field(default=None, name="policy")
 
 
 class Overrides(Value, frozen=True, kw_only=True):

@@ -38,8 +38,8 @@ from serverlib.store.durable import sync_directory, write_all
 from serverlib.store.lock import StateDirLock
 from serverlib.store.memory import MemoryStore, _Shard
 
-SCHEMA_VERSION = 2
-"""Covers the JSON in row bodies too. Version 1 (Intertie 0.1) is not migrated."""
+SCHEMA_VERSION = 3
+"""Covers the JSON in row bodies too, and the rest of an agent's state directory."""
 COMPACT_FROM_BYTES = 4 << 20
 COMPACT_FACTOR = 4
 """Compact when the journal is this many times the size of the last snapshot."""
@@ -80,6 +80,7 @@ class JournalStore(MemoryStore):
     def __init__(self, directory: Path) -> None:
         super().__init__()
         self._writing = asyncio.Lock()
+        check_journal_format(directory)
         with _translate_os_errors():
             self._lock = StateDirLock(directory)
             self._path = directory / _NAME
@@ -205,8 +206,6 @@ class JournalStore(MemoryStore):
         except FileNotFoundError:
             return
         lines.pop()  # empty, or an incomplete last line
-        if lines:
-            self._check_header(_body(lines[0]))
         for number, line in enumerate(lines[1:], start=2):
             body = _body(line)
             try:
@@ -216,23 +215,7 @@ class JournalStore(MemoryStore):
             if entries is not None:
                 self._apply(entries)
             elif number < len(lines):
-                raise self._corruption_error(f"line {number} is invalid")
-
-    def _check_header(self, body: bytes | None) -> None:
-        try:
-            version = -1 if body is None else msgspec.json.decode(body, type=dict[str, int])["v"]
-        except (msgspec.DecodeError, KeyError):
-            version = -1
-        if version < 1:
-            raise self._corruption_error("its header is invalid")
-        check_format_version(str(self._path), version, oldest=SCHEMA_VERSION, newest=SCHEMA_VERSION)
-
-    def _corruption_error(self, what: str) -> Exception:
-        return error(
-            Reason.CONFIG_INVALID,
-            f"{self._path} is corrupt: {what}.",
-            remedy="Restore the state directory from a backup, or start with an empty one.",
-        )
+                raise _corruption_error(self._path, f"line {number} is invalid")
 
     def _apply(self, entries: Sequence[_Entry]) -> None:
         for entry in entries:
@@ -244,6 +227,37 @@ class JournalStore(MemoryStore):
             commit = ShardCommit(entry.shard, entry.epoch, first_seq, changes, entry.events)
             with suppress(StopIteration):  # the memory store never suspends
                 super().commit([commit]).send(None)
+
+
+def check_journal_format(directory: Path) -> None:
+    """Check the header of the journal in `directory`, if there is one. Changes no file. Blocks.
+
+    Raises:
+        IntertieError: STATE_DIR_OLDER, STATE_DIR_NEWER, or CONFIG_INVALID if it is corrupt.
+        StoreUnavailableError: A disk operation failed.
+    """
+    path = directory / _NAME
+    line = b""
+    with _translate_os_errors(), suppress(FileNotFoundError), path.open("rb") as file:
+        line = file.readline()
+    if not line.endswith(b"\n"):
+        return
+    body = _body(line[:-1])
+    try:
+        version = -1 if body is None else msgspec.json.decode(body, type=dict[str, int])["v"]
+    except (msgspec.DecodeError, KeyError):
+        version = -1
+    if version < 1:
+        raise _corruption_error(path, "its header is invalid")
+    check_format_version(str(path), version, oldest=SCHEMA_VERSION, newest=SCHEMA_VERSION)
+
+
+def _corruption_error(path: Path, what: str) -> Exception:
+    return error(
+        Reason.CONFIG_INVALID,
+        f"{path} is corrupt: {what}.",
+        remedy="Restore the state directory from a backup, or start with an empty one.",
+    )
 
 
 def _entry(commit: ShardCommit) -> _Entry:

@@ -19,6 +19,7 @@ from intertie.errors import Reason, error
 from serverlib.store.lock import StateDirLock
 from serverlib.store.open import import_postgres
 from serverlib.store.sql.migrations import MOVED_TO
+from serverlib.store.sql.sqlite import SqliteDatabase
 
 _STORE_ID = "store_id"
 
@@ -44,6 +45,7 @@ def move_to_postgres(
     if not source.exists():
         remedy = "A server that has never started has nothing to move: set `store` and start it."
         raise error(Reason.NOT_FOUND, f"The store {source} does not exist.", remedy=remedy)
+    SqliteDatabase(source).check_not_older()
     lock = StateDirLock(source.parent)
     try:
         with (

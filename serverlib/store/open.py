@@ -68,10 +68,11 @@ def _open(url: str, *, shared: bool) -> Store:
 
 
 def _open_sqlite(path: Path) -> SqliteStore:
+    database = SqliteDatabase(path)
+    database.check_not_older()
     with translate_errors(str(path)):
         lock = StateDirLock(path.parent)
         try:
-            database = SqliteDatabase(path)
             database.create()
             database.migrate()
         except BaseException:

@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from intertie.errors import IntertieError
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
@@ -35,8 +34,6 @@ while [ ! -e "$FILES/finish" ]; do cmp -s "$FILES/stage" stage || cp "$FILES/sta
 """
 SERVE = "echo hello > index.html; exec /usr/bin/python3 -m http.server 8123"
 FETCH = """python3 -c 'import urllib.request as u; u.urlopen("http://127.0.0.1:8123").read()'"""
-OLD_REGION = "upgrade the region"
-OLD_AGENT = "upgrade its agent"
 
 
 @pytest.fixture
@@ -58,7 +55,6 @@ class Workload:
     def __init__(self, federation: MixedFederation, user: User) -> None:
         self.user = user
         self.cli = federation.cli
-        self.refusal = federation.refusal
         self.files = federation.files
         self.tasks: dict[str, Task] = {}
         self.curl = ""
@@ -78,8 +74,8 @@ class Workload:
         (self.files / f"{name}.yaml").write_text(json.dumps(spec | fields))
         return f"{name}.yaml"
 
-    def service_file(self, name: str, **settings: Any) -> str:
-        return self.file(name, SERVE, kind="service", service={"port": 8123, **settings})
+    def service_file(self, name: str) -> str:
+        return self.file(name, SERVE, kind="service", service={"port": 8123})
 
     def link_file(self, name: str, target: str) -> str:
         return self.file(name, FETCH, connect=[{"task": target, "port": 8123}])
@@ -99,16 +95,6 @@ class Workload:
         for task in await self.user.wait_all([self.tasks[name] for name in names], TIMEOUT_S):
             assert task.state is TaskState.SUCCEEDED, task
 
-    async def waits(self, name: str, reason: str) -> None:
-        """Check that a task has never been assigned, and that `explain` gives the reason."""
-
-        def is_explained() -> bool:
-            assert reason in self.cli("task", "explain", name)
-            return True
-
-        await eventually(is_explained, every_s=1)
-        assert not (await self.user.client.find_task(name)).runs
-
 
 async def test_servers_first_upgrade_loses_and_repeats_nothing(federation: MixedFederation) -> None:
     async with Client.from_context("dev", config=federation.cluster.layout.context_file) as client:
@@ -118,15 +104,9 @@ async def test_servers_first_upgrade_loses_and_repeats_nothing(federation: Mixed
 
         federation.upgrade("federation")
         await check_stage(work, "federation")
-        await check_features_with_old_regions(work)
 
-        feed = work.files / "grid.json"
-        feed.write_text('{"g_per_kwh": 310}')
-        with federation.cluster.layout.config("east").open("a") as config:
-            config.write(f'\n[grid]\nsource = "{feed}"\n')
         federation.upgrade("east")
         await check_stage(work, "one-region")
-        await check_features_with_old_agents(work)
 
         federation.upgrade("west")
         federation.upgrade("east-1")
@@ -134,7 +114,6 @@ async def test_servers_first_upgrade_loses_and_repeats_nothing(federation: Mixed
         federation.upgrade("east-2")
         federation.upgrade("west-1")
         await check_stage(work, "agents")
-        await check_features_with_old_supervisors(work)
 
         await check_work_finishes(work)
         for agent in ("east-1", "east-2"):
@@ -145,7 +124,6 @@ async def test_servers_first_upgrade_loses_and_repeats_nothing(federation: Mixed
 
 async def start_work(work: Workload) -> None:
     """Start work of every kind with the old client. It lasts until the file `finish` exists."""
-    assert "No such command" in work.refusal("workspace", "list", old=True)
     checkpoint = {"interval": "2s", "settle": "200ms"}
     for file in (
         work.file("sandboxed", WAIT, run={"network": "none"}, resources=GPU),
@@ -184,85 +162,21 @@ async def check_stage(work: Workload, stage: str) -> None:
     await eventually(is_saved, every_s=1, what="a new snapshot")
 
 
-async def check_features_with_old_regions(work: Workload) -> None:
-    variant = {"variants": [{"when": {}, "env": {"CHOSEN": "yes"}}]}
-    for file in (
-        work.file("variant", '[ "$CHOSEN" = yes ]', run=variant),
-        work.file("spread", "true", placement={"spread": True}, array=2),
-        work.file("bf16", "true", requires=["bf16"], resources=GPU),
-    ):
-        await work.submit(file)
-    size = ("--cpu=0.1", "--memory=128MiB", "--disk=64MiB")
-    work.cli("workspace", "create", "lab", *size, "--region=east", "--no-wait")
-    for name in ("variant", "spread", "bf16", "lab"):
-        await work.waits(name, OLD_REGION)
-    settings = {"models": ["m"], "cors": ["*"], "public": True, "websockets": 4}
-    for field, value in settings.items():
-        refusal = work.refusal("service", "deploy", work.service_file("new", **{field: value}))
-        assert f"service.{field}" in refusal
-        assert OLD_REGION in refusal
-    limited = ("site", "limited", "--requests-per-minute=1")
-    assert OLD_REGION in work.refusal("service", "key", "create", *limited)
-    assert "too old" in work.refusal("submit", work.link_file("refused", "server"))
-    await check_tunnels_are_refused(work)
-
-
-async def check_tunnels_are_refused(work: Workload) -> None:
-    assert work.cli("task", "exec", "sandboxed", "--", "echo", "inside") == "inside\n"
-    assert "too old" in work.refusal("task", "cp", "stage", "sandboxed:copy")
-    assert "too old" in work.refusal("task", "ssh", "sandboxed", "--", "true")
-    with pytest.raises(IntertieError, match="too old"):
-        await work.user.client.connect_port(str(work.tasks["sandboxed"].name), 8123)
-
-
-async def check_features_with_old_agents(work: Workload) -> None:
-    await work.succeeds("variant", "spread", "bf16")
-    await work.waits("lab", OLD_AGENT)
-    work.cli("service", "deploy", work.service_file("model", models=["m"]), "--no-wait")
-    await work.waits("model", OLD_AGENT)
-    curl, key = work.deploy(work.service_file("app", cors=["https://a.example"]))
-    response = call(f"{curl} -i -H 'Origin: https://a.example'", key)
-    assert "access-control-allow-origin: https://a.example" in response
-    key = work.cli("service", "key", "create", "app", "limited", "--requests-per-minute=1").strip()
-    await eventually(lambda: call(curl, key).endswith(" 429"), what="the key's limit")
-    assert "too old" in work.refusal("submit", work.link_file("refused", "saving"))
-    await check_tunnels_are_refused(work)
-
-
-async def check_features_with_old_supervisors(work: Workload) -> None:
-    await work.submit(work.link_file("linked", "server"))
-    await work.waits("linked", "supervisor")
-    await work.user.client.wait_for_workspace("lab")
-    work.cli("task", "cp", "stage", "lab:copy")
-    work.cli("workspace", "stop", "lab")
-    work.cli("workspace", "start", "lab")
-    assert work.cli("task", "ssh", "lab", "--", "cat", "copy") == "agents"
-    await eventually(lambda: "READY" in work.cli("service", "show", "model"), every_s=1)
-
-    # An old agent has started this run, so its sandbox lacks the account for SSH.
-    stream = await work.user.client.connect_port(str(work.tasks["server"].name), 8123)
-    await stream.write(b"GET / HTTP/1.0\r\n\r\n")
-    assert (await stream.read()).startswith(b"HTTP/1.0 200")
-    stream.close()
-    assert "older agent" in work.refusal("task", "ssh", "server", "--", "true")
-    work.cli("task", "cp", "stage", "server:copy")
-
-
 async def check_work_finishes(work: Workload) -> None:
     """Empty the nodes of east."""
     (work.files / "finish").touch()
-    await work.succeeds(*work.tasks.keys() - {"server", "linked"})
+    await work.succeeds(*work.tasks.keys() - {"server"})
     client = work.user.client
-    await client.delete_workspace("lab")
     for service in await client.list_services():
         await client.delete_service(service.name)
     tasks = [task async for task in client.list_tasks()]
-    ending = [task for task in tasks if task.display_name not in ("server", "linked")]
+    ending = [task for task in tasks if task.display_name != "server"]
     await work.user.wait_all(ending, TIMEOUT_S)
 
 
 async def check_link(work: Workload) -> None:
-    """The waiting task reaches a target that has run since before the upgrade."""
+    """A new task reaches a target that has run since before the upgrade."""
+    await work.submit(work.link_file("linked", "server"))
     await work.succeeds("linked")
     await work.user.client.cancel_task(str(work.tasks["server"].name))
     await work.user.wait(work.tasks["server"])
@@ -281,12 +195,12 @@ async def read_records(user: User) -> list[dict[str, Any]]:
 
 async def check_billing(work: Workload) -> None:
     """Each rank has started once, and is billed once for its whole time."""
-    ranks = Counter([*work.tasks, "gang", "spread", "site", "app", "model"])
+    ranks = Counter([*work.tasks, "gang", "site"])
     assert Counter((work.files / "starts").read_text().split()) == ranks
 
     async def has_all_ends() -> bool:
         kinds = Counter(record["kind"] for record in await read_records(work.user))
-        assert kinds["run_end"] == ranks.total() + 2  # The workspace has run twice.
+        assert kinds["run_end"] == ranks.total()
         return True
 
     await eventually(has_all_ends, TIMEOUT_S, every_s=1)
@@ -298,7 +212,6 @@ async def check_billing(work: Workload) -> None:
         billed = sum(record["quantity"] for record in held if record["task"] == task.id)
         billed_ms = billed * 10 / ranks[name]  # Each rank has a tenth of a core.
         assert billed_ms == pytest.approx(run.ended_ms - run.started_ms, abs=5_000)
-    assert any("grid_mg_per_kwh" in record for record in records)
     assert any(record.get("meter") == "net.link_bytes" for record in records)
 
     bill = ("--context", "dev-billing", "bill")
@@ -311,4 +224,4 @@ async def check_billing(work: Workload) -> None:
     work.cli(*bill, "metering", "verify", "logs", "--trust", "logs/trust.policy")
     work.cli("bill", "statement", old=True)
     work.cli("bill", "usage", old=True)
-    assert "Upgrade the client" in work.refusal(*bill, "metering", "pull", "old-logs", old=True)
+    work.cli(*bill, "metering", "pull", "old-logs", old=True)

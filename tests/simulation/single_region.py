@@ -24,7 +24,6 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import (
     Assignment,
     FederationHello,
@@ -177,7 +176,6 @@ class SingleRegion:
         self.last_session += 1
         self.is_connected, self.federation_session = True, self.last_session
         hello = RegionHello(
-            features=(LEVEL_2,),
             region="suzhou",
             incarnation=f"r{self.region_incarnation}",
             jurisdiction="CN/CN-JS/park",
@@ -195,9 +193,7 @@ class SingleRegion:
                 welcome=welcome,
             )
         )
-        self.region.push(
-            FederationConnected(session_id=self.last_session, replica="fed-1", supports_resync=True)
-        )
+        self.region.push(FederationConnected(session_id=self.last_session, replica="fed-1"))
         self.settle()
         self._heartbeat()
         self.settle()

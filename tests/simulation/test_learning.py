@@ -27,7 +27,7 @@ from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.jobs import Job
 from serverlib.scheduling.promotion import Outcomes, baseline_of, review_promotion
-from tests.support.learning import MINUTE_MS, VERSION_1, policy_with, report_with, short_behind_long
+from tests.support.learning import MINUTE_MS, policy_with, report_with, short_behind_long
 from twin.learning.episodes import Episode, EpisodeSimulation, cut_episode
 from twin.learning.training import MISS_MS, Trainer, episode_cost
 from twin.rehearsal.compare import rehearse
@@ -53,7 +53,7 @@ def edited(**fields: Any) -> bytes:
         (edited(score={"size": 1e308}), "score.size"),
         (edited(score={"price": 1}), "no input 'price'"),
         (edited(version=3), "version"),
-        (json.dumps(VERSION_1).encode(), "no longer supported"),
+        (b'{"version": 1}', "version"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

@@ -29,7 +29,6 @@ from intertie.billing.pricing.ceiling import NO_CEILING, PriceCeiling
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.arrays import array_id_of, uncreated_member
 from intertie.model.dependencies import upstreams_of
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import (
     AssignAck,
     FederationHello,
@@ -51,6 +50,7 @@ from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Task, TaskEvent, Wait
 from intertie.model.token import Token
+from intertie.transport.versions import PROTOCOL_MAX
 from intertie.wire.canonical import spec_sha256
 from serverlib.runtime.effects import Erase, Record, Reply, Tick, Write
 from serverlib.runtime.runtime import LoadedRow
@@ -111,8 +111,6 @@ class CoreHarness:
     price_list: PriceList = NO_PRICES
     ceiling: PriceCeiling = NO_CEILING
     effects: list[object] = field(default_factory=list)
-    features: tuple[str, ...] = ()
-    old_regions: tuple[str, ...] = ()
     serves: bool = False
     public_regions: tuple[str, ...] = ()
     copy_bytes: int | None = None
@@ -274,9 +272,8 @@ class CoreHarness:
             incarnation=f"{region}-1",
             jurisdiction=jurisdiction,
             software="0.1.0",
-            protocol_min=1,
-            protocol_max=1,
-            features=self.features if region in self.old_regions else (*self.features, LEVEL_2),
+            protocol_min=PROTOCOL_MAX,
+            protocol_max=PROTOCOL_MAX,
             copy_bytes=self.copy_bytes,
             gateway=Gateway(
                 address=f"{region}:1",
@@ -287,7 +284,9 @@ class CoreHarness:
             if self.serves
             else None,
         )
-        welcome = FederationHello(replica="r1", software="0.1.0", protocol=1, generation=1)
+        welcome = FederationHello(
+            replica="r1", software="0.1.0", protocol=PROTOCOL_MAX, generation=1
+        )
         return self.handle(
             SessionOpened(correlation_id=session, session=session, hello=hello, welcome=welcome)
         )

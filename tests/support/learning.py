@@ -1,39 +1,19 @@
 """Hand-made learned policies, and a small workload in which a policy can win."""
 
-import json
-
-from intertie.base.interfaces import Put
 from intertie.base.values import changed
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import Resources, RunSpec, TaskSpec, Tolerance
 from intertie.rules.scheduling.learned import LearnedPolicy, QueueScore
 from intertie.rules.scheduling.rehearsal import RehearsalMetric, RehearsalReport
 from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
-from serverlib.gate.settings import OVERRIDES
-from serverlib.gate.store import GateStore
 
 MINUTE_MS = 60_000
-VERSION_1 = {
-    "version": 1,
-    "period_ms": 600_000,
-    "trained_ms": [0, 1],
-    "fingerprint": "cd" * 32,
-    "ranges": {"router": [[0.0, 1.0]] * 5},
-    "layers": [[[0.5] * 12] * 9],
-}
 
 
 def policy_with(**weights: float) -> LearnedPolicy:
     """Return a policy whose score has these weights."""
     score = QueueScore(**weights)
     return LearnedPolicy(version=2, trained_ms=(0, 1), fingerprint="ab" * 32, score=score)
-
-
-async def store_version_1(store: GateStore) -> None:
-    """Write the row that release 0.2 stored for an active policy."""
-    baseline = {"tasks": 100, "wait_s": 1, "misses": 0}
-    row = {"revision": 1, "learned": {"mode": "active", "policy": VERSION_1, "baseline": baseline}}
-    await store.commit(Put(OVERRIDES, OVERRIDES, json.dumps(row).encode()))
 
 
 def short_behind_long(hours: int = 3) -> TwinSnapshot:

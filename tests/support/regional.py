@@ -23,6 +23,7 @@ from intertie.model.pool import Device, NodeCapability, Summary
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, RunState
 from intertie.model.token import Epoch
+from intertie.transport.versions import PROTOCOL_MAX
 from regional.domain.core import RegionCore
 from regional.domain.effects import ToFederation, ToNode
 from regional.domain.events import (
@@ -205,8 +206,8 @@ class Region:
             address=address,
             site="",
             software="1",
-            protocol_min=1,
-            protocol_max=1,
+            protocol_min=PROTOCOL_MAX,
+            protocol_max=PROTOCOL_MAX,
             capability=capability,
             runs=tuple(
                 AgentRun(

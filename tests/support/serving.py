@@ -97,7 +97,6 @@ class Site:
         self.other_routes: tuple[ServiceRoute, ...] = ()
         self.banned_serials = frozenset[str]()
         self.public_pem = ""
-        self.has_host_name = True
         self.lines: list[str] = []
         self.servers: dict[tuple[str, str], str] = {}
         self._stack, self._pki, self._path = stack, pki, path / region
@@ -128,7 +127,6 @@ class Site:
             frozenset(),
             self.banned_serials,
             self.public_pem,
-            self.has_host_name,
         )
         fd = self._listener.fileno()
         await self.gateway.load(

@@ -46,7 +46,9 @@ class BlockingClient:
         self.notifications: list[tuple[str, RunView]] = []
 
     def hello(self) -> protocol.Hello:
-        hello = protocol.Hello.from_body(self.request("hello", versions=[1, 1]))
+        hello = protocol.Hello.from_body(
+            self.request("hello", versions=[protocol.VERSION_NEWEST] * 2)
+        )
         self.pid = hello.pid
         return hello
 

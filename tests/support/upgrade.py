@@ -16,8 +16,8 @@ from tests.support.cluster import RealCluster
 from tests.support.waiting import eventually_sync
 from tools.environment import ROOT
 
-OLD_COMMIT = "f99fa7aabeb740064d5cdfca757d6a127e063d96"
-"""The oldest commit from which an upgrade is tested. It lies between the releases 0.2 and 0.3."""
+OLD_COMMIT = "HEAD"
+"""The commit from which an upgrade is tested. Once 0.4.0 is released, it is the last release."""
 
 TIMEOUT_S = 120
 PLAN = """
@@ -130,12 +130,6 @@ class MixedFederation:
         result = self._run(arguments, old=old)
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
-
-    def refusal(self, *arguments: str, old: bool = False) -> str:
-        """Run a command that must fail, and return its message."""
-        result = self._run(arguments, old=old)
-        assert result.returncode != 0, result.stdout + result.stderr
-        return result.stderr
 
     def _run(self, arguments: Sequence[str], *, old: bool) -> subprocess.CompletedProcess[str]:
         return subprocess.run(

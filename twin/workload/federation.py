@@ -21,7 +21,6 @@ from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import invalid
 from intertie.model import federation_session as protocol
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority
 from intertie.model.states import Outcome, RegionState, TaskState
@@ -153,7 +152,6 @@ class FederationSimulation:
 
     def _connect(self, region: SimulatedRegion) -> None:
         hello = protocol.RegionHello(
-            features=(LEVEL_2,),
             region=region.name,
             incarnation=INCARNATION,
             jurisdiction=region.snapshot.jurisdiction,

@@ -64,7 +64,6 @@ class AgentHello(Value, frozen=True, kw_only=True):
     capability: NodeCapability
     runs: tuple[AgentRun, ...] = ()
     supervisor_incarnation: str = ""
-    features: tuple[str, ...] = ()
     address: str = ""
     machine: str = ""
     service_port: int = 0
@@ -181,7 +180,6 @@ class AgentWelcome(Value, frozen=True, kw_only=True):
     protocol: int
     heartbeat_ms: int
     jurisdiction: str
-    features: tuple[str, ...] = ()
     kill_ms: int = 0
     delta_ms: int = 0
 

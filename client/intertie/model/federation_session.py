@@ -18,11 +18,6 @@ from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointOrigin, CheckpointRef, StoredFile, Wait
 from intertie.model.token import Epoch, Token
 
-GATED_DRAINS = "gated_drains"
-"""Protocol feature: the federation must rehearse the drains that the region's operator starts."""
-RESTORES = "restores"
-"""Protocol feature: either side can resync the other after its store was restored (ADR 10)."""
-
 # --- region -> federation ------------------------------------------------------------------------
 
 
@@ -46,7 +41,8 @@ class RegionHello(Value, frozen=True, kw_only=True):
     """First message of a session. Identifies the region and its software.
 
     `high_water` is the latest mark received from the federation, unmodified. `coordinates` is
-    `latitude,longitude`.
+    `latitude,longitude`. With `gates_drains`, the federation must rehearse the drains that the
+    region's operator starts.
     """
 
     region: str
@@ -55,7 +51,7 @@ class RegionHello(Value, frozen=True, kw_only=True):
     software: str
     protocol_min: int
     protocol_max: int
-    features: tuple[str, ...] = ()
+    gates_drains: bool = False
     log_vkey: str = ""
     log_key_rotations: tuple[str, ...] = ()
     beacon: str = ""
@@ -258,7 +254,6 @@ class FederationHello(Value, frozen=True, kw_only=True):
     software: str
     protocol: int
     generation: int
-    features: tuple[str, ...] = ()
     shard_epoch: int = 0
     regions_trust_pem: str = ""
 
@@ -376,7 +371,7 @@ class CancelRun(Value, frozen=True, kw_only=True):
     neither is set, the task was cancelled. With `if_queued`, the region ignores the request unless
     the run is still waiting in its queue. `for_task` marks an eviction that the task's own
     settings cause, for which the region owes no credit.
-    `max_unsaved_ms` replaces the condition of `if_queued`: the run must have saved so recently.
+    With `max_unsaved_ms`, it ignores the request unless the run has saved so recently.
     """
 
     task: str

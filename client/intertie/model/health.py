@@ -7,8 +7,6 @@ from enum import StrEnum
 
 from intertie.base.values import Value
 
-DEVICE_CHECKS = "device_checks"
-"""The feature in `AgentHello.features` of an agent that answers `CheckDevices`."""
 MAX_ERROR_TEXT = 300
 
 

@@ -1,7 +1,4 @@
-"""What an agent, its region and its service manager agree on for the shutdown of a node."""
-
-NODE_DRAINS = "node_drains"
-"""The feature in `AgentWelcome.features` of a region that accepts `PilotStatus` from any node."""
+"""What an agent and its service manager agree on for the shutdown of a node."""
 
 DRAIN_SIGNAL = "SIGUSR1"
 """Makes an agent drain its node and exit. SIGTERM stops only the agent, as a restart needs."""

@@ -102,9 +102,6 @@ TAGS: Mapping[str, Tag] = {
         Flag(), "The node runs replicas of services: its gateway can reach it.", default="false"
     ),
     "links": Tag(Flag(), "The node can link tasks with each other (`connect`).", default="false"),
-    "outdated_agent": Tag(
-        Flag(), "The node's agent is too old for workspaces and `service.models`.", default="false"
-    ),
     "shared_ports": Tag(
         Flag(),
         "Replicas would share the node's ports, so they need `run.network: none`.",
@@ -165,11 +162,10 @@ SANDBOX_TAGS = (
     "python_builds",
     "services",
     "links",
-    "outdated_agent",
     "shared_ports",
     "guests",
 )
-"""The tags in `NodeCapability.sandbox_tags`. The agent reports all but `outdated_agent`."""
+"""The tags in `NodeCapability.sandbox_tags`, which the agent reports."""
 
 
 _MAX_SUGGESTED_CHARS = 64

@@ -42,7 +42,6 @@ from intertie.model.arrays import member_id
 from intertie.model.condition import ServiceStatus
 from intertie.model.debug import RankStats
 from intertie.model.dependencies import upstreams_of
-from intertie.model.feature_level import FEATURE_LEVEL
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import TaskName, full_name
 from intertie.model.retry import RetryLimits
@@ -449,9 +448,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             limit: Maximum number of tasks. None means no limit.
         """
         size = min(limit or PAGE, PAGE)
-        request = pb.ListTasksRequest(
-            parent=self._parent, page_size=size, filter=filter, feature_level=FEATURE_LEVEL
-        )
+        request = pb.ListTasksRequest(parent=self._parent, page_size=size, filter=filter)
         async for page in self._pages("ListTasks", request):
             for task in page.tasks[:limit]:
                 yield task_from_pb(task)
@@ -467,9 +464,7 @@ class Client(WorkspaceCalls, ServiceCalls):
 
         With a selective filter, a page can be short or empty although more pages follow.
         """
-        request = pb.ListTasksRequest(
-            parent=self._parent, filter=filter, page_token=page_token, feature_level=FEATURE_LEVEL
-        )
+        request = pb.ListTasksRequest(parent=self._parent, filter=filter, page_token=page_token)
         page = await self.connection.unary(TaskServiceStub, "ListTasks", request)
         return [task_from_pb(task) for task in page.tasks], page.next_page_token
 

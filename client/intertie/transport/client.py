@@ -12,6 +12,7 @@ import grpc.aio
 from intertie.base.interfaces import Clock
 from intertie.base.timeouts import scaled
 from intertie.transport.metadata import CLOCK_KEY
+from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN
 
 if TYPE_CHECKING:  # only the type stubs make it generic, and they omit the base class
 
@@ -25,12 +26,16 @@ DEFAULT_DEADLINE_S = scaled(20.0)
 
 
 def clock_metadata(clock: Clock) -> tuple[tuple[str, str], ...]:
-    """Return the metadata that carries the client's time, for opening a stream."""
-    return ((CLOCK_KEY, str(clock.now().utc_ms)),)
+    """Return the metadata that carries the client's time and protocol, for opening a stream."""
+    return ((CLOCK_KEY, _clock_value(clock)),)
+
+
+def _clock_value(clock: Clock) -> str:
+    return f"{clock.now().utc_ms};protocol={PROTOCOL_MIN}-{PROTOCOL_MAX}"
 
 
 class ClientDefaults(_Interceptor):
-    """Adds a default deadline and the client's time to unary calls."""
+    """Adds a default deadline and the client's time and protocol to unary calls."""
 
     def __init__(self, clock: Clock, deadline_s: float = DEFAULT_DEADLINE_S) -> None:
         self._clock = clock
@@ -47,7 +52,7 @@ class ClientDefaults(_Interceptor):
         """Add the defaults and make the call."""
         details = client_call_details
         metadata = details.metadata or grpc.aio.Metadata()
-        metadata[CLOCK_KEY] = str(self._clock.now().utc_ms)
+        metadata[CLOCK_KEY] = _clock_value(self._clock)
         completed = grpc.aio.ClientCallDetails(
             details.method,
             self._deadline_s if details.timeout is None else details.timeout,

@@ -1,8 +1,9 @@
 """The keys of the gRPC metadata that clients send."""
 
 CLOCK_KEY = "intertie-utc-ms"
-"""Request metadata: the client's UTC time in milliseconds."""
-
+"""Request metadata: the client's UTC time in milliseconds and its range of protocol versions, as
+in `1800000000000;protocol=2-2`. It is optional. Both share a key so that a server of protocol 1,
+which accepts only a number here, refuses the call (ADR 36)."""
 
 CAPABILITY_KEY = "intertie-capability-bin"
 """Request metadata: the signed capability."""
@@ -11,4 +12,4 @@ STREAM_OWNER_KEY = "intertie-stream-owner"
 """Request metadata: a random ID of the process that opened a debug session."""
 EXTEND_METHOD = "/grpc.health.v1.Health/Check"
 """A call of this method with a `STREAM_OWNER_KEY` moves that owner's open streams to the caller's
-renewed certificate. Every server has the method, and older ones ignore the metadata."""
+renewed certificate. Every server has the method."""

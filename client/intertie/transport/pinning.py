@@ -85,9 +85,7 @@ def find_pinned_root(chain: list[x509.Certificate], pin: str, target: str) -> Pi
             continue
         trust_domain = trust_domain_of(cert)
         if trust_domain is None:
-            raise _untrusted_error(
-                target, "its root has no trust domain (it was created by an older version)"
-            )
+            raise _untrusted_error(target, "its root has no trust domain")
         return PinnedRoot(cert.public_bytes(serialization.Encoding.PEM), trust_domain)
     raise _untrusted_error(target, "its root does not match the token")
 

@@ -12,6 +12,8 @@ from google.rpc import error_details_pb2, status_pb2
 from grpc import StatusCode
 
 from intertie.errors import DOMAIN, FieldViolation, IntertieError, Reason, error
+from intertie.transport.metadata import CLOCK_KEY
+from intertie.transport.versions import version_error
 
 DETAILS_KEY = "grpc-status-details-bin"
 
@@ -89,6 +91,8 @@ def error_of(status: status_pb2.Status) -> IntertieError:
             retry = error_details_pb2.RetryInfo()
             _unpack(detail, retry)
             retry_after_ms = retry.retry_delay.ToMilliseconds()
+    if any(violation.field == f"metadata {CLOCK_KEY}" for violation in fields):
+        return version_error("The server", 1, 1)  # Only protocol 1 has this field name.
     metadata = dict(info.metadata)
     remedy = metadata.pop(REMEDY, "")
     return error(

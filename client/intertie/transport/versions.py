@@ -6,17 +6,18 @@ version.
 
 import re
 from functools import cache
-from importlib import metadata
 
-from intertie.errors import Reason, error
+from intertie.errors import IntertieError, Reason, error
 
-PROTOCOL_MIN = 1
-PROTOCOL_MAX = 1
+PROTOCOL_MIN = 2
+PROTOCOL_MAX = 2
 
 
 @cache
 def software() -> str:
     """Return the installed package's version, or `0` if it is not installed."""
+    from importlib import metadata  # It is slow to import, and most commands do not need it.
+
     try:
         return metadata.version("intertie")
     except metadata.PackageNotFoundError:
@@ -43,13 +44,17 @@ def negotiate(peer: str, lowest: int, highest: int) -> int:
     """
     version = min(highest, PROTOCOL_MAX)
     if version < max(lowest, PROTOCOL_MIN):
-        raise error(
-            Reason.VERSION_UNSUPPORTED,
-            (
-                f"{peer} supports protocol {lowest} to {highest}; this process supports "
-                f"{PROTOCOL_MIN} to {PROTOCOL_MAX}."
-            ),
-            remedy="Update the older side.",
-            metadata={"local": f"{PROTOCOL_MIN}-{PROTOCOL_MAX}", "peer": f"{lowest}-{highest}"},
-        )
+        raise version_error(peer, lowest, highest)
     return version
+
+
+def version_error(peer: str, lowest: int, highest: int) -> IntertieError:
+    """Return VERSION_UNSUPPORTED for a peer that supports only this range of protocol versions."""
+    age = "old" if highest < PROTOCOL_MIN else "new"
+    return error(
+        Reason.VERSION_UNSUPPORTED,
+        f"{peer} is too {age} for Intertie {software()}: it supports protocol {lowest} to "
+        f"{highest}, not {PROTOCOL_MIN} to {PROTOCOL_MAX}.",
+        remedy="Install the same release on both sides (docs/operate/upgrade.md).",
+        metadata={"local": f"{PROTOCOL_MIN}-{PROTOCOL_MAX}", "peer": f"{lowest}-{highest}"},
+    )

@@ -121,8 +121,6 @@ class SessionToRegion:
         self.health: DeviceHealth | None = None
         self._task: asyncio.Task[None] | None = None
         self.is_up = asyncio.Event()
-        self.features: tuple[str, ...] = ()
-        """The optional features of the region, as of the last session."""
         self.last_error: IntertieError | None = None
         """Why the last session ended or could not be opened."""
 
@@ -193,6 +191,8 @@ class SessionToRegion:
             )
         elif self.last_error is not None and self.last_error.reason is Reason.CERTIFICATE_EXPIRED:
             _log.error("ALARM: the certificate has expired", error=str(self.last_error))
+        elif self.last_error is not None and self.last_error.reason is Reason.VERSION_UNSUPPORTED:
+            _log.error("the region has another version", error=str(self.last_error))
         elif self.last_error is not None:
             _log.info(
                 "region unreachable",
@@ -241,7 +241,6 @@ class SessionToRegion:
         outbox: Outbox[session_pb2.AgentMessage] = Outbox()
         self._outbox = outbox
         self._was_up = True
-        self.features = welcome.features
         if self._announcement is not None:
             self.reply(self._announcement)
         if self.health is not None:

@@ -1,7 +1,7 @@
 # Serve one SSH connection on standard input. Its first line is the host key, in base64.
 read -r key
 if [ ! -r /etc/intertie-ssh/passwd ]; then
-    echo "/etc/intertie-ssh is missing: it was deleted, or an older agent started this run" >&2
+    echo "/etc/intertie-ssh is missing: it was deleted" >&2
     exit 1
 fi
 # These are changed on the way to login.sh, which restores them.

@@ -15,7 +15,7 @@ from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine import linux, procfs
 
 ANNOTATION: Final = "intertie.network-project"
-"""The project whose later runs may get the network. An older supervisor ignores it."""
+"""The project whose later runs may get the network."""
 _OWN: Final = "/proc/self/ns/net"
 _COUNTERS: Final = ("dev", "snmp", "snmp6", "netstat", "ip6_flowlabel")
 _ONLY_TAP: Final = b"sockets: used 1\n"

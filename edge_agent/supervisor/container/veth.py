@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from edge_agent.supervisor.machine import linux, procfs
 
 ANNOTATION: Final = "intertie.veth"
-"""The OCI annotation with a `VethSpec` as JSON. An older supervisor ignores it."""
+"""The OCI annotation with a `VethSpec` as JSON."""
 PREFIX: Final = "itie"
 """The start of the names of the host's interfaces and tables."""
 NETWORK: Final = "169.254.208.0/20"

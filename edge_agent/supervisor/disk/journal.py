@@ -1,6 +1,6 @@
 """The supervisor's state on disk: an append-only log that is compacted when it grows.
 
-    DIR/schema.json     {"schema": 3, "supervisor": "<random id>"}
+    DIR/schema.json     {"schema": 4, "supervisor": "<random id>"}
     DIR/journal.log     one record per line: its CRC-32 in hex, a space, a JSON array
                         ["run", {...}]  ["gone", mark, task, g, n, s]  ["fence", task, g, n, s]
 
@@ -21,7 +21,8 @@ from typing import Any, Final, NamedTuple
 from edge_agent.supervisor.domain.record import SupervisedRun
 from edge_agent.supervisor.spec import FencingToken, task_of
 
-SCHEMA: Final = 3
+SCHEMA: Final = 4
+SCHEMA_NAME: Final = "schema.json"
 LOG_NAME: Final = "journal.log"
 GROWTH_BYTES: Final = 4 << 20
 """Bytes appended before the log is compacted; enough for about 3,000 runs."""
@@ -61,7 +62,7 @@ class Journal:
         os.close(self._fd)
 
     def _open_schema(self, new_id: str) -> str:
-        path = os.path.join(self._directory, "schema.json")
+        path = os.path.join(self._directory, SCHEMA_NAME)
         try:
             body = _read_json(path)
             version, supervisor_id = body["schema"], body.get("supervisor")

@@ -11,8 +11,7 @@ from federation.domain.rows import REGION
 from intertie.base.values import Value, changed
 from intertie.billing.metering.log.rotation import follow_rotations
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.feature_level import LEVEL_2
-from intertie.model.federation_session import GATED_DRAINS, RegionHello
+from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
 from intertie.model.states import RegionState
 from intertie.model.tags import suggestion
@@ -33,7 +32,6 @@ class RegionRecord(Value, frozen=True, kw_only=True):
         gates_drains: Whether its operator has made rehearsal mandatory for their own drains.
         coordinates: The `latitude,longitude` that it last declared, if any.
         reported_state_ms: Equals `state_ms` once every task whose data it took along has an event.
-        has_level_2: Whether its last hello announced that feature level.
     """
 
     id: str
@@ -55,7 +53,6 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     gates_drains: bool = False
     coordinates: str = ""
     reported_state_ms: int = 0
-    has_level_2: bool = False
 
 
 RegionWatcher = Callable[[RegionRecord | None, RegionRecord], None]
@@ -156,8 +153,7 @@ def record_after_hello(
         seen_ms=now_ms,
         gateway=hello.gateway,
         coordinates=hello.coordinates,
-        gates_drains=GATED_DRAINS in hello.features,
-        has_level_2=LEVEL_2 in hello.features,
+        gates_drains=hello.gates_drains,
     )
 
 

@@ -22,7 +22,7 @@ from federation.domain.tasks.queue import NEVER, DelayedTask
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.values import changed
-from intertie.model.federation_session import RESTORES, RegionHello, ResyncRequest, RunUpdate
+from intertie.model.federation_session import RegionHello, ResyncRequest, RunUpdate
 from intertie.model.names import TaskName, order_of_id
 from intertie.model.states import OnDisconnect, Outcome, RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
@@ -84,12 +84,10 @@ class ResyncTracker:
     # --- paging ----------------------------------------------------------------------------------
 
     def on_session_open(self, hello: RegionHello) -> None:
-        """Start a region's resync, unless it is done or the region does not support it."""
+        """Start a region's resync, unless it is done."""
         if not self.predates_restore(self._registry.records[hello.region].resynced_generation):
             return
         self._page_tokens[hello.region] = ""
-        if RESTORES not in hello.features:
-            self._complete(hello.region)
 
     def request_page(self, region: str) -> bool:
         """Request the current page of a resync. Return False if none is in progress."""

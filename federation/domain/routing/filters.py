@@ -18,7 +18,6 @@ from federation.domain.routing.quote import Quote, quote
 from federation.domain.routing.scheduling_class import SchedulingClass, unavailable_inputs
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass
 from intertie.model.report_limits import MAX_DETAIL_BYTES
@@ -30,7 +29,6 @@ from intertie.rules.residency import day_of, decide
 from intertie.rules.residency.links import LinkEnd
 
 ASSUMED_DOWN = "one that is assumed to be down"
-OUTDATED = "an older version"
 UNMEASURED = "no measurement"
 ESTIMATE_NOT_ALLOWED = "(estimated; requires `latency.allow_estimated`)"
 
@@ -72,8 +70,6 @@ def _state(s: FilterInput) -> tuple[str, str, bool]:
         return "an active region", ASSUMED_DOWN, False
     state = s.member.state
     if state is RegionState.ACTIVE:
-        if (field := s.scheduling_class.level_2_field) and LEVEL_2 not in s.member.hello.features:
-            return f"version 0.3 for `{field}`", OUTDATED, False
         return "an active region", "active", True
     why = f" ({s.member.state_reason})" if s.member.state_reason else ""
     return "an active region", f"one that is {state.lower()}{why}", False

@@ -7,7 +7,6 @@ from federation.domain.routing.fitting import fits, format_count, has_link, larg
 from intertie.model.inputs import VOLUME
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.requires import (
-    CURRENT_AGENT,
     DEVICE_IMAGES,
     GANG_NETWORK,
     IMAGES,
@@ -48,14 +47,7 @@ _TAG_ADVICE = {
         "The closest node has been connected for less than 72 hours, or has failed recently: "
         "wait, or remove `long_run` from `requires`."
     ),
-    CURRENT_AGENT: (
-        "The closest node is too old for workspaces and `service.models`: ask its operator to "
-        "upgrade its agent."
-    ),
-    LINKS: (
-        "The closest node cannot link tasks. It needs a sandbox, and an agent and a supervisor of "
-        "version 0.3: ask its operator."
-    ),
+    LINKS: "The closest node cannot link tasks, because it has no sandbox: ask its operator.",
     IMAGES: f"The closest node cannot run images: remove `run.image`, or {_DOCTOR}",
     DEVICE_IMAGES: (
         "The closest node cannot give its accelerators to an image: remove `run.image`, or "

@@ -12,14 +12,12 @@ from federation.domain.routing import fitting
 from federation.domain.routing.filters import (
     ASSUMED_DOWN,
     ESTIMATE_NOT_ALLOWED,
-    OUTDATED,
     UNMEASURED,
 )
 from federation.domain.routing.lending import lendable_units, lending_rejection
 from federation.domain.routing.links import NEEDS_LINK, link_remedy
 from federation.domain.routing.mismatch import capability_remedy
 from federation.domain.routing.scheduling_class import SchedulingClass
-from intertie.model.feature_level import UPGRADE_REGION
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.position import parse_position
 from intertie.model.spec import Latency
@@ -74,8 +72,6 @@ def remedy_for(
         return f"{best.region} is no longer a member, and no other region may run the task."
     if "reachable" in failed and not classes:
         failed.pop("capability", None)  # Its nodes are unknown.
-    if "state" in failed and failed["state"].have == OUTDATED:
-        failed.pop("capability", None)  # It does not report the newer tags.
     sentences = [
         _advice(failed[name], best, scheduling_class, member) for name in _ORDER if name in failed
     ]
@@ -191,11 +187,9 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     return f"{refusal}: change the task to match, or ask the owner to lend on other terms."
 
 
-def _state_advice(have: str, scheduling_class: SchedulingClass, region: str) -> str:
+def _state_advice(have: str, region: str) -> str:
     if have == ASSUMED_DOWN:
         return f"No other region can run the task while {region} is down."
-    if have == OUTDATED:
-        return f"It is too old for `{scheduling_class.level_2_field}`. {UPGRADE_REGION}"
     return "Its operator or an administrator must make it active again."
 
 
@@ -226,7 +220,7 @@ def _advice(
         case "reachable":
             return f"The task can be routed when {region} is reachable and accepts tasks again."
         case "state":
-            return _state_advice(check.have, scheduling_class, region)
+            return _state_advice(check.have, region)
         case "offer":
             return f"The region rejects the task: {check.have}."
     requests = [scheduling_class.requests[index] for index in scheduling_class.variants]

@@ -256,7 +256,6 @@ class SavingsMoves:
             reason=f"moved, because {saving.text}",
             evict=True,
             for_task=True,
-            if_queued=True,
             max_unsaved_ms=_max_unsaved_ms(task),
         )
         self.effects.send(task.region, cancel)

@@ -14,7 +14,6 @@ from federation.domain.routing.links import LinkPeer
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.dependencies import with_input_locations
-from intertie.model.feature_level import level_2_field
 from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.money import Money
 from intertie.model.pool import WHOLE, ResourceRequest
@@ -88,8 +87,7 @@ class SchedulingClass:
     tasks, or None for the current prices.
 
     `names` and `speeds` (0 if not declared) are those of the variants, or empty. `pinned` is the
-    only variant that can resume the checkpoint, if there is such a limit. `level_2_field` names a
-    field that only upgraded regions can run.
+    only variant that can resume the checkpoint, if there is such a limit.
     """
 
     requests: tuple[ResourceRequest, ...]
@@ -117,7 +115,6 @@ class SchedulingClass:
     priority: Priority = Priority.NORMAL
     level: int = 0
     needs_gateway: bool = False
-    level_2_field: str = ""
     price_epoch: int | None = None
     names: tuple[str, ...] = ()
     speeds: tuple[float, ...] = ()
@@ -389,7 +386,6 @@ def _new_class(
         timeout_ms=spec.run.timeout,
         attempts=attempts,
         needs_gateway=spec.payload is not None,
-        level_2_field=level_2_field(spec),
         priority=spec.priority,
         level=level,
         price_epoch=price_epoch,
@@ -403,7 +399,6 @@ def _spec_key(spec: TaskSpec) -> tuple[object, ...]:
         requirements(spec),
         spec.kind,
         spec.payload is None,
-        level_2_field(spec),
         spec.priority,
         spec.placement,
         spec.latency,

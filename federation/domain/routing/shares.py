@@ -3,7 +3,6 @@
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.fitting import fits, free_units
 from intertie.base.values import changed
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.rules.capability.matching import device_share, model_matches, with_max_share
 
@@ -25,8 +24,7 @@ def counted_request(
     lent = [c for c in member.classes if terms is None or model_matches(terms.models, c.model)]
     shares = {_occupied(request, c) for c in lent if fits(request, c)}
     limit, used = quota
-    # An older region ignores `max_share`, so it may choose any device.
-    if limit is None or LEVEL_2 not in member.hello.features:
+    if limit is None:
         return changed(request, max_share=max(shares, default=0))
 
     def has_space(bounded: ResourceRequest, count: int) -> bool:

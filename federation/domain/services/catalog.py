@@ -12,7 +12,6 @@ from federation.domain.rows import SERVICE
 from federation.domain.services.routes import Routes, settings_of
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.feature_level import UPGRADE_REGION, level_2_field
 from intertie.model.service_routes import MODEL_ENDPOINT
 from intertie.model.services import Revision, RevisionState, Service, ServiceKey
 from intertie.model.spec import TaskSpec
@@ -69,13 +68,7 @@ class Catalog:
         allowed = self._routes.allowed_regions(spec, spec.service.replicas)
         refused = [each.name for each in spec.service.replicas.regions if each.name not in allowed]
         private = changed(spec, service=changed(spec.service, public=False))
-        with_keys = self._routes.permitted_regions(private, spec.service.replicas)
-        if field := level_2_field(spec):
-            # An update must not take away a URL that callers use.
-            in_use = [site.region for site in service.regions] if service else []
-            needed = [each for each in with_keys if each in (*in_use, *refused) or not allowed]
-            if outdated := self._version_error(field, needed):
-                return outdated
+        with_keys = self._routes.allowed_regions(private, spec.service.replicas)
         if refused or not allowed:
             if closed := [region for region in with_keys if region not in allowed]:
                 return error(
@@ -92,17 +85,6 @@ class Catalog:
                 "`intertie plan` shows each region.",
             )
         return None
-
-    def _version_error(self, field: str, regions: Collection[str]) -> IntertieError | None:
-        """Return an error if one of the regions would ignore a setting of feature level 2."""
-        outdated = self._routes.outdated(regions)
-        if not outdated:
-            return None
-        return error(
-            Reason.VERSION_UNSUPPORTED,
-            f"{field}: the version of {', '.join(outdated)} is too old for it.",
-            remedy=f"{UPGRADE_REGION} Or deploy the service with that region in placement.never.",
-        )
 
     def of_project(self, project: str) -> list[Service]:
         """Return the services of a project."""
@@ -150,11 +132,6 @@ class Catalog:
         if event.rollback_to and conflict:
             self._effects.fail(event.correlation_id, conflict)
             return
-        if event.add_key is not None and event.add_key.requests_per_minute:
-            regions = [site.region for site in service.regions]
-            if outdated := self._version_error("requests_per_minute", regions):
-                self._effects.fail(event.correlation_id, outdated)
-                return
         self.store(changed(service, revisions=()) if event.delete else service)
         self._effects.reply(event.correlation_id, service)
 

@@ -10,7 +10,6 @@ from federation.domain.routing.router import Router
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
-from intertie.model.feature_level import level_2_field
 from intertie.model.service_routes import ServicePeer, ServiceRoute, ServiceRoutes
 from intertie.model.services import Service, ServiceRegion
 from intertie.model.spec import Replicas, ServiceSpec, TaskSpec
@@ -40,12 +39,6 @@ class Routes:
         self.is_outdated = False
 
     def allowed_regions(self, spec: TaskSpec, replicas: Replicas) -> list[str]:
-        """Return the `permitted_regions` whose version can run the spec."""
-        regions = self.permitted_regions(spec, replicas)
-        outdated = self.outdated(regions) if level_2_field(spec) else []
-        return [region for region in regions if region not in outdated]
-
-    def permitted_regions(self, spec: TaskSpec, replicas: Replicas) -> list[str]:
         """Return the regions that accept requests and that residency and placement allow."""
         router, placement = self._router, spec.placement
         constraints, day = constraints_of(spec, router.places), day_of(self._effects.now.utc_ms)
@@ -58,10 +51,6 @@ class Routes:
             and region not in placement.never
             and decide(router.policy, constraints, router.places[region], day).allowed
         ]
-
-    def outdated(self, regions: Iterable[str]) -> list[str]:
-        """Return those of the regions whose gateways would ignore the settings of level 2."""
-        return [region for region in regions if not self._records[region].has_level_2]
 
     def entry_regions(self, spec: TaskSpec, services: Iterable[Service]) -> set[str]:
         """Return the regions whose `/v1` offers the models of `spec`, even without replicas.
@@ -130,9 +119,6 @@ class Routes:
             for site in service.regions:
                 if revision and site.region in routes:
                     route = _route(service, revision, site)
-                    if self.outdated([site.region]):  # It would accept a key without its limit.
-                        keys = tuple(k for k in route.key_sha256s if k not in route.key_limits)
-                        route = changed(route, key_sha256s=keys, key_limits={})
                     routes[site.region].append(changed(route, public=self.is_public(service)))
         for region, own in routes.items():
             ids = sorted({peer for route in own for peer in (*route.peers, *route.sources)})

@@ -8,7 +8,6 @@ from collections.abc import Hashable, Iterator
 from itertools import islice
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.links import LinkPeer, failed_latency, failed_residency
 from federation.domain.routing.router import Router
@@ -17,10 +16,8 @@ from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.inputs import FEDERATION
 from intertie.model.links import link_references, target_error, targets_of
-from intertie.model.requires import OUTDATED_AGENT
 from intertie.model.spec import Link, TaskSpec
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Check, Task, Wait
@@ -36,18 +33,12 @@ class TaskLinks:
     """Indexes the sources of each target, and answers queries. It changes no task."""
 
     def __init__(
-        self,
-        effects: EffectBuffer,
-        tasks: TaskStore,
-        registry: RegionRegistry,
-        router: Router,
-        fleet: Fleet,
+        self, effects: EffectBuffer, tasks: TaskStore, registry: RegionRegistry, router: Router
     ) -> None:
         self._effects = effects
         self._tasks = tasks
         self._registry = registry
         self._router = router
-        self._fleet = fleet
         self.sources: dict[str, dict[str, None]] = {}
         """The IDs of live sources by target ID, each array before its members. Read only."""
         self._kinds: dict[str, dict[Hashable, dict[str, None]]] = {}
@@ -89,25 +80,9 @@ class TaskLinks:
                     remedy="Submit or retry the target first.",
                 )
             problem = target_error(field, spec_of(target), is_member=bool(target.group))
-            problem = problem or self._version_error(field, target)
             if problem := problem or self._residency_error(field, spec, target):
                 return problem
         return None
-
-    def _version_error(self, field: str, target: Task) -> IntertieError | None:
-        """Return an error if the target's region, or each of its agents, is too old for links."""
-        member = self._fleet.members.get(target.region)
-        if member is None:
-            return None
-        outdated = {each.tags.get(OUTDATED_AGENT) for each in member.classes}
-        if LEVEL_2 in member.hello.features and outdated != {"true"}:
-            return None
-        return error(
-            Reason.VERSION_UNSUPPORTED,
-            f"{field}: {name_of(target)} runs in {target.region}, which is too old for links.",
-            remedy="Ask its operator to upgrade the region and its agents, or submit the target "
-            "with `requires: [links]`.",
-        )
 
     def _residency_error(self, field: str, spec: TaskSpec, target: Task) -> IntertieError | None:
         policy = self._router.policy

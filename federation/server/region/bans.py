@@ -8,7 +8,6 @@ message replaces the region's list, so nothing is sent until the complete list i
 from collections.abc import Callable
 
 from federation.server.region.sessions import RegionSession, RegionSessions
-from federation.server.region.validation import BANS
 from intertie.identity.bans import Bans
 from intertie.identity.spiffe import region_trust_domain
 from intertie.model.federation_session import BanList, RegionHello
@@ -38,8 +37,8 @@ class BanPublisher:
         self._bans.unlisten(self._on_change)
 
     def send(self, session: RegionSession) -> None:
-        """Send the current list to one region, if it supports bans."""
-        if BANS in session.hello.features and self._is_loaded():
+        """Send the current list to one region, once it is loaded."""
+        if self._is_loaded():
             session.send(self._list_for(session.hello))
 
     def _list_for(self, hello: RegionHello) -> BanList:

@@ -12,9 +12,6 @@ from federation.server.region.bans import BanPublisher
 from federation.server.region.latency import LatencyTracker
 from federation.server.region.sessions import RegionSession, RegionSessions
 from federation.server.region.validation import (
-    BEACONS,
-    FEATURES,
-    POLICY,
     check_hello,
     check_message,
     is_granted,
@@ -114,10 +111,9 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         session = self._sessions.open(hello, caller(), clock_ahead_ms(), forwarder_jurisdiction())
         try:
             await self._admit(session, self._welcome(protocol, hello))
-            if POLICY in hello.features:
-                session.send(self._policy())
+            session.send(self._policy())
             self._bans.send(session)
-            self._sessions.send_beacons(BEACONS, session)
+            self._sessions.send_beacons(session)
             self._latencies.set_position(hello.region, hello.coordinates)
             _log.info("region attached", region=hello.region, incarnation=hello.incarnation)
             async with receiving(
@@ -133,7 +129,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
                     await context.write(pb.AttachResponse(messages=batch))
         finally:
             self._sessions.remove(session)
-            self._sessions.send_beacons(BEACONS)
+            self._sessions.send_beacons()
             self._commit_loop.post(SessionClosed(session=session.number, region=hello.region))
             _log.info(
                 "region detached", region=hello.region, reason=str(session.outbox.error or "ended")
@@ -158,7 +154,6 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             software=software(),
             protocol=protocol,
             generation=self._generation,
-            features=tuple(feature for feature in FEATURES if feature in hello.features),
             regions_trust_pem=self._regions_trust_pem().decode() if hello.gateway else "",
         )
 

@@ -153,27 +153,27 @@ class RegionSessions:
             return False
         return session.send(message)
 
-    def broadcast(self, feature: str, message: FromFederation) -> None:
-        """Queue a message for every region that supports a feature."""
+    def broadcast(self, message: FromFederation) -> None:
+        """Queue a message for every region."""
         encoded = federation_message_to_pb(message)
         for session in self._by_region.values():
-            if session.is_welcomed and feature in session.hello.features:
+            if session.is_welcomed:
                 session.outbox.put(encoded)
 
-    def send_beacons(self, feature: str, joined: RegionSession | None = None) -> None:
+    def send_beacons(self, joined: RegionSession | None = None) -> None:
         """Send the beacon addresses to `joined` now, and soon to all if they may have changed.
 
         After a restart all regions connect at once. One broadcast for each would take cubic time.
         """
-        if joined is not None and feature in joined.hello.features:
+        if joined is not None:
             joined.send(self._list_beacons())
         if (joined is None or joined.hello.beacon) and self._beacon_timer is None:
             loop = asyncio.get_running_loop()
-            self._beacon_timer = loop.call_later(BEACON_DELAY_S, self._broadcast_beacons, feature)
+            self._beacon_timer = loop.call_later(BEACON_DELAY_S, self._broadcast_beacons)
 
-    def _broadcast_beacons(self, feature: str) -> None:
+    def _broadcast_beacons(self) -> None:
         self._beacon_timer = None
-        self.broadcast(feature, self._list_beacons())
+        self.broadcast(self._list_beacons())
 
     def _list_beacons(self) -> Beacons:
         hellos = (session.hello for session in self._by_region.values() if session.is_welcomed)

@@ -16,7 +16,6 @@ from intertie.errors import IntertieError, PeerError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.copies import CopyStatus
 from intertie.model.federation_session import (
-    RESTORES,
     AssignAck,
     BandwidthReport,
     DataDeleted,
@@ -46,19 +45,12 @@ from intertie.rules.residency.cache_keys import is_valid_summary
 from intertie.transport.versions import negotiate
 from serverlib.blobs.root import is_digest
 
-POLICY = "policy"
-BEACONS = "beacons"
-BANS = "bans"
-FEATURES = ("read_bytes", "run_inventory", POLICY, BEACONS, BANS, RESTORES)
-"""Optional protocol features that this version supports."""
-
 MAX_INCARNATION = 64
 MAX_SOFTWARE = 200
 MAX_TRUST_PEM = 16_384
 MAX_CLASSES = 1_000
 MAX_BLOCK = 1_024
 """Maximum devices per block. The router keeps a column for every block size that it has seen."""
-MAX_FEATURES = 64
 MAX_ID = 200
 MAX_LENDING_NAMES = 1_000
 MAX_SUMMARY_BYTES = 2 << 20
@@ -99,8 +91,6 @@ def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
         raise invalid("hello.incarnation", f"must have 1 to {MAX_INCARNATION} characters")
     if len(hello.software) > MAX_SOFTWARE:
         raise invalid("hello.software", f"has more than {MAX_SOFTWARE} characters")
-    if len(hello.features) > MAX_FEATURES:
-        raise invalid("hello.features", f"has more than {MAX_FEATURES} entries")
     Jurisdiction.parse(hello.jurisdiction, "hello.jurisdiction")
     if hello.beacon and not _is_address(hello.beacon):
         raise invalid("hello.beacon", f"{hello.beacon[:80]!r} is not host:port")

@@ -50,4 +50,4 @@ def replica_conditions(id_: str, client: Membership, address: str) -> Source:
 def _describe(entry: KeyEntry, leader: str) -> str:
     body = json.loads(body_of(entry.value) or b"{}")
     role = "is the leader" if body.get("address") == leader else "is a standby"
-    return f"{entry.key.split('/')[1]} {role} ({body.get('software', 'an older version')})"
+    return f"{entry.key.split('/')[1]} {role} ({body.get('software', 'unknown version')})"

@@ -12,7 +12,6 @@ from federation.domain.rows import DONE, LIVE, scope_of
 from federation.server.task.filters import TaskFilter, field_hint, parse_filter, value_of
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.api.federation.v1.task_spec_pb2 import KIND_WORKSPACE
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Store
 from intertie.errors import CallerError, Reason, error, invalid
@@ -64,9 +63,6 @@ class TaskLister:
             return pb.ListTasksResponse(count=count, next_page_token=token)
         events, before = await self._matching(project, array, filter_, size, before)
         tasks = take_batch(self._tasks.to_pb(task) for task in events)
-        for task in tasks if request.feature_level < 2 else ():
-            if task.spec.kind == KIND_WORKSPACE:  # An unknown kind would fail the whole list.
-                task.spec.ClearField("kind")
         if len(tasks) < len(events):
             before = order_of_id(events[len(tasks) - 1].id)
         return pb.ListTasksResponse(

@@ -11,8 +11,6 @@ from regional.adapters.federation_client import FederationClient
 from regional.config import BeaconSection as Settings
 from serverlib.rpc.beacon_echo import BeaconServer
 
-BEACONS = "beacons"
-
 MAX_ECHOES_PER_S = 400
 
 
@@ -70,4 +68,4 @@ class NetworkMonitor:
 
     def _report(self, report: RttReport | BandwidthReport) -> None:
         for client in self._clients():
-            client.send_if_supported(BEACONS, report)
+            client.send(client.number, report)

@@ -36,8 +36,6 @@ class GatewaySettings(NamedTuple):
     banned_serials: frozenset[str]
     public_pem: str = ""
     """The operator's certificate chain and its key, if there is one."""
-    has_host_name: bool = True
-    """False if callers use an IP address, for which they send no server name."""
 
 
 def service_id(project: str, name: str) -> str:
@@ -156,8 +154,7 @@ def _certificates(settings: GatewaySettings, own_name: str) -> str:
     own = f"identity.pem {own_name}\n"
     if not settings.public_pem:
         return own
-    # Peers of version 0.2 send no name either.
-    return f"{own}public.pem\n" if settings.has_host_name else f"public.pem\n{own}"
+    return f"public.pem\n{own}"
 
 
 def _origins(route: ServiceRoute) -> list[str]:

@@ -14,7 +14,6 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import NS_PER_S, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.identity.authority import is_address
 from intertie.identity.bans import Bans
 from intertie.identity.load import IdentityDirectory
 from intertie.model.agent_session import StopRun
@@ -240,7 +239,6 @@ class ServiceGateway:
             bans.ids,
             bans.serials,
             public_pem=self._certificate.refresh() if self._certificate else "",
-            has_host_name=not is_address(self._host),
         )
 
     async def _resolved(self, peer: ServicePeer) -> ServicePeer:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.failure import Diagnosis, EvidenceSource, Failure
-from intertie.model.health import DEVICE_CHECKS, CheckDevices, DeviceError, DeviceReport
+from intertie.model.health import CheckDevices, DeviceError, DeviceReport
 from intertie.model.pool import Device
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.units import DAY_MS
@@ -150,8 +150,7 @@ class HealthController:
 
     def _check_after(self, run: RegionRun) -> None:
         node, devices = self.pool.connected(run.node), run.placement.device_uuids
-        can_check = node is not None and DEVICE_CHECKS in node.hello.features
-        if devices and can_check and run.has_started and not run.resources.sharing:
+        if devices and node is not None and run.has_started and not run.resources.sharing:
             self.pool.send(run.node, CheckDevices(devices=devices))
 
     def _clear_blame(self, node_id: str) -> None:

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from intertie.base.values import changed
 from intertie.errors import Reason, error
-from intertie.model.health import DEVICE_CHECKS, CheckDevices, HealthState
+from intertie.model.health import CheckDevices, HealthState
 from regional.domain.effects import Alarm, EffectBuffer, HealthChanged
 from regional.domain.events import QuarantineNode, ReleaseNode
 from regional.domain.health.score import HALF_LIFE_MS, Incident, total_weight
@@ -88,7 +88,7 @@ class Quarantines:
             is_due = now_ms - self._checked_ms.get(key, 0) >= self.site.health.quarantine_ms
             if not row.device:
                 self._start_probation(row, "its quarantine is over")
-            elif is_due and DEVICE_CHECKS in node.hello.features:
+            elif is_due:
                 self._checked_ms[key] = now_ms
                 self.pool.send(row.node, CheckDevices(devices=(row.device,)))
 

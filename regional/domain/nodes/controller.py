@@ -4,7 +4,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from intertie.model.agent_session import AgentLease, AgentWelcome, Heartbeat
-from intertie.model.shutdown import NODE_DRAINS
 from intertie.model.states import RunState
 from intertie.model.token import Token
 from regional.domain.effects import EffectBuffer, RejectNode
@@ -53,10 +52,9 @@ class NodeController:
             region=self.site.region,
             incarnation=self.site.incarnation,
             software=self.site.software,
-            protocol=1,
+            protocol=event.protocol,
             heartbeat_ms=self.timing.heartbeat_every_ms,
             jurisdiction=self.site.jurisdiction,
-            features=(NODE_DRAINS,),
             kill_ms=self.timing.kill_ms,
             delta_ms=self.timing.delta_ms,
         )

@@ -66,7 +66,7 @@ class RestoreReconciler:
             self.session.report(after)
             self.runs.close_if_native(after)
         self._save_marker(changed(marker, is_replayed=True, unknown_runs=event.unknown_runs))
-        if self.session.id and self.session.supports_resync:
+        if self.session.id:
             # A new session starts with an inventory request, which starts the resync.
             reason = "The region's store was restored from a backup."
             self.effects.emit(CloseFederationSession(session_id=self.session.id, reason=reason))

@@ -2,8 +2,7 @@
 
 A staged rank repeats its report until it gets `LaunchRun`, so a lost message or a restart needs no
 repair. It stays STAGING meanwhile. The allowance, budgets and deadlines therefore apply to its wait
-as they do to a download (`overhead`). An older agent starts its rank at once, and is never sent
-`LaunchRun`.
+as they do to a download (`overhead`).
 """
 
 from dataclasses import dataclass

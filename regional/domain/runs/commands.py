@@ -21,11 +21,6 @@ from intertie.rules.residency.cache_keys import cache_keys
 from regional.domain.runs.run import RegionRun
 
 ZonePaths = Callable[[tuple[str, ...]], tuple[str, ...]]
-_CHECK_HOME = (
-    '[ "$HOME" = "$INTERTIE_CHECKPOINT_DIR" ] || '
-    "{ echo 'The agent of this node is too old for workspaces.' >&2; exit 1; }; "
-)
-"""Starts the setup of a workspace. An older agent would run it without keeping its home."""
 
 
 def start_command(
@@ -102,8 +97,6 @@ def execution_spec(run: RegionRun) -> RunSpec:
     command = section.command
     if run.spec.array and not section.shell:  # A shell expands variables by itself.
         command = substitute(command, _member_variables(run))
-    if run.spec.workspace is not None:
-        section = changed(section, setup=_CHECK_HOME + section.setup)
     return changed(
         section,
         command=command,

@@ -111,7 +111,7 @@ class RunningJob(Value, frozen=True, kw_only=True):
         stop_by_ms: When its grace period ends, or 0 if it is not being stopped.
         is_stuck: Whether a node could not kill it, so its end cannot be predicted.
         backfill_for: The jobs whose reserved resources it uses.
-        occupied: Its `occupied_rate`, or 0 if an older version placed it.
+        occupied: Its `occupied_rate`, or 0 if it is only planned.
     """
 
     job: Job

@@ -25,8 +25,7 @@ from intertie.model.agent_session import (
     CheckpointOffer,
     UsageSample,
 )
-from intertie.model.feature_level import LEVEL_2
-from intertie.model.requires import OUTDATED_AGENT, SERVICES
+from intertie.model.requires import SERVICES
 from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
 from regional.server.agent.sessions import AgentSession, AgentSessions
 from regional.server.agent.validation import check_hello, check_message, check_telemetry
@@ -87,19 +86,16 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         hello = agent_message_from_pb(first[0])
         if not isinstance(hello, AgentHello):
             raise invalid("messages[0]", "must be the hello")
-        check_hello(hello, caller(), self._jurisdiction)
+        protocol = check_hello(hello, caller(), self._jurisdiction)
         hello = changed(hello, address=hello.address or peer_address(context))
         if not (self._has_service_gateway and 0 < hello.service_port < 1 << 16):
             tags = {k: v for k, v in hello.capability.sandbox_tags.items() if k != SERVICES}
             capability = changed(hello.capability, sandbox_tags=tags)
             hello = changed(hello, capability=capability, service_port=0)
-        if LEVEL_2 not in hello.features:
-            tags = {**hello.capability.sandbox_tags, OUTDATED_AGENT: "true"}
-            hello = changed(hello, capability=changed(hello.capability, sandbox_tags=tags))
         self._core.check_peer(hello.node)
         session = self._sessions.open(hello)
         _log.info("node attached", node=hello.node, incarnation=hello.incarnation)
-        self._core.post(NodeConnected(session_id=session.number, hello=hello))
+        self._core.post(NodeConnected(session_id=session.number, hello=hello, protocol=protocol))
         try:
             async with receiving(
                 first,

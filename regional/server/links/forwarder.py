@@ -167,7 +167,7 @@ class LinkForwarder:
         start = link_start(link, target.token.epoch.n)
         async with aclosing(self.tunnels.open(target.node, start, requests, check)) as responses:
             if not (first := await anext(responses)).connected:
-                raise denied("The agent of the target's node is too old for links.")
+                raise denied("The target's node did not confirm the connection.")
             yield first
             async for response in responses:
                 if response.HasField("stdout"):

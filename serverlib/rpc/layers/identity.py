@@ -4,6 +4,7 @@ Only a federation replica may forward a call for a client, whose identity it pas
 the peer sends its time, the layer also checks for clock skew.
 """
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import cast
 
@@ -15,10 +16,12 @@ from intertie.identity.identity import ANONYMOUS, Identity
 from intertie.identity.profile import MAX_SKEW_MS
 from intertie.identity.spiffe import Role, parse
 from intertie.transport.metadata import CLOCK_KEY
+from intertie.transport.versions import negotiate
 from serverlib.rpc.call import Call, set_caller, set_clock_ahead_ms, set_forwarder_jurisdiction
 from serverlib.rpc.local import LocalContext
 
 Pairs = Iterable[tuple[str, str | bytes]]
+_CLOCK_VALUE = re.compile(r"([0-9]{1,15})(?:;protocol=([0-9]{1,9})-([0-9]{1,9}))?")
 
 
 ON_BEHALF_KEY = "intertie-on-behalf-of"
@@ -54,7 +57,7 @@ class IdentityLayer:
         pairs = tuple(cast(Pairs, call.context.invocation_metadata() or ()))
         for key, value in pairs:
             if key == CLOCK_KEY:
-                self._compare_clocks(call, str(value))
+                self._check_client(call, str(value))
         metadata = {key: str(value) for key, value in pairs}
         if ON_BEHALF_KEY in metadata:
             call.identity = self._principal(call, metadata)
@@ -81,10 +84,14 @@ class IdentityLayer:
             return ANONYMOUS
         return self._check(pem, call.arrived)
 
-    def _compare_clocks(self, call: Call, value: str) -> None:
-        if not value.isascii() or not value.isdigit() or len(value) > 15:
-            raise invalid(f"metadata {CLOCK_KEY}", "must be UTC in milliseconds.")
-        ahead_ms = int(value) - call.arrived.utc_ms
+    def _check_client(self, call: Call, value: str) -> None:
+        """Refuse a client with another protocol or a wrong clock."""
+        found = _CLOCK_VALUE.fullmatch(value)
+        if found is None:
+            raise invalid(CLOCK_KEY, "this metadata must have the form UTC_MS;protocol=MIN-MAX.")
+        utc_ms, lowest, highest = map(int, found.groups(default="1"))
+        negotiate("The caller", lowest, highest)
+        ahead_ms = utc_ms - call.arrived.utc_ms
         if call.peer is not ANONYMOUS:
             self._clock_trust.observe(str(call.peer), ahead_ms, call.arrived)
         if abs(ahead_ms) > MAX_SKEW_MS:

@@ -13,9 +13,8 @@ import msgspec
 
 from intertie.errors import IntertieError, Reason, error, older_state_error
 
-FORMAT = "intertie.backup/v3"
-_STATE_ONLY_FORMAT = "intertie.backup/v2"
-_OLD_FORMAT = "intertie.backup/v1"
+FORMAT = "intertie.backup/v4"
+_OLD_FORMATS = ("intertie.backup/v1", "intertie.backup/v2", "intertie.backup/v3")
 MANIFEST = "manifest.json"
 CONFIG = "config.toml"
 STATE = "state"
@@ -81,8 +80,7 @@ class BackupManifest:
 
     Attributes:
         schema: The store's version, or 0 if there is no store.
-        settings: For each setting that names a file or directory, its path in the backup. It is
-            empty in a backup of Intertie 0.2, which holds only a state directory.
+        settings: For each setting that names a file or directory, its path in the backup.
         left_out: What the server uses but the backup lacks.
     """
 
@@ -103,15 +101,13 @@ class BackupManifest:
     def decode(cls, data: bytes) -> "BackupManifest":
         """Parse a manifest. Raises KeyError, TypeError or ValueError if it is invalid.
 
-        A manifest from Intertie 0.1 raises STATE_DIR_OLDER.
+        A manifest from before Intertie 0.4 raises STATE_DIR_OLDER.
         """
         body: dict[str, Any] = dict(json.loads(data))
         format_name = body.pop("format")
-        if format_name == _OLD_FORMAT:
+        if format_name in _OLD_FORMATS:
             raise older_state_error("This backup")
-        if format_name == _STATE_ONLY_FORMAT:
-            body.update(owner={"service": body.pop("service")}, settings={}, left_out=[])
-        elif format_name != FORMAT:
+        if format_name != FORMAT:
             raise ValueError(f"its format is {format_name!r}, not {FORMAT}")
         manifest = msgspec.convert(body, cls)
         for path in (*manifest.by_path, *manifest.settings.values()):
@@ -126,7 +122,7 @@ class BackupManifest:
     @property
     def store(self) -> File | None:
         """The snapshot of the store, unless the server had never started."""
-        return self.by_path.get(f"{STATE}/{STORE}" if self.settings else STORE)
+        return self.by_path.get(f"{STATE}/{STORE}")
 
     @property
     def changes(self) -> int:

@@ -101,7 +101,7 @@ def restore(
             root = work / "files"
             with open_backup(backup, key_file, work, on_step) as (location, tar):
                 manifest = read_backup(tar, location, lambda *each: _write(root, *each))
-            url = _configure(root, directory, manifest, store) if manifest.settings else ""
+            url = _configure(root, directory, manifest, store)
             if keep_store and not url:
                 raise invalid("--keep-store", "needs a store in PostgreSQL")
             if url and not keep_store:
@@ -132,7 +132,7 @@ def _install(
     root: Path, directory: Path, manifest: BackupManifest, url: str, *, keep_store: bool
 ) -> None:
     """Fill the database at `url`, if there is one, and move the files from `root` into place."""
-    state = root / STATE if manifest.settings else root  # Intertie 0.2 saved only the state_dir.
+    state = root / STATE
 
     def move_files() -> None:
         if url:

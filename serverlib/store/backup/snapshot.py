@@ -18,6 +18,7 @@ from serverlib.store.backup.source import BackupSource
 from serverlib.store.ledger_rows import LEDGER_KIND, read_ledger
 from serverlib.store.open import import_postgres, sqlite_path
 from serverlib.store.sql.migrations import check_usable
+from serverlib.store.sql.sqlite import SqliteDatabase
 
 
 def snapshot_store(source: BackupSource, target: Path) -> tuple[int, tuple[Shard, ...]]:
@@ -34,6 +35,7 @@ def snapshot_store(source: BackupSource, target: Path) -> tuple[int, tuple[Shard
             _check_space(target.parent, asyncio.run(transfer.size_bytes(source.store_url)))
             asyncio.run(transfer.dump(source.store_url, target))
         elif database.exists():
+            SqliteDatabase(database).check_not_older()
             _check_space(target.parent, database.stat().st_size)
             uri = f"{database.absolute().as_uri()}?mode=ro"
             with (

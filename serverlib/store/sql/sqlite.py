@@ -2,7 +2,7 @@
 
 import os
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from sqlalchemy import Connection, Engine, create_engine, event
@@ -10,8 +10,9 @@ from sqlalchemy.dialects.sqlite import dialect as sqlite_dialect
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.pool import NullPool
 
+from intertie.errors import older_state_error
 from serverlib.store.sql import bulk
-from serverlib.store.sql.migrations import MIGRATIONS, Migration, migrate
+from serverlib.store.sql.migrations import FIRST_VERSION, MIGRATIONS, Migration, migrate
 from serverlib.store.sql.statements import Statements
 
 _BUSY_TIMEOUT_S = 5.0
@@ -30,6 +31,18 @@ class SqliteDatabase:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.statements = Statements(sqlite_dialect(paramstyle="qmark"))
+
+    def check_not_older(self) -> None:
+        """Raise STATE_DIR_OLDER if the file is too old to migrate. Changes no file.
+
+        Even a read-only connection writes the -shm file, so this one is `immutable` and ignores the
+        WAL. `migrate` reports whatever cannot be read in this way.
+        """
+        uri = f"{self.path.absolute().as_uri()}?mode=ro&immutable=1"
+        with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as connection:
+            meta = dict(connection.execute("SELECT name, value FROM meta"))
+            if int(meta.get("schema_version", FIRST_VERSION)) < FIRST_VERSION:
+                raise older_state_error(str(self.path))
 
     def create(self) -> None:
         """Create the file with mode 0600. SQLite uses the same mode for -wal and -shm."""

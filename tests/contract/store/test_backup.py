@@ -1,7 +1,6 @@
 """A backup recreates its server elsewhere, and a bad one changes nothing."""
 
 import asyncio
-import hashlib
 import io
 import json
 import shutil
@@ -249,23 +248,7 @@ def test_manifest_path_outside_the_directory_is_refused(backup: Path, path: str)
         BackupManifest.decode(json.dumps(body).encode())
 
 
-def test_backup_of_intertie_0_2_is_restored_as_a_state_directory(
-    new: ServerFiles, tmp_path: Path
-) -> None:
-    digest = hashlib.sha256(b"store").hexdigest()
-    file = {"path": "store.sqlite", "mode": 0o600, "size": 5, "sha256": digest}
-    about = {"service": "regional", "software": "0.2.0", "created_ms": 1, "schema": 2}
-    manifest = {"format": "intertie.backup/v2", **about, "shards": [], "files": [file]}
-    with tarfile.open(tmp_path / "old.tar", "w") as archive:
-        for name, body in ((MANIFEST, json.dumps(manifest).encode()), ("store.sqlite", b"store")):
-            member = tarfile.TarInfo(name)
-            member.size = len(body)
-            archive.addfile(member, io.BytesIO(body))
-    new.restore(tmp_path / "old.tar")
-    assert {path.name for path in new.directory.iterdir()} == {"store.sqlite", RESTORED}
-
-
-def test_backup_of_intertie_0_1_is_refused() -> None:
+def test_backup_of_intertie_0_3_is_refused() -> None:
     with pytest.raises(IntertieError) as caught:
-        BackupManifest.decode(b'{"format": "intertie.backup/v1"}')
+        BackupManifest.decode(b'{"format": "intertie.backup/v3"}')
     assert caught.value.reason is Reason.STATE_DIR_OLDER

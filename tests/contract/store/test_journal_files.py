@@ -66,7 +66,7 @@ async def test_corrupt_journal_is_refused_and_left_unchanged(three_rows: Path) -
 
 
 async def test_a_journal_of_a_newer_version_is_refused(tmp_path: Path) -> None:
-    header = b'{"v":3}'
+    header = b'{"v":99}'
     (tmp_path / "journal").write_bytes(journal._line(header))
     with pytest.raises(IntertieError) as refusal:
         JournalStore(tmp_path)
@@ -136,8 +136,8 @@ async def test_rows_hold_any_bytes(tmp_path: Path) -> None:
     await again.close()
 
 
-async def test_journal_of_intertie_0_1_is_refused_and_left_unchanged(tmp_path: Path) -> None:
-    old = journal._line(b'{"v":1}')
+async def test_journal_of_intertie_0_3_is_refused_and_left_unchanged(tmp_path: Path) -> None:
+    old = journal._line(b'{"v":2}')
     (tmp_path / "journal").write_bytes(old)
 
     with pytest.raises(IntertieError) as caught:

@@ -1,7 +1,9 @@
 """The SQLite store's files: permissions, locking, schema versions and invalid files."""
 
 import os
+import shutil
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -137,17 +139,25 @@ def test_invalid_url_is_refused_without_its_password(url: str) -> None:
     assert "sqlite:///PATH" in caught.value.remedy
 
 
-async def test_store_of_intertie_0_1_is_refused_and_left_unchanged(tmp_path: Path) -> None:
-    path = tmp_path / "store.db"
+@pytest.mark.parametrize("state", ["stopped", "crashed"])
+async def test_store_of_intertie_0_3_is_refused_and_left_unchanged(
+    tmp_path: Path, state: str
+) -> None:
+    path = tmp_path / "stopped" / "store.db"
     await open_store(f"sqlite:///{path}").close()
-    with sqlite3.connect(path) as connection:
-        connection.execute("UPDATE meta SET value = '1' WHERE name = 'schema_version'")
-    connection.close()
+    path.with_name("lock").write_text("1\n")
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        connection.execute("UPDATE meta SET value = '2' WHERE name = 'schema_version'")
+        connection.execute("PRAGMA wal_checkpoint").fetchall()
+        connection.execute("INSERT INTO meta VALUES ('only in the WAL', '')")
+        shutil.copytree(path.parent, tmp_path / "crashed")
+    directory = tmp_path / state
+    before = {file: file.read_bytes() for file in directory.iterdir()}
 
     with pytest.raises(IntertieError) as caught:
-        open_store(f"sqlite:///{path}")
+        open_store(f"sqlite:///{directory}/store.db")
 
     assert caught.value.reason is Reason.STATE_DIR_OLDER
-    assert str(tmp_path) in caught.value.message
-    assert "empty state directory" in caught.value.remedy
-    assert _query(path, "SELECT value FROM meta WHERE name = 'schema_version'") == [("1",)]
+    assert str(directory) in caught.value.message
+    assert "empty directory" in caught.value.remedy
+    assert {file: file.read_bytes() for file in directory.iterdir()} == before

@@ -13,6 +13,7 @@ import pytest
 
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import RunState
+from serverlib.store import journal
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.processes import alive
 from tests.support.waiting import let_pass
@@ -33,6 +34,29 @@ async def test_newer_supervisor_state_is_rejected(site: Site) -> None:
     with pytest.raises(IntertieError) as refusal:
         await agent.up()
     assert refusal.value.reason is Reason.STATE_DIR_NEWER
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        ("journal/journal", journal._line(b'{"v":2}')),
+        ("supervisor/schema.json", b'{"schema":3,"supervisor":"x"}'),
+    ],
+    ids=["agent", "supervisor"],
+)
+async def test_state_of_0_3_is_refused_and_left_unchanged(
+    site: Site, name: str, content: bytes
+) -> None:
+    agent = site.agent()
+    file = agent.state / name
+    file.parent.mkdir(parents=True)
+    file.write_bytes(content)
+    before = set(agent.state.rglob("*"))
+    with pytest.raises(IntertieError) as refusal:
+        await agent.up()
+    assert refusal.value.reason is Reason.STATE_DIR_OLDER
+    assert set(agent.state.rglob("*")) == before
+    assert file.read_bytes() == content
 
 
 async def test_metrics_port_in_use_is_named(site: Site, agent: Agent) -> None:

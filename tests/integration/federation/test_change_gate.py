@@ -19,7 +19,6 @@ from intertie.api.federation.v1.region_service_pb2 import CordonRegionRequest, C
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.base.codec import encode
 from intertie.errors import Reason
-from intertie.model.federation_session import GATED_DRAINS
 from intertie.model.spec import Placement, Residency
 from intertie.rules.residency import Policy, Zone
 from intertie.rules.scheduling.rehearsal import RehearsalReport
@@ -102,7 +101,7 @@ async def test_each_party_gates_only_its_own_drains(
     replace_twin(monkeypatch, "exit 1")
     harness.overrides["gate.mandatory"] = json.dumps(gated == ADMIN)
     address = (await harness.start()).address
-    await harness.region(address, features=(GATED_DRAINS,) * (gated == OPERATOR)).attach()
+    await harness.region(address, gates_drains=gated == OPERATOR).attach()
     stubs = {who: RegionServiceStub(harness.channel(address, who)) for who in (ADMIN, OPERATOR)}
     held, (free,) = stubs.pop(gated), stubs.values()
     assert await reason_of(held.CreateDrain(drain(1))) is Reason.REHEARSAL_REFUSED

@@ -24,6 +24,7 @@ from intertie.model.spec import Residency, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
 from intertie.model.token import Epoch, Token
 from intertie.transport.rpc_errors import error_from_rpc
+from intertie.transport.versions import PROTOCOL_MAX
 from serverlib.telemetry.metrics import ALARMS
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import (
@@ -385,8 +386,8 @@ async def test_new_session_of_the_same_process_replaces_the_old_one(
             incarnation="life-1",
             jurisdiction="DE",
             software="x",
-            protocol_min=1,
-            protocol_max=1,
+            protocol_min=PROTOCOL_MAX,
+            protocol_max=PROTOCOL_MAX,
         ),
     ],
     ids=["an-end-without-outcome", "no-name", "no-token", "a-second-hello"],

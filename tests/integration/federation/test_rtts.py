@@ -69,10 +69,10 @@ async def test_reported_rtt_is_listed_and_checked_against_max_rtt(
     await eventually(is_too_far, what="a bound that does not hold")
 
 
-async def test_region_with_the_beacons_feature_receives_the_beacon_list(
+async def test_region_receives_the_beacon_list(
     harness: FederationHarness, replica: Application
 ) -> None:
-    us = harness.region(replica.address, "us", features=("beacons",))
+    us = harness.region(replica.address, "us")
     await us.attach()
     await eventually(lambda: us.received_of(Beacons), what="the beacons")
     assert us.received_of(Beacons)[0] == Beacons(beacons=())

@@ -17,7 +17,7 @@ from regional.domain.core import RegionCore
 from serverlib.gate import gate
 from serverlib.telemetry.metrics import ALARMS
 from tests.support.federation_harness import make_request_id, refusal_of
-from tests.support.learning import policy_with, report_with, store_version_1
+from tests.support.learning import policy_with, report_with
 from tests.support.regional_harness import REGION, RegionHarness, commit_loop_of
 from tests.support.waiting import eventually
 
@@ -115,20 +115,3 @@ async def test_active_policy_applies_until_it_falls_back(
     shown = await step(await harness.start(), harness)
     assert shown["learning.mode"] == "shadow"
     assert "mean wait" in shown["learning.fallback"]
-
-
-async def test_a_stored_policy_of_version_1_is_reported_until_it_is_replaced(
-    harness: RegionHarness,
-) -> None:
-    first = await harness.start()
-    await store_version_1(first._settings.store)
-    await first.stop()
-    region = await harness.start()
-    assert region.metrics.counter(ALARMS, "policy_fallback")._value.get() == 1
-    other = pb.UpdateSettingsRequest(values={"queue.quantum": "5m"}, request_id=make_request_id(1))
-    await stub(harness).UpdateSettings(other)
-    shown = await step(region, harness)
-    assert (shown["learning.mode"], shown["learning.policy"]) == ("off", "cd" * 6)
-    assert "version 1" in shown["learning.fallback"]
-    await stub(harness).UpdateSettings(mode(2, "shadow", POLICY))
-    assert "learning.fallback" not in await step(region, harness)

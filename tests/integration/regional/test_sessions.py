@@ -13,6 +13,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.model.agent_session import AgentHello, FromAgent, Heartbeat, UsageSample
 from intertie.model.token import Epoch, Token
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
+from intertie.transport.versions import PROTOCOL_MAX
 from serverlib.telemetry.metrics import ALARMS
 from serverlib.wire.agent import agent_message_to_pb
 from tests.support.fakes.agent import SMALL
@@ -25,8 +26,8 @@ HELLO = AgentHello(
     boot_id="b1",
     site="",
     software="t",
-    protocol_min=1,
-    protocol_max=1,
+    protocol_min=PROTOCOL_MAX,
+    protocol_max=PROTOCOL_MAX,
     capability=SMALL,
 )
 TASK = "projects/vision/tasks/03-01890000-0000-7000-8000-000000000001"
@@ -89,6 +90,7 @@ async def test_reconnecting_agent_replaces_its_old_session(harness: RegionHarnes
         ("eu:operator/o1", HELLO, Reason.PERMISSION_DENIED),
         ("project/vision/ann", HELLO, Reason.PERMISSION_DENIED),
         ("eu:node/n1", changed(HELLO, protocol_min=7, protocol_max=9), Reason.VERSION_UNSUPPORTED),
+        ("eu:node/n1", changed(HELLO, protocol_min=1, protocol_max=1), Reason.VERSION_UNSUPPORTED),
         ("eu:node/n1", changed(HELLO, site="FR/FR-75/par1"), Reason.RESIDENCY_VIOLATION),
         ("eu:node/n1", changed(HELLO, incarnation=""), Reason.INVALID_FIELD),
         ("eu:node/n1", Heartbeat(seq=1), Reason.INVALID_FIELD),

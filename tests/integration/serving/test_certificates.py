@@ -63,7 +63,6 @@ async def test_callers_get_the_public_certificate_and_peers_do_not(
     async with serving.campus(tmp_path) as campus:
         ca, edge, near = PublicCa(), campus.edge, campus.near
         near.public_pem = "".join(ca.issue(host))
-        near.has_host_name = host == HOST
         await near.load(edge, sources=("edge",))
         await edge.load(near, peers=("near",))
         await near.add_replica()

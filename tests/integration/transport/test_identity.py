@@ -6,13 +6,14 @@ import grpc.aio
 import pytest
 
 from intertie.base.clock import SystemClock
-from intertie.errors import IntertieError, Reason
+from intertie.errors import IntertieError, Reason, invalid
 from intertie.identity.authority import create_regional, create_root, new_key, region_trust_pem
 from intertie.identity.issue import issue
 from intertie.identity.load import write_identity
 from intertie.model.units import HOUR_MS, MINUTE_MS
 from intertie.transport.credentials import anonymous_credentials
 from intertie.transport.rpc_errors import error_from_rpc
+from intertie.transport.status import error_of, status_of
 from tests.support.pki import FederationPki, Forgery, federation_pki
 from tests.support.transport_harness import TransportHarness
 
@@ -179,6 +180,31 @@ async def test_clocks_eleven_minutes_apart_report_skew(
     reason, text = await reason_of(call(harness.channel(target)))
     assert reason is Reason.CLOCK_SKEW
     assert "11.0 minutes" in text
+
+
+@pytest.mark.parametrize(("suffix", "age"), [("", "too old"), (";protocol=98-99", "too new")])
+async def test_client_of_another_protocol_is_refused(
+    harness: TransportHarness, suffix: str, age: str
+) -> None:
+    count = harness.channel(await harness.serve()).unary_stream("/test.Echo/Count")
+    value = f"{SystemClock().now().utc_ms}{suffix}"
+    with pytest.raises(grpc.aio.AioRpcError) as caught:
+        await count(b"1", metadata=(("intertie-utc-ms", value),)).read()
+    refusal = error_from_rpc(caught.value)
+    assert refusal.reason is Reason.VERSION_UNSUPPORTED
+    assert age in refusal.message
+    assert "same release" in refusal.remedy
+
+
+async def test_client_without_metadata_is_served(harness: TransportHarness) -> None:
+    count = harness.channel(await harness.serve()).unary_stream("/test.Echo/Count")
+    assert len([response async for response in count(b"1")]) == 1
+
+
+def test_answer_of_a_server_of_0_3_is_reported_as_its_version() -> None:
+    answer = status_of(invalid("metadata intertie-utc-ms", "must be UTC in milliseconds."))
+    assert error_of(answer).reason is Reason.VERSION_UNSUPPORTED
+    assert "server is too old" in error_of(answer).message
 
 
 async def test_malformed_clock_metadata_is_rejected(harness: TransportHarness) -> None:

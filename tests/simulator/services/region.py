@@ -15,9 +15,7 @@ from intertie.billing.metering.grant import SignedGrant
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.copies import CopyRequest, ReleaseCopy
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import (
-    RESTORES,
     FederationHello,
     FromRegion,
     LeaseGrant,
@@ -240,7 +238,6 @@ class RegionService:
             software="1",
             protocol_min=1,
             protocol_max=1,
-            features=(RESTORES, LEVEL_2),
             high_water=core.session.high_water,
             copy_bytes=1 << 30 if self.has_copies else None,
         )
@@ -275,7 +272,6 @@ class RegionService:
                         replica=message.replica,
                         generation=message.generation,
                         shard_epoch=message.shard_epoch,
-                        supports_resync=True,
                     )
                 )
             case _ if not self._session_id:

@@ -33,7 +33,6 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.pool import NodeCapability
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
@@ -41,6 +40,7 @@ from intertie.model.token import Token
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
+from intertie.transport.versions import PROTOCOL_MAX
 from serverlib.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 from tests.support.fakes.peer import Peer, byte_range, cancel
 
@@ -234,14 +234,13 @@ class FakeAgent(Peer[FromRegionToAgent]):
 
     def _hello(self) -> AgentHello:
         return AgentHello(
-            features=(LEVEL_2,),
             node=self.node,
             incarnation=self.incarnation,
             boot_id=self.boot_id,
             site=self.site,
             software="fake",
-            protocol_min=1,
-            protocol_max=1,
+            protocol_min=PROTOCOL_MAX,
+            protocol_max=PROTOCOL_MAX,
             capability=self.capability,
             runs=tuple(
                 AgentRun(task=task, token=token, state=run.state)

@@ -37,6 +37,7 @@ from intertie.model.states import RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch
 from intertie.model.validate import resource_requests
+from intertie.transport.versions import PROTOCOL_MAX
 from intertie.wire.canonical import encode_spec, spec_sha256
 from serverlib.rpc.call import Context, caller
 from serverlib.wire.federation_session import federation_message_to_pb, region_message_from_pb
@@ -196,7 +197,7 @@ class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer)
             FederationHello(
                 replica="fake",
                 software="fake",
-                protocol=1,
+                protocol=PROTOCOL_MAX,
                 generation=1,
                 shard_epoch=self.shard_epoch,
             )

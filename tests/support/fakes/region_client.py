@@ -20,7 +20,6 @@ from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessio
 from intertie.base.clock import SystemClock
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.grant import SignedGrant, verify_grant
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import (
     Assign,
     AssignAck,
@@ -92,7 +91,7 @@ class FakeRegion(Peer[FromFederation]):
     Attributes:
         channel: Channel to the federation, with the identity of the region's scheduler.
         log_vkey: Verifier key of its metering log.
-        features: Optional protocol features to advertise.
+        gates_drains: Whether its operator's drains must be rehearsed.
         grant_keys: If set, each grant must be signed by one of these keys.
         runs_at_once: Report accepted runs as RUNNING immediately.
         refusal: If set, reject every assignment with this reason.
@@ -107,7 +106,7 @@ class FakeRegion(Peer[FromFederation]):
     incarnation: str = "life-1"
     log_vkey: str = ""
     log_key_rotations: tuple[str, ...] = ()
-    features: tuple[str, ...] = ()
+    gates_drains: bool = False
     grant_keys: tuple[StatementKey, ...] = ()
     runs_at_once: bool = True
     refusal: str = ""
@@ -253,7 +252,7 @@ class FakeRegion(Peer[FromFederation]):
             protocol_max=self.protocol[1],
             log_vkey=self.log_vkey,
             log_key_rotations=self.log_key_rotations,
-            features=(*self.features, LEVEL_2),
+            gates_drains=self.gates_drains,
             high_water=self.high_water,
             gateway=self.gateway,
         )

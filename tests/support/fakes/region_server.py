@@ -50,6 +50,7 @@ from intertie.model.spec import RunSpec
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
+from intertie.transport.versions import PROTOCOL_MAX
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.service import BlobServicer, SharedBlobs
 from serverlib.blobs.store import BlobStore
@@ -306,7 +307,7 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
             region=self._region,
             incarnation=f"r{self._incarnation}",
             software="1",
-            protocol=1,
+            protocol=PROTOCOL_MAX,
             heartbeat_ms=self._heartbeat_ms,
             jurisdiction=self._jurisdiction,
         )

@@ -25,7 +25,7 @@ async def test_unmodified_logs_verify(history: LogHistory) -> None:
         await history.simulate_day()
     report = (await history.export()).verify()
     assert report.findings == []
-    assert (report.logs, report.entries, report.unchained) == (3, 9 + 9 + 9, 0)
+    assert (report.logs, report.entries) == (3, 9 + 9 + 9)
 
 
 @cache
@@ -142,14 +142,14 @@ async def _forged(events: list[StoredEvent], change_from: int) -> list[StoredEve
     return list(await store.events(shard, 0, limit=1_000))
 
 
-async def test_unchained_entries_are_counted_and_accepted(history: LogHistory) -> None:
+async def test_a_log_that_starts_without_links_is_reported(history: LogHistory) -> None:
     for shard in CHANGES:
         head = await history.inner.acquire(shard)
         old = [Event("t", "p", b'{"old":true}')] * 2
         await history.inner.commit([ShardCommit(shard, head.epoch, 1, (), old)])
     await history.simulate_day()
     report = (await history.export()).verify()
-    assert (report.findings, report.unchained) == ([], 4)
+    assert [(each.seq, each.problem) for each in report.findings] == [(1, "has no chain link")] * 2
 
 
 async def test_logs_verify_after_a_purge(history: LogHistory) -> None:

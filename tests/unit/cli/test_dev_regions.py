@@ -136,14 +136,14 @@ def test_region_prices_override_federation_prices(
     assert prices.of("south").version == "dev-1"
 
 
-def test_single_region_has_no_proxy_and_format_1_loads(tmp_path: Path) -> None:
+def test_single_region_has_no_proxy_and_the_format_of_0_3_is_refused(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
     description = describe(2)
     layout.identities.mkdir()
     layout.save(description)
     assert layout.load() == description
     assert not description.is_delayed
-    layout.description_file.write_text(json.dumps({"format": 2}), encoding="utf-8")
+    layout.description_file.write_text(json.dumps({"format": 3}), encoding="utf-8")
     with pytest.raises(IntertieError, match="older version"):
         layout.load()
 
@@ -216,7 +216,6 @@ def test_busy_telemetry_port_is_replaced(
 def test_processes_with_ca_renew_themselves(tmp_path: Path) -> None:
     description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
     assert self_renewing_processes(description) == {"federation", "north", "south"}
-    assert self_renewing_processes(replace(description, join=0)) == set(), "enrollment is disabled"
 
 
 def test_uplinks_get_half_the_round_trip_each_way(tmp_path: Path) -> None:

@@ -104,19 +104,6 @@ async def test_a_run_may_be_removed_while_its_pins_are_read(
     assert (kept.exists(), logs.exists()) == (True, False)
 
 
-async def test_entries_of_an_older_agent_keep_no_setuid_file(node: Node) -> None:
-    ended = node.run()
-    used, unused = await node.get(node.run(), "a") / "a", await node.get(ended, "b") / "b"
-    remove_tree(ended.directories.root)
-    for file in (used, unused):
-        file.chmod(0o4755)
-        (file.parents[1] / "version-2").unlink()
-    node.restart("boot-1")
-    assert used.stat().st_mode & 0o7777 == 0o755
-    await eventually(lambda: list(node.directories.trees.iterdir()) == [used.parents[1]])
-    assert await node.get(node.run(), "a") == used.parent
-
-
 async def test_reboot_keeps_only_synced_entries(node: Node) -> None:
     paths = [await node.get(node.run(), name) for name in "xy"]
     await eventually(lambda: all((p.parent / "synced").exists() for p in paths), 120)

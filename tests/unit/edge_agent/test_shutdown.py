@@ -8,9 +8,7 @@ from intertie.base.values import changed
 from intertie.model.spec import FileRef
 from tests.support.edge_agent import CoreHarness
 
-BUSY = DrainProgress(
-    live_runs=1, runs=1, disconnected_ms=None, region_drains=True, is_released=False
-)
+BUSY = DrainProgress(live_runs=1, runs=1, disconnected_ms=None, is_released=False)
 UPLOADING = changed(BUSY, live_runs=0)
 IDLE = changed(UPLOADING, runs=0)
 PREEMPT = PreemptRuns(notice_ms=5_000)
@@ -27,9 +25,6 @@ PREEMPT = PreemptRuns(notice_ms=5_000)
         (changed(BUSY, disconnected_ms=REGION_TIMEOUT_MS - 1), DrainStep.WAIT),
         (changed(BUSY, disconnected_ms=REGION_TIMEOUT_MS), DrainStep.PREEMPT_RUNS),
         (changed(UPLOADING, disconnected_ms=REGION_TIMEOUT_MS), DrainStep.EXIT),
-        (changed(BUSY, region_drains=False), DrainStep.PREEMPT_RUNS),
-        (changed(UPLOADING, region_drains=False), DrainStep.WAIT),
-        (changed(IDLE, region_drains=False), DrainStep.EXIT),
     ],
 )
 def test_next_step(state: DrainProgress, step: DrainStep) -> None:

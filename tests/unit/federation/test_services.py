@@ -418,19 +418,3 @@ def test_websockets_scale_by_their_own_limit(
     world.load["core"] = {"websockets": sockets, "in_flight": requests}
     world.deploy(service_spec(websockets=100, replicas=Replicas(min=0, max=5)), 45)
     assert world.ready == {"core": replicas}
-
-
-def test_an_old_region_gets_no_setting_that_it_would_ignore() -> None:
-    world = World(CoreHarness(serves=True, old_regions=("edge",)))
-    limited = ServiceKey(id="limited", sha256="a" * 64, requests_per_minute=5)
-    world.deploy(service_spec(cors=("*",)), 6)
-    assert set(world.peers) == {"core", "far"}
-    world.change(add_key=limited)
-
-    world.deploy(service_spec(), 20)
-    sent = dict(messages(world.harness.effects, ServiceRoutes))
-    assert sent["core"].routes[0].key_sha256s == (limited.sha256,)
-    assert sent["edge"].routes[0].key_sha256s == ()
-    update = world.harness.create(service_spec(cors=("*",)))
-    for refused in (update, world.change(add_key=changed(limited, id="second"))):
-        assert "edge is too old" in one(refused, Fail).error.message

@@ -141,7 +141,6 @@ def test_a_move_stops_only_a_run_that_has_just_saved(
         epoch=start.token.epoch,
         reason="",
         evict=True,
-        if_queued=True,
         max_unsaved_ms=30_000,
     )
     assert not sent(region.from_federation(move), StopRun)

@@ -189,7 +189,7 @@ def test_corrupt_record_is_preserved_and_skipped(tmp_path: Path, content: bytes)
     journal.close()
 
 
-@pytest.mark.parametrize("schema", [{"schema": 4, "supervisor": "x"}, {"schema": 2, "keeper": "x"}])
+@pytest.mark.parametrize("schema", [{"schema": n, "supervisor": "x"} for n in (3, 99)])
 def test_other_schema_version_is_rejected(tmp_path: Path, schema: dict[str, Any]) -> None:
     (tmp_path / "schema.json").write_text(json.dumps(schema))
     with pytest.raises(

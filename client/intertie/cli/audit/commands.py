@@ -262,7 +262,6 @@ def _print_report(
             "id": header.id,
             "logs": report.logs,
             "entries": report.entries,
-            "unchained": report.unchained,
             "purged": report.purged,
             "peer_heads": peer_heads,
             "findings": findings,
@@ -275,12 +274,6 @@ def _print_report(
             ("logs", str(report.logs)),
             ("entries", str(report.entries)),
             ("purged", f"{report.purged}, past retention" if report.purged else ""),
-            (
-                "unprotected",
-                f"{report.unchained} written before hash chaining began"
-                if report.unchained
-                else "",
-            ),
             ("compared", f"{peer_heads} heads recorded by peers" if peer_heads else ""),
         ]
     )

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from intertie.model.inputs import volume_requirements
 from intertie.model.pool import LEVELS, ResourceRequest
 from intertie.model.requires import (
-    CURRENT_AGENT,
     DEVICE_IMAGES,
     GANG_NETWORK,
     IMAGES,
@@ -75,7 +74,6 @@ def requirements(spec: TaskSpec) -> tuple[str, ...]:
         SERVICES: spec.service is not None,
         OWN_PORTS: spec.service is not None and run.network != "none",
         SANDBOX: run.network == "none" or spec.kind is Kind.WORKSPACE,
-        CURRENT_AGENT: spec.kind is Kind.WORKSPACE or (spec.service and spec.service.models),
         LINKS: spec.connect,
         OWN_LOOPBACK: spec.connect and run.network != "none",
         PRIVATE_GANG: spec.connect and spec.gang is not None and spec.gang.nodes > 1,

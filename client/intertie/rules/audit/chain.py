@@ -4,7 +4,7 @@
 
 An entry is stored as MARK, its link and its body. Changing, removing or reordering an entry breaks
 its link or the next one. Rewriting all later entries too is detected with the links that other
-services have recorded (`entry.AuditHead`). An entry without MARK is not chained.
+services have recorded (`entry.AuditHead`). An entry without MARK fails verification.
 """
 
 from hashlib import sha256
@@ -29,7 +29,7 @@ def join_link(link_: bytes, body: bytes) -> bytes:
 
 
 def split_link(stored: bytes) -> tuple[bytes, bytes]:
-    """Split a stored entry into link and body. The link is empty for an unchained entry."""
+    """Split a stored entry into link and body. The link is empty if it was removed."""
     if not stored.startswith(MARK):
         return b"", stored
     return stored[len(MARK) : _BODY], stored[_BODY:]

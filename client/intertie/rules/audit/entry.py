@@ -28,7 +28,7 @@ class AuditEntryKind(StrEnum):
 
 
 class AuditHead(Value, frozen=True):
-    """A position in a log. `link` is in hex, and empty for an unchained entry."""
+    """A position in a log. `link` is in hex, and empty if there is none."""
 
     shard: int
     seq: int

@@ -30,26 +30,20 @@ class AuditFinding(Value, frozen=True):
 
 @dataclass(slots=True)
 class AuditReport:
-    """The verification result. `unchained` counts entries without a link, which are unprotected."""
+    """The verification result."""
 
     logs: int = 0
     entries: int = 0
-    unchained: int = 0
     purged: int = 0
     findings: list[AuditFinding] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class _Log:
-    """The verification state of one log, after its last entry so far.
-
-    If that entry had no link, `stripped` is the link it would have had as the first chained entry.
-    """
+    """The verification state of one log, after its last entry so far."""
 
     seq: int = 0
     link: bytes = GENESIS
-    stripped: bytes = b""
-    is_chained: bool = False
 
 
 class AuditVerifier:
@@ -88,11 +82,7 @@ class AuditVerifier:
         if problem:
             self._report_finding(event.shard, event.seq, problem)
         log.seq = event.seq
-        if event.link:
-            log.link, log.is_chained = event.link, True
-        else:
-            log.stripped = _link(GENESIS, event)
-            self._report.unchained += 1
+        log.link = event.link
         if event.shard == AUDIT_SHARD and not problem:
             self._links[event.seq] = event.link
             self._collect_heads(event)
@@ -123,10 +113,10 @@ class AuditVerifier:
                 self._report_finding(AUDIT_SHARD, event.seq, "the audit log does not come first")
             if event.seq > 1:  # a later entry must record the purge
                 self._first = event
-                return _Log(event.seq - 1, b"", is_chained=True)
-            return _Log(is_chained=True)
+                return _Log(event.seq - 1, b"")
+            return _Log()
         point = self._purge_point(event.shard)
-        return _Log(point.seq, bytes.fromhex(point.link) or GENESIS, is_chained=bool(point.link))
+        return _Log(point.seq, bytes.fromhex(point.link) or GENESIS)
 
     def _check_entry(self, log: _Log, event: StoredEvent) -> str:
         """Return the problem with an entry, or an empty string if it is valid."""
@@ -135,11 +125,9 @@ class AuditVerifier:
             return "does not follow the previous entry"
         if event.seq <= log.seq:
             return f"appears again after {log.seq}"
-        if not event.link and log.is_chained:
+        if not event.link:
             return "has no chain link"
-        if event.link and log.link and _link(log.link, event) != event.link:
-            if log.stripped and _link(log.stripped, event) == event.link:
-                self._report_finding(event.shard, log.seq, "had its chain link removed")
+        if log.link and _link(log.link, event) != event.link:
             return "was modified"
         # The link is valid. Check that it also matches the recorded heads.
         known = self._recorded.get(event.shard, {}).get(event.seq, set())

@@ -90,9 +90,8 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
     },
     Variant: {
         "command": None,
-        # Routing must know that these are set, because an older region cannot read them.
-        "setup": lambda setup: setup and "-",
-        "env": lambda env: env and {"WITHHELD": ""},
+        "setup": None,
+        "env": None,
         "image": _any_image,
         "python": _any_python,
     },

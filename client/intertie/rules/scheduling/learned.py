@@ -14,7 +14,6 @@ from intertie.rules.scheduling.snapshot import TwinSnapshot
 
 MAX_WEIGHT = 100.0
 MAX_POLICY_BYTES = 256 << 10
-RETIRED = "version 1 scaled the weights of the scheduler and the router, and is no longer supported"
 _MAX_SCORE = 30.0
 _Weight = Annotated[float, msgspec.Meta(ge=-MAX_WEIGHT, le=MAX_WEIGHT)]
 
@@ -86,7 +85,6 @@ class LearnedPolicy(Value, frozen=True, kw_only=True):
 
 
 class _Header(Value, frozen=True):
-    version: int
     score: dict[str, float] | None = None
 
 
@@ -102,8 +100,6 @@ def parse_policy(data: bytes, source: str) -> LearnedPolicy:
         if len(data) > MAX_POLICY_BYTES:
             raise ValueError(f"it is larger than {MAX_POLICY_BYTES >> 10} KiB")
         header: _Header = msgspec.json.decode(data, type=_Header)
-        if header.version == 1:
-            raise ValueError(RETIRED)
         if unknown := set(header.score or ()).difference(QueueScore.__struct_fields__):
             raise ValueError(f"the score has no input {min(unknown)[:80]!r}")
         policy: LearnedPolicy = msgspec.json.decode(data, type=LearnedPolicy)

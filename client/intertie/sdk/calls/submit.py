@@ -52,7 +52,7 @@ async def _submit_at_once(
     blobs: list[bytes],
     on_plan: OnPlan | None,
 ) -> Task | None:
-    """Return None if the server is too old, or another upload of one of the blobs is unfinished."""
+    """Return None if another upload of one of the blobs is unfinished."""
     request = pb.SubmitTaskRequest(
         parent=creation.parent,
         canonical_spec=creation.canonical_spec,
@@ -64,7 +64,7 @@ async def _submit_at_once(
     try:
         response = await connection.unary(TaskServiceStub, "SubmitTask", request)
     except IntertieError as exc:
-        if exc.reason is Reason.OFFSET_MISMATCH or exc.entry.code == "UNIMPLEMENTED":
+        if exc.reason is Reason.OFFSET_MISMATCH:
             return None
         raise
     if on_plan is not None and response.HasField("plan"):

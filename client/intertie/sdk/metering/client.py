@@ -17,7 +17,6 @@ from intertie.billing.metering.verify import HiddenLeaf, Leaf
 from intertie.billing.pricing.invoice import Invoice, decode_invoice
 from intertie.billing.pricing.prices import PAYLOAD_TYPE, PriceList
 from intertie.errors import Reason, error
-from intertie.model.feature_level import FEATURE_LEVEL
 from intertie.sdk.connection import Connection
 
 MAX_GRANTS = 1_000
@@ -93,9 +92,7 @@ class MeteringClient:
         at = start
 
         async def reopen() -> AsyncGenerator[pb.PullEntriesResponse, None]:
-            request = pb.PullEntriesRequest(
-                origin=origin, start=at, end=end, feature_level=FEATURE_LEVEL
-            )
+            request = pb.PullEntriesRequest(origin=origin, start=at, end=end)
             opened = self._connection.stream(MeteringServiceStub, "PullEntries", request)
             async with aclosing(opened) as responses:
                 async for response in responses:
@@ -120,7 +117,7 @@ class MeteringClient:
 
     async def receipt(self, origin: str, seq: int) -> bytes:
         """Return the receipt of one record (C2SP tlog-proof)."""
-        request = pb.GetReceiptRequest(origin=origin, seq=seq, feature_level=FEATURE_LEVEL)
+        request = pb.GetReceiptRequest(origin=origin, seq=seq)
         response = await self._unary("GetReceipt", request)
         return bytes(response.receipt)
 

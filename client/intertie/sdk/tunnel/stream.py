@@ -49,11 +49,7 @@ class TunnelStream:
             async with asyncio.timeout(timeout_s):
                 await self._send(pb.DebugRequest(start=start))
         if not (await self._receive()).connected:
-            raise error(
-                Reason.WRONG_STATE,
-                "The agent of the task's node is too old for ports, copies and SSH.",
-                remedy="Ask the region's operator to upgrade it, or use `intertie task exec`.",
-            )
+            raise error(Reason.WRONG_STATE, "The task's node did not confirm the connection.")
 
     async def read(self) -> bytes:
         """Return the next bytes, or b"" at their end. Raises IntertieError if the stream broke."""

@@ -231,8 +231,6 @@ class Candidates:
             by_name("residency", lambda r: self._may_link(scheduling_class, r, facts))
         if any(not item.has_uri for item in scheduling_class.inputs):
             by_name("data", lambda r: not unavailable_inputs(scheduling_class.inputs, r))
-        if scheduling_class.level_2_field:
-            by_name("state", columns.has_level_2.__getitem__)
         if scheduling_class.needs_gateway:
             by_name("data", columns.has_gateway.__getitem__)
         if scheduling_class.latency is not None:

@@ -12,7 +12,6 @@ from numpy.typing import NDArray
 
 from federation.domain.regions.fleet import FleetMember
 from intertie.base.interfaces import NS_PER_MS, Now
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
 from intertie.model.states import RegionState
 
@@ -47,7 +46,6 @@ class Columns:
         self._place_of: dict[str, int] = {}
         self.classes: dict[int, tuple[NodeClass, ...]] = {}
         self.lending: dict[int, LendingTerms] = {}
-        self.has_level_2: dict[str, bool] = {}
         self.has_gateway: dict[str, bool] = {}
         self.compatible_kinds: dict[ResourceRequest, NDArray[np.bool_]] = {}
         self.loads = 0
@@ -164,7 +162,6 @@ class Columns:
         self.lending.pop(row, None)
         if summary is not None and summary.lending is not None:
             self.lending[row] = summary.lending
-        self.has_level_2[member.hello.region] = LEVEL_2 in member.hello.features
         self.has_gateway[member.hello.region] = member.hello.gateway is not None
         self.place[row] = self._place(member.hello.jurisdiction)
         self.kind[row, :] = NO_KIND

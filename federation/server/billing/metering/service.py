@@ -21,7 +21,6 @@ from intertie.billing.metering.record_ids import MONTH
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
-from intertie.model.feature_level import is_level_2_record
 from intertie.model.names import PROJECT
 from intertie.model.units import HOUR_MS
 from serverlib.rpc.call import Context, caller
@@ -80,7 +79,6 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
             end = min(request.end or size, size)
             async for start, leaves in self._logs.entries(origin, request.start, end):
                 for response in _responses(origin, start, leaves, identity):
-                    _check_readable(origin, response.entries, request.feature_level)
                     yield response
 
     async def GetLogCheckpoint(
@@ -103,7 +101,6 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
                 f"Record {request.seq} of {request.origin} belongs to another payer.",
                 remedy="Request only records of your own project.",
             )
-        _check_readable(request.origin, [receipt.record], request.feature_level)
         return pb.GetReceiptResponse(receipt=receipt.encode())
 
     async def GetTrustFile(
@@ -244,16 +241,6 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
             raise _too_large(f"entries: one has over {MAX_ENTRY} bytes")
         size = await self._logs.push(request.origin, request.start, list(request.entries))
         return pb.PushEntriesResponse(mirrored_size=size)
-
-
-def _check_readable(origin: str, leaves: Sequence[bytes], feature_level: int) -> None:
-    """Refuse a client that would report valid records as evidence against their region."""
-    if feature_level < 2 and any(map(is_level_2_record, leaves)):
-        raise error(
-            Reason.VERSION_UNSUPPORTED,
-            f"{origin} has records that this client is too old to verify (feature_level < 2).",
-            remedy="Upgrade the client to version 0.3 or newer.",
-        )
 
 
 def _responses(

@@ -142,7 +142,7 @@ async def test_region_receives_the_policy_and_grants_cite_it(
     harness: FederationHarness, replica: Application, tasks: TaskServiceStub, set_policy: SetPolicy
 ) -> None:
     await set_policy(EU, 1)
-    region = harness.region(replica.address, features=("policy",))
+    region = harness.region(replica.address)
     await region.attach()
     (update,) = await eventually(lambda: region.received_of(PolicyUpdate))
     assert (update.revision, update.sha256, update.body) == (1, EU.sha256, EU.canonical)

@@ -23,6 +23,7 @@ from intertie.model.spec import Residency
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.token import Epoch, Token
+from intertie.transport.versions import PROTOCOL_MAX
 from intertie.wire.tasks import task_to_pb
 from regional.adapters.resync import PAGE_ROWS
 from tests.support.federation import (
@@ -40,8 +41,8 @@ HELLO = RegionHello(
     incarnation="eu-1",
     jurisdiction="DE/DE-HE/fra1",
     software="0.1.0",
-    protocol_min=1,
-    protocol_max=1,
+    protocol_min=PROTOCOL_MAX,
+    protocol_max=PROTOCOL_MAX,
 )
 
 

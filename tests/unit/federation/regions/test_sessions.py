@@ -112,9 +112,9 @@ async def test_regions_that_connect_together_share_one_broadcast_of_beacons(
 ) -> None:
     opened = []
     for name in ("r1", "r2", "r3"):
-        session = sessions.open(changed(hello(), region=name, beacon="b:1", features=("beacons",)))
+        session = sessions.open(changed(hello(), region=name, beacon="b:1"))
         session.send(WELCOME)
-        sessions.send_beacons("beacons", session)
+        sessions.send_beacons(session)
         opened.append(session)
     batches = opened[0].outbox.batches()
     _, at_join = await anext(batches)

@@ -13,7 +13,6 @@ from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import grant_sha256, sign_grants
 from intertie.model.federation_session import (
-    RESTORES,
     CancelRun,
     InventoryRequest,
     ResyncDone,
@@ -36,7 +35,6 @@ def _spec(**tolerance: Any) -> TaskSpec:
 def _restore(harness: CoreHarness, backup: dict[Any, Any]) -> None:
     started = next_generation(None, harness.clock.now().utc_ms, "olga", "disk died")
     harness.rows = {**backup, (GENERATION, GENERATION_KEY): started}
-    harness.features = (RESTORES,)
     harness.effects.clear()
     harness._answered.clear()
     harness.restart()

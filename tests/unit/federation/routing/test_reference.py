@@ -17,7 +17,6 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.feature_level import LEVEL_2
 from intertie.model.federation_session import RegionHello
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass, Summary
@@ -165,7 +164,6 @@ prices = st.sampled_from(
 
 def hello(region: str, place: str) -> RegionHello:
     return RegionHello(
-        features=(LEVEL_2,),
         region=region,
         incarnation="i",
         jurisdiction=place,

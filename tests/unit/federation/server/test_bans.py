@@ -4,7 +4,6 @@ from types import SimpleNamespace
 from typing import Any
 
 from federation.server.region.bans import BanPublisher
-from federation.server.region.validation import BANS
 from intertie.identity.bans import ETCD, Bans
 from intertie.model.federation_session import BanList
 
@@ -12,7 +11,7 @@ from intertie.model.federation_session import BanList
 class FakeSession:
     """A fake session of a region that supports bans."""
 
-    hello = SimpleNamespace(region="eu", features=(BANS,))
+    hello = SimpleNamespace(region="eu")
 
     def __init__(self) -> None:
         self.sent: list[Any] = []

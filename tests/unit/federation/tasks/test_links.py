@@ -215,7 +215,7 @@ def test_a_hub_avoids_regions_that_need_a_forbidden_relay(fleet: ThreeRegions) -
 @pytest.mark.parametrize(
     "tags", [{"task_network": "filtered"}, {"links": "true", "task_network": "host"}]
 )
-def test_an_older_agent_or_a_shared_loopback_gets_no_worker(
+def test_a_node_without_links_or_with_a_shared_loopback_gets_no_worker(
     fleet: ThreeRegions, tags: dict[str, str]
 ) -> None:
     hub = fleet.start(make_spec(), "eu")

@@ -121,13 +121,3 @@ def test_a_share_counts_as_what_it_occupies(
     assert [assignment.max_share for assignment in harness.place()] == expected
     harness.restart()
     assert harness.core.quotas.usage(PROJECT).device_millis == sum(expected)
-
-
-def test_an_older_region_is_counted_at_the_largest_share() -> None:
-    harness = limited(device_millis=1_000)
-    harness.old_regions = ("eu",)
-    classes = (changed(make_gpu_class(), device_memory=gib << 30) for gib in (16, 80))
-    harness.connect(classes=tuple(classes))
-    for _ in range(4):
-        harness.submit(make_spec(resources=Resources(accelerators=TEN_GIB)))
-    assert [assignment.max_share for assignment in harness.place()] == [625]

@@ -11,7 +11,6 @@ from intertie.model.agent_session import Heartbeat, StartRun, StopRun
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.federation_session import RunUpdate
 from intertie.model.health import (
-    DEVICE_CHECKS,
     CheckDevices,
     DeviceError,
     DeviceReport,
@@ -276,8 +275,6 @@ def test_quarantined_node_returns_on_probation(connected: Region, spec: TaskSpec
 
 def _attach(region: Region, node: str = "n1", devices: int = 4) -> None:
     region.attach(node, capability=changed(CAPABILITY, devices=gpus(devices)))
-    attached = region.core.pool.nodes[node]
-    attached.hello = changed(attached.hello, features=(DEVICE_CHECKS,))
 
 
 def _wait(region: Region, ms: int) -> list[object]:

@@ -3,7 +3,6 @@
 import pytest
 
 from edge_agent.domain.events import RunKey, Staged, StagingFailed, StartProcess
-from intertie.base.values import changed
 from intertie.model.agent_session import LaunchRun, StartRun, StopRun
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
@@ -19,7 +18,7 @@ SPEC = TaskSpec(
 
 
 class StagingGang:
-    def __init__(self, region: Region, *, older_agent: str = "") -> None:
+    def __init__(self, region: Region) -> None:
         self.region = region
         region.connect_federation()
         for node in NODES:
@@ -29,8 +28,7 @@ class StagingGang:
         self.key = RunKey(self.starts["n1"].task, self.starts["n1"].token)
         self.agents = {node: CoreHarness().ready() for node in NODES}
         for node, start in self.starts.items():
-            is_older = node == older_agent
-            self.agents[node].receive(changed(start, awaits_launch=False) if is_older else start)
+            self.agents[node].receive(start)
 
     def exchange(self, *, lost_to: str = "") -> list[object]:
         outs: list[object] = []
@@ -93,15 +91,6 @@ def test_ranks_wait_for_a_staged_peer_that_is_disconnected(region: Region) -> No
     gang.stage("n2")
     assert not gang.started()
     gang.reconnect("n1")
-    assert gang.started() == ["n1", "n2"]
-
-
-def test_an_older_agent_gets_no_launch_and_does_not_block_its_peer(region: Region) -> None:
-    gang = StagingGang(region, older_agent="n2")
-    out = gang.stage("n1") + gang.stage("n2")
-    gang.agents["n1"].tick(3)
-    gang.agents["n1"].heartbeat()
-    assert not sent(out + gang.exchange(), LaunchRun, "n2")
     assert gang.started() == ["n1", "n2"]
 
 

@@ -75,7 +75,7 @@ class AgentRun(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., needs_start_command: bool = ...) -> None: ...
 
 class AgentHello(_message.Message):
-    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "features", "address", "machine", "service_port", "telemetry", "pilot")
+    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "address", "machine", "service_port", "telemetry", "pilot")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -86,7 +86,6 @@ class AgentHello(_message.Message):
     CAPABILITY_FIELD_NUMBER: _ClassVar[int]
     RUNS_FIELD_NUMBER: _ClassVar[int]
     SUPERVISOR_INCARNATION_FIELD_NUMBER: _ClassVar[int]
-    FEATURES_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     MACHINE_FIELD_NUMBER: _ClassVar[int]
     SERVICE_PORT_FIELD_NUMBER: _ClassVar[int]
@@ -102,13 +101,12 @@ class AgentHello(_message.Message):
     capability: _pool_pb2.NodeCapability
     runs: _containers.RepeatedCompositeFieldContainer[AgentRun]
     supervisor_incarnation: str
-    features: _containers.RepeatedScalarFieldContainer[str]
     address: str
     machine: str
     service_port: int
     telemetry: _telemetry_pb2.NodeTelemetry
     pilot: PilotStatus
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ...) -> None: ...
 
 class PilotStatus(_message.Message):
     __slots__ = ("remaining_ms", "leaving", "notice_ms")
@@ -291,14 +289,13 @@ class AgentByteChunk(_message.Message):
     def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: bool = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class AgentWelcome(_message.Message):
-    __slots__ = ("region", "incarnation", "software", "protocol", "heartbeat_ms", "jurisdiction", "features", "kill_ms", "delta_ms")
+    __slots__ = ("region", "incarnation", "software", "protocol", "heartbeat_ms", "jurisdiction", "kill_ms", "delta_ms")
     REGION_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_MS_FIELD_NUMBER: _ClassVar[int]
     JURISDICTION_FIELD_NUMBER: _ClassVar[int]
-    FEATURES_FIELD_NUMBER: _ClassVar[int]
     KILL_MS_FIELD_NUMBER: _ClassVar[int]
     DELTA_MS_FIELD_NUMBER: _ClassVar[int]
     region: str
@@ -307,10 +304,9 @@ class AgentWelcome(_message.Message):
     protocol: int
     heartbeat_ms: int
     jurisdiction: str
-    features: _containers.RepeatedScalarFieldContainer[str]
     kill_ms: int
     delta_ms: int
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., heartbeat_ms: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., kill_ms: _Optional[int] = ..., delta_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., heartbeat_ms: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., kill_ms: _Optional[int] = ..., delta_ms: _Optional[int] = ...) -> None: ...
 
 class AgentLease(_message.Message):
     __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "region_time_ms")

@@ -95,14 +95,13 @@ class FederationMessage(_message.Message):
     def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., inventory_request: _Optional[_Union[InventoryRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., ban_list: _Optional[_Union[BanList, _Mapping]] = ..., resync_request: _Optional[_Union[ResyncRequest, _Mapping]] = ..., resync_done: _Optional[_Union[ResyncDone, _Mapping]] = ..., grant_renewal: _Optional[_Union[GrantRenewal, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., delete_data: _Optional[_Union[DeleteData, _Mapping]] = ..., service_routes: _Optional[_Union[_service_routes_pb2.ServiceRoutes, _Mapping]] = ..., copy_request: _Optional[_Union[CopyRequest, _Mapping]] = ..., release_copy: _Optional[_Union[ReleaseCopy, _Mapping]] = ...) -> None: ...
 
 class RegionHello(_message.Message):
-    __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "features", "log_vkey", "beacon", "high_water", "coordinates", "gateway", "log_key_rotations", "copy_bytes")
+    __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "log_vkey", "beacon", "high_water", "coordinates", "gateway", "log_key_rotations", "copy_bytes", "gates_drains")
     REGION_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     JURISDICTION_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_MIN_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_MAX_FIELD_NUMBER: _ClassVar[int]
-    FEATURES_FIELD_NUMBER: _ClassVar[int]
     LOG_VKEY_FIELD_NUMBER: _ClassVar[int]
     BEACON_FIELD_NUMBER: _ClassVar[int]
     HIGH_WATER_FIELD_NUMBER: _ClassVar[int]
@@ -110,13 +109,13 @@ class RegionHello(_message.Message):
     GATEWAY_FIELD_NUMBER: _ClassVar[int]
     LOG_KEY_ROTATIONS_FIELD_NUMBER: _ClassVar[int]
     COPY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    GATES_DRAINS_FIELD_NUMBER: _ClassVar[int]
     region: str
     incarnation: str
     jurisdiction: str
     software: str
     protocol_min: int
     protocol_max: int
-    features: _containers.RepeatedScalarFieldContainer[str]
     log_vkey: str
     beacon: str
     high_water: HighWater
@@ -124,7 +123,8 @@ class RegionHello(_message.Message):
     gateway: _gateway_pb2.Gateway
     log_key_rotations: _containers.RepeatedScalarFieldContainer[str]
     copy_bytes: int
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., features: _Optional[_Iterable[str]] = ..., log_vkey: _Optional[str] = ..., beacon: _Optional[str] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., coordinates: _Optional[str] = ..., gateway: _Optional[_Union[_gateway_pb2.Gateway, _Mapping]] = ..., log_key_rotations: _Optional[_Iterable[str]] = ..., copy_bytes: _Optional[int] = ...) -> None: ...
+    gates_drains: bool
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., log_vkey: _Optional[str] = ..., beacon: _Optional[str] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., coordinates: _Optional[str] = ..., gateway: _Optional[_Union[_gateway_pb2.Gateway, _Mapping]] = ..., log_key_rotations: _Optional[_Iterable[str]] = ..., copy_bytes: _Optional[int] = ..., gates_drains: bool = ...) -> None: ...
 
 class HighWater(_message.Message):
     __slots__ = ("generation", "mark_ms", "proof")
@@ -299,22 +299,20 @@ class ByteChunk(_message.Message):
     def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: bool = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class FederationHello(_message.Message):
-    __slots__ = ("replica", "software", "protocol", "generation", "features", "shard_epoch", "regions_trust_pem")
+    __slots__ = ("replica", "software", "protocol", "generation", "shard_epoch", "regions_trust_pem")
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
-    FEATURES_FIELD_NUMBER: _ClassVar[int]
     SHARD_EPOCH_FIELD_NUMBER: _ClassVar[int]
     REGIONS_TRUST_PEM_FIELD_NUMBER: _ClassVar[int]
     replica: str
     software: str
     protocol: int
     generation: int
-    features: _containers.RepeatedScalarFieldContainer[str]
     shard_epoch: int
     regions_trust_pem: str
-    def __init__(self, replica: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., generation: _Optional[int] = ..., features: _Optional[_Iterable[str]] = ..., shard_epoch: _Optional[int] = ..., regions_trust_pem: _Optional[str] = ...) -> None: ...
+    def __init__(self, replica: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., generation: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., regions_trust_pem: _Optional[str] = ...) -> None: ...
 
 class LeaseGrant(_message.Message):
     __slots__ = ("seq", "lease_ms", "high_water", "min_generation", "weights")

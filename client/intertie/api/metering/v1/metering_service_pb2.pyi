@@ -7,16 +7,14 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class PullEntriesRequest(_message.Message):
-    __slots__ = ("origin", "start", "end", "feature_level")
+    __slots__ = ("origin", "start", "end")
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
-    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     origin: str
     start: int
     end: int
-    feature_level: int
-    def __init__(self, origin: _Optional[str] = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
+    def __init__(self, origin: _Optional[str] = ..., start: _Optional[int] = ..., end: _Optional[int] = ...) -> None: ...
 
 class PullEntriesResponse(_message.Message):
     __slots__ = ("origin", "start", "entries", "hashes")
@@ -43,14 +41,12 @@ class GetLogCheckpointResponse(_message.Message):
     def __init__(self, notes: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class GetReceiptRequest(_message.Message):
-    __slots__ = ("origin", "seq", "feature_level")
+    __slots__ = ("origin", "seq")
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     SEQ_FIELD_NUMBER: _ClassVar[int]
-    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     origin: str
     seq: int
-    feature_level: int
-    def __init__(self, origin: _Optional[str] = ..., seq: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...
+    def __init__(self, origin: _Optional[str] = ..., seq: _Optional[int] = ...) -> None: ...
 
 class GetReceiptResponse(_message.Message):
     __slots__ = ("receipt",)
