@@ -31,8 +31,7 @@ from unittest.mock import patch
 import grpc
 
 from bench.harness import Figure, Report
-from bench.processes import federation, pids
-from bench.transfer import MIB, chunks, peak_mib, store
+from bench.processes import federation, peak_mib, pids
 from devcluster import configs
 from devcluster.cluster import Cluster
 from edge_agent.run_files.chunks import WINDOW
@@ -45,10 +44,30 @@ from intertie.sdk.client import Client
 from tests.support.cluster import count_metric
 from tests.support.s3_server import WEED, S3Server
 
+MIB = 1 << 20
 RANKS = 4
 DAY_MS = 86_400_000
 ENTER = 'date +%s.%N; cd "$INTERTIE_CHECKPOINT_DIR"; '
 LEAVE = "; sync; date +%s.%N"
+
+
+def chunks(path: Path) -> Iterator[bytes]:
+    """Yield a file in messages of 1 MiB."""
+    with path.open("rb") as file:
+        while data := file.read(MIB):
+            yield data
+
+
+def store(messages: Iterator[bytes], path: Path) -> bytes:
+    """Write messages to a file durably, and return their digest."""
+    digest = hashlib.sha256()
+    with path.open("wb") as file:
+        for data in messages:
+            digest.update(data)
+            file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    return digest.digest()
 
 
 @dataclass(frozen=True, slots=True)

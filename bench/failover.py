@@ -112,7 +112,7 @@ class Cluster:
 
 
 @asynccontextmanager
-async def cluster(replicas: Sequence[str] = REPLICAS) -> AsyncIterator[Cluster]:
+async def cluster() -> AsyncIterator[Cluster]:
     """Start the replicas and wait until they serve requests."""
     with (
         tempfile.TemporaryDirectory(prefix="intertie-bench-") as name,
@@ -120,12 +120,12 @@ async def cluster(replicas: Sequence[str] = REPLICAS) -> AsyncIterator[Cluster]:
         running_etcd(Path(name) / "etcd") as etcd,
     ):
         root = Path(name)
-        ports = dict(zip(replicas, free_ports(len(replicas)), strict=True))
+        ports = dict(zip(REPLICAS, free_ports(len(REPLICAS)), strict=True))
         pki = federation_pki(root / "pki", regions=["eu"])
         client = EtcdClient(etcd.endpoints)
         result = Cluster(root, pki, postgres.url(), client, list(etcd.endpoints), ports)
         try:
-            for replica in replicas:
+            for replica in REPLICAS:
                 await result.spawn(replica)
             await eventually(result.leader, 20.0, what="a leader")
             stub: Any = TaskServiceStub(result.channel(replicas[-1:]))

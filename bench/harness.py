@@ -138,16 +138,11 @@ class Replica:
 
 
 @asynccontextmanager
-async def replica(
-    settings: Sequence[str] = (), regions: Sequence[str] = ("eu",)
-) -> AsyncIterator[Replica]:
-    """Start a replica with mutual TLS and SQLite (synchronous=FULL) in a temporary directory.
-
-    `regions` lists the regions that get a CA.
-    """
+async def replica(settings: Sequence[str] = ()) -> AsyncIterator[Replica]:
+    """Start a replica with mutual TLS and SQLite (synchronous=FULL) in a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="intertie-bench-") as name:
         directory = Path(name)
-        pki = federation_pki(directory / "pki", regions=regions)
+        pki = federation_pki(directory / "pki", regions=["eu"])
         pki.directory("federation/r1", path=directory / "state" / "identity")
         flags = [
             f"state_dir={directory / 'state'}",

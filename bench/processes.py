@@ -79,3 +79,9 @@ def anonymous_bytes(pid: int) -> int:
 def descriptors(pid: int) -> int:
     """Return the number of a process's open file descriptors."""
     return sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
+
+
+def peak_mib(pid: int) -> float:
+    """Return the peak resident memory of a process."""
+    lines = Path(f"/proc/{pid}/status").read_text(encoding="ascii").splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) / 1024

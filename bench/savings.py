@@ -17,7 +17,7 @@ from itertools import product
 from statistics import fmean
 
 from bench.harness import Figure, report
-from bench.rehearsal_speed import NODE
+from bench.week import NODE
 from intertie.billing.pricing.prices import PriceList, PriceRule
 from intertie.billing.pricing.schedule import Schedule
 from intertie.model.meters import DEVICE_METER

@@ -21,11 +21,11 @@ from statistics import fmean
 
 from bench.datasets import DATA, MissingDataError, require
 from bench.harness import Figure, quantile, report
-from bench.rehearsal_speed import NODE
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import NANOS, Money
+from intertie.model.pool import Device, NodeCapability
 from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,
@@ -43,6 +43,16 @@ from regional.domain.scheduler.jobs import Job
 from twin.workload.federation import FederationSimulation
 from twin.workload.results import TaskResult
 
+NODE = NodeCapability(
+    cpu=96_000,
+    memory=768 << 30,
+    disk=1 << 42,
+    architecture="x86_64",
+    devices=tuple(
+        Device(index=n, uuid=f"gpu-{n}", vendor="nvidia", model="A100", memory=80 << 30)
+        for n in range(8)
+    ),
+)
 JOBS = DATA / "traces" / "philly_jobs.csv.gz"
 ROUND_TRIPS = DATA / "regions" / "rtt_ms.csv.gz"
 COUNTRIES = DATA / "residency" / "region_jurisdiction.csv"
