@@ -128,7 +128,7 @@ async def cluster() -> AsyncIterator[Cluster]:
             for replica in REPLICAS:
                 await result.spawn(replica)
             await eventually(result.leader, 20.0, what="a leader")
-            stub: Any = TaskServiceStub(result.channel(replicas[-1:]))
+            stub: Any = TaskServiceStub(result.channel(REPLICAS[-1:]))
             await _call_with_retry(stub.ListTasks, pb.ListTasksRequest(parent=PARENT))
             yield result
         finally:
