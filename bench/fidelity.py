@@ -21,7 +21,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import fmean
 
-from bench import rehearsal_speed
 from bench.harness import Figure, Report
 from devcluster.plan import ClusterPlan, RegionPlan
 from intertie.formats.snapshot_file import load_snapshot, save_snapshot
@@ -176,7 +175,6 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=300, help="how long tasks arrive")
     parser.add_argument("--seed", type=int, default=1, help="selects the workload")
     parser.add_argument("--keep", type=Path, metavar="FILE", help="save the snapshot")
-    parser.add_argument("--skip-speedup", action="store_true", help="do not time a large day")
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
     out, change = Report("fidelity", options.output == "json"), CHANGES[options.change]
@@ -205,8 +203,6 @@ def main() -> int:
     )
     target = "target <= 10, or the spread of the real runs"
     out.add(Figure("prediction_error", max(errors), "%", target))
-    if not options.skip_speedup:
-        out.add(rehearsal_speed.figures()[-1])
     return 0
 
 

@@ -17,7 +17,7 @@ from intertie.model.agent_session import (
     StartRun,
     UsageSample,
 )
-from intertie.model.federation_session import Assignment, FromFederation, LeaseGrant
+from intertie.model.federation_session import Assignment, FromFederation, LeaseGrant, ResyncDone
 from intertie.model.pilots import PilotStatus
 from intertie.model.pool import Device, NodeCapability, Summary
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
@@ -138,7 +138,10 @@ class Region:
     def renew(self, lease_ms: int = 20_000) -> list[object]:
         seq = next(self._numbers)
         self.handle(RenewalSent(seq=seq, sent_ns=self.now_ns))
-        return self.from_federation(LeaseGrant(seq=seq, lease_ms=lease_ms))
+        out = self.from_federation(LeaseGrant(seq=seq, lease_ms=lease_ms))
+        if self.core.session.awaits_resync:
+            out += self.from_federation(ResyncDone(inventory_id=0))
+        return out
 
     def from_federation(self, message: FromFederation) -> list[object]:
         return self.handle(FederationMessage(session_id=self.session_id, message=message))

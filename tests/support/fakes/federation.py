@@ -27,6 +27,7 @@ from intertie.model.federation_session import (
     Offer,
     ReadBytes,
     RegionHello,
+    ResyncDone,
     RunClosed,
     RunUpdate,
 )
@@ -229,6 +230,7 @@ class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer)
             case LeaseRenew(seq=seq):
                 if self.lease_ms:
                     queue.put_nowait(LeaseGrant(seq=seq, lease_ms=self.lease_ms))
+                    queue.put_nowait(ResyncDone(inventory_id=0))  # Only a restored region needs it.
             case RunUpdate():
                 self.updates[message.task] = message
                 if message.state is RunState.ENDED and self.closes_runs:

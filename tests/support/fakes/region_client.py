@@ -37,6 +37,8 @@ from intertie.model.federation_session import (
     OfferRequest,
     ReadBytes,
     RegionHello,
+    ResyncPage,
+    ResyncRequest,
     RunClosed,
     RunInventory,
     RunUpdate,
@@ -295,6 +297,8 @@ class FakeRegion(Peer[FromFederation]):
                 await self._cancel(message)
             case InventoryRequest():
                 await self._send_inventory(message)
+            case ResyncRequest():
+                await self.send(ResyncPage(page=message.page))
             case RunClosed():
                 self.closed.add(message.task)
                 self.runs.pop(message.task, None)

@@ -13,6 +13,7 @@ from intertie.transport.connection_errors import (
     ConnectionCause,
     connection_cause,
 )
+from intertie.transport.versions import PROTOCOL_MAX
 from tests.support.waiting import eventually
 
 
@@ -34,8 +35,8 @@ async def test_conditions_follow_the_ports_and_the_session(monkeypatch: pytest.M
         jurisdiction="DE",
         incarnation="1",
         software="",
-        protocol_min=1,
-        protocol_max=1,
+        protocol_min=PROTOCOL_MAX,
+        protocol_max=PROTOCOL_MAX,
         gateway=gateway,
     )
     session = sessions.open(hello)

@@ -135,12 +135,12 @@ def test_non_object_frame_is_malformed(line: bytes) -> None:
     assert refused.value.reason == protocol.MALFORMED
 
 
-@pytest.mark.parametrize(("offered", "agreed"), [([1, 1], 1), ([1, 9], 1), ([0, 1], 1)])
+@pytest.mark.parametrize(("offered", "agreed"), [([2, 2], 2), ([2, 9], 2), ([1, 2], 2)])
 def test_negotiation_picks_newest_common_version(offered: list[int], agreed: int) -> None:
     assert protocol.negotiate_version(offered) == agreed
 
 
-@pytest.mark.parametrize("offered", [[2, 3], [0, 0], None, [1], ["1", "1"], [True, True]])
+@pytest.mark.parametrize("offered", [[3, 4], [1, 1], None, [1], ["1", "1"], [True, True]])
 def test_negotiation_fails_without_common_version(offered: object) -> None:
     with pytest.raises(ProtocolError):
         protocol.negotiate_version(offered)
@@ -152,7 +152,7 @@ def test_reports_round_trip() -> None:
     view = RunView(SPEC.run, SPEC.token, "ENDED", 7, "boot", 1, 2, None, None, False, ended)
     frame = protocol.notification("ended", view.to_body())
     assert RunView.from_body(protocol.decode(frame)["run"]) == view
-    hello = Hello(1, 5, "boot", 6, 7, "rlimit", ("a", "b"))
+    hello = Hello(1, 5, "boot", 6, 7, "rlimit", "journal")
     assert Hello.from_body({**hello.to_body(), "of a newer supervisor": 1}) == hello
     given = ProtocolError(protocol.STALE_TOKEN, "why", "token")
     again = ProtocolError.from_body(given.to_body())

@@ -10,6 +10,7 @@ from intertie.errors import IntertieError, Reason
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.federation_session import BandwidthReport, RegionHello, RoundTrip, RttReport
+from intertie.transport.versions import PROTOCOL_MAX
 from tests.support.clock import FakeClock
 
 KEEP_MS = 120_000
@@ -18,8 +19,8 @@ HELLO = RegionHello(
     incarnation="i",
     jurisdiction="DE",
     software="t",
-    protocol_min=1,
-    protocol_max=1,
+    protocol_min=PROTOCOL_MAX,
+    protocol_max=PROTOCOL_MAX,
 )
 
 PEER = Identity(
@@ -108,7 +109,7 @@ def test_invalid_rtt_report_is_rejected(trips: tuple[RoundTrip, ...]) -> None:
 
 @pytest.mark.parametrize("address", ["here", "host:", ":9", "host:0", "host:65536", "a b:9"])
 def test_invalid_beacon_address_is_rejected(address: str) -> None:
-    assert check_hello(changed(HELLO, beacon="[::1]:7"), PEER, "intertie.example") == 1
+    assert check_hello(changed(HELLO, beacon="[::1]:7"), PEER, "intertie.example") == PROTOCOL_MAX
     with pytest.raises(IntertieError, match=r"hello\.beacon"):
         check_hello(changed(HELLO, beacon=address), PEER, "intertie.example")
 

@@ -12,7 +12,13 @@ from federation.domain.restore.generation import (
 )
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.federation_session import FederationHello, HighWater, LeaseGrant, RegionHello
+from intertie.model.federation_session import (
+    FederationHello,
+    HighWater,
+    LeaseGrant,
+    RegionHello,
+    ResyncPage,
+)
 from intertie.model.states import Outcome, TaskState
 from serverlib.runtime.effects import CheckOwnership, Fail, Reply, Write
 from tests.support.federation import CoreHarness, all_of, messages, one
@@ -111,6 +117,7 @@ def test_next_generation_accepts_regions_and_uses_higher_epochs(
     assert all_of(effects, Reply)
     ((_, welcome),) = messages(effects, FederationHello)
     assert (welcome.generation, welcome.shard_epoch) == (2, 1)
+    harness.receive(ResyncPage())
     (task,) = harness.core.tasks.live.values()
     harness.send_summary("eu")
     harness.end(task, Outcome.EVICTED)

@@ -11,6 +11,7 @@ from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead
 from intertie.model.pool import NodeCapability
+from intertie.transport.versions import PROTOCOL_MAX
 from regional.domain.events import NodeConnected, NodeDisconnected
 from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
@@ -26,8 +27,8 @@ HELLO = AgentHello(
     boot_id="boot",
     site="",
     software="test",
-    protocol_min=1,
-    protocol_max=1,
+    protocol_min=PROTOCOL_MAX,
+    protocol_max=PROTOCOL_MAX,
     capability=NodeCapability(cpu=1_000, memory=1 << 30, disk=1 << 30, architecture="x86_64"),
 )
 NODE = Identity(None, Role.NODE, None, "eu", "n1", "1", 0, 1 << 50)
