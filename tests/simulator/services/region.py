@@ -25,6 +25,7 @@ from intertie.model.federation_session import (
     ResyncRequest,
     ResyncRun,
 )
+from intertie.model.health import CheckDevices
 from intertie.model.pool import Summary
 from intertie.rules.scheduling.order import OrderPolicy
 from intertie.rules.scheduling.settings import PlacementPolicy, QueuePolicy
@@ -404,6 +405,8 @@ class RegionService:
                     if isinstance(message, Summary) and session_id != self._renewing:
                         self._renewing = session_id  # All runs are reported before the summary.
                         self._renew(session_id)
+            case ToNode(message=CheckDevices()):
+                pass  # Simulated devices have no errors.
             case ToNode(node=node, session_id=session_id, message=to_node):
                 self._send_to_node(node, session_id, to_node)
             case CloseFederationSession(session_id=session_id):
