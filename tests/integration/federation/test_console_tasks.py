@@ -169,6 +169,12 @@ async def test_a_search_that_stops_early_links_to_the_tasks_with_exactly_that_na
     assert (await web.get(f"/tasks{html.unescape(link)}")).text.count('<tr id="task-') == 1
 
 
+async def test_a_submitted_task_can_name_an_earlier_one(web: httpx.AsyncClient) -> None:
+    for n, document in enumerate(PIPELINE.split("---\n"), start=1):
+        response = await send(web, document, n=n)
+        assert "hx-redirect" in response.headers, response.text
+
+
 async def test_tasks_are_grouped_and_a_pipeline_is_one_row(
     tasks: TaskServiceStub, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

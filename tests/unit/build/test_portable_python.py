@@ -11,6 +11,7 @@ from pathlib import Path
 import certifi
 import pytest
 
+from edge_agent.sandbox.host import program_directories
 from edge_agent.supervisor.machine import linux
 from intertie.base import system_trust
 from tests.support.pki import federation_pki
@@ -62,6 +63,13 @@ def test_a_sealed_memory_file_is_readable_and_cannot_change() -> None:
                 file.truncate(size)
         assert file.read() == b"text"
         assert not os.get_inheritable(file.fileno())
+
+
+def test_a_sandbox_gets_the_time_zones_of_its_python(tmp_path: Path) -> None:
+    for name in ("bin/python3", "lib/python3.14/os.py"):
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).touch()
+    assert f"{tmp_path}/share/zoneinfo" in program_directories([f"{tmp_path}/bin"])
 
 
 def test_the_hosts_cas_are_trusted_wherever_openssl_looks(
