@@ -43,6 +43,7 @@ from edge_agent.staging.stager import Stager
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.model.evidence import Evidence
 from intertie.model.names import project_of
 from serverlib.telemetry.cpu import step_context
 
@@ -149,7 +150,9 @@ class EffectDispatcher:
         try:
             values = self._secrets.get_nowait(effect.command)
         except IntertieError as exc:
-            self._post(StartRejected(key=effect.key, retry=False, evidence={"staging": str(exc)}))
+            self._post(
+                StartRejected(key=effect.key, retry=False, evidence={Evidence.STAGING: str(exc)})
+            )
             return
         if values is None or not self._health.may_start(effect):
             self._post(StartRejected(key=effect.key, retry=True))

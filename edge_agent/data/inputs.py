@@ -25,6 +25,7 @@ from intertie.model.manifest import MAX_BYTES, decode_manifest, tree_size
 from intertie.model.names import TaskName
 from intertie.model.outputs import BUNDLE_PREFIX
 from intertie.model.pool import NodeCapability
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import DataItem, FileRef
 from intertie.model.texts import text_error
 from intertie.model.units import format_size
@@ -85,7 +86,7 @@ class InputStep:
                 elif (source := await self._cached(run, field, item)) is None:
                     continue
                 elif item.mode == inputs.COPY:
-                    run.progress(f"{field}: copying")
+                    run.progress(StagingProgress(ProgressStep.WRITING, field))
                     copied_bytes = await asyncio.to_thread(
                         _copy, run, field, source, inputs.path_of(item), copied_bytes
                     )
@@ -108,7 +109,7 @@ class InputStep:
         if command.checkpoint_uri:
             uris[f"{command.checkpoint_uri.removesuffix('/')}/"] = "checkpoint"
         for uri, field in uris.items():
-            run.progress(f"{field}: checking the destination")
+            run.progress(StagingProgress(ProgressStep.RESOLVING, field))
             prefix = expand_uri(field, uri, command.execution.env)
             inside = f"{prefix.removesuffix('/')}/.intertie-probe"
             # Without a slash, the URI names a file or a directory. Some stores cannot have both
@@ -125,7 +126,7 @@ class InputStep:
 
     async def _fetch(self, run: StagingContext, field: str, item: DataItem) -> Path:
         """Ask the source for its version every time, so that nothing stale or revoked is served."""
-        run.progress(f"{field}: looking up the source")
+        run.progress(StagingProgress(ProgressStep.RESOLVING, field))
         version = await self._transfers.run(run.command, field, Resolve(uri=item.uri))
         try:
             return await self._fetch_version(run, field, item, version)
@@ -151,7 +152,6 @@ class InputStep:
                 f"{field}: the download",
                 max_bytes=sys.maxsize,
                 cache_bytes=limit,
-                is_silent=True,
             )
 
         identity = [item.uri, version.id or f"{run.command.task} {run.command.token}"]

@@ -2,7 +2,6 @@
 
 import asyncio
 import sys
-from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
@@ -17,7 +16,7 @@ from edge_agent.data.jobs import (
     TransferRequest,
 )
 from edge_agent.domain.events import RunKey
-from edge_agent.run_files.progress import TransferText
+from edge_agent.run_files.progress import ProgressSink, TransferMeter
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.steps import Mount
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES, HelperLimits
@@ -77,14 +76,14 @@ class Transfers:
         field: str,
         job: Job,
         *,
-        progress: Callable[[str], None] = lambda _: None,
+        progress: ProgressSink = lambda _: None,
         stall_factor: int = 1,
     ) -> SourceVersion:
         """Run a job and return its result.
 
         Args:
             command: The run, whose variables and secrets are the credentials.
-            field: The field of the spec that starts progress texts and errors.
+            field: The field of the spec that its progress and errors name.
             job: What to do.
             progress: Receives the progress of a download.
             stall_factor: Multiplies the time for which an unreachable server is retried.
@@ -112,7 +111,7 @@ class Transfers:
         command: StartRun,
         field: str,
         job: Job,
-        progress: Callable[[str], None],
+        progress: ProgressSink,
         stall_factor: int,
     ) -> SourceVersion:
         sandbox, last = self._sandbox, TransferReport()
@@ -121,7 +120,7 @@ class Transfers:
         secrets = await self._secrets.get(command)
         given = {**expand_variables(command.execution.env, secrets), **secrets}
         env = {name: given[name] for name in VARIABLES if name in given}
-        describe = TransferText(field)
+        meter = TransferMeter(field)
 
         def on_line(line: str) -> None:
             nonlocal last
@@ -130,7 +129,7 @@ class Transfers:
                 last = msgspec.json.decode(line, type=TransferReport)
                 self._on_progress(RunKey(command.task, command.token), max(0, last.done - before))
                 if last.done:
-                    progress(describe(last.done, last.total))
+                    progress(meter(last.done, last.total))
 
         uid = None
         if isinstance(job, PutObjects) and not sandbox.unavailable:

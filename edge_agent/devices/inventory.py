@@ -22,9 +22,15 @@ class Discovery(Value, frozen=True, kw_only=True):
 
     plugin: str
     status: str
+    has_failed: bool = False
     inventory: Inventory = Inventory()
     exposures: Mapping[str, Exposure] = field(default_factory=dict)
     visibility_variables: tuple[str, ...] = ()
+
+    @property
+    def description(self) -> str:
+        """The status, marked if it is a failure."""
+        return f"FAILED: {self.status}" if self.has_failed else self.status
 
 
 def select_visible(
@@ -95,8 +101,8 @@ class NodeDevices:
         """Why a plug-in has failed, or has withheld a device, by its name."""
         problems = {}
         for found in self._discoveries:
-            if found.status.startswith("FAILED"):
-                problems[found.plugin] = found.status.removeprefix("FAILED: ")
+            if found.has_failed:
+                problems[found.plugin] = found.status
             problems |= {f"{found.plugin}/{k}": why for k, why in found.inventory.problems.items()}
         return problems
 
@@ -105,7 +111,7 @@ class NodeDevices:
         software, details = dict(node.software), dict(node.probe_details)
         for found in self._discoveries:
             software |= found.inventory.software
-            details[found.plugin] = found.status
+            details[found.plugin] = found.description
         return changed(
             node,
             devices=(*node.devices, *(d for each in self.by_plugin.values() for d in each)),

@@ -212,7 +212,7 @@ async def discover_devices(simulation: Simulation | None = None) -> list[Discove
                     found.append(discovery)
                     timeout.reschedule(asyncio.get_running_loop().time() + START_TIMEOUT_S)
         except PluginError as error:
-            found.append(Discovery(plugin=names[len(found)], status=f"FAILED: {error}"))
+            found.append(Discovery(plugin=names[len(found)], status=str(error), has_failed=True))
     return found
 
 

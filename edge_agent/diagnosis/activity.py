@@ -24,6 +24,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.debug import HISTORY_INTERVAL_MS, HISTORY_SAMPLES, RankStats
+from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.units import format_millis
 
 _TICK_S = 1.0
@@ -111,7 +112,8 @@ class ActivityMonitor:
         warning_ms = idle.warning_ms(timeout_ms)
         left_ms = activity.used_ms + timeout_ms - self._now_ms()
         # A stop would lose the files that cannot be saved.
-        is_idle = left_ms <= warning_ms and not activity.run.snapshot_error
+        unsaved = find_condition(activity.run.conditions, ConditionKind.CHECKPOINT_FAILING)
+        is_idle = left_ms <= warning_ms and not unsaved
         is_overdue = is_idle and activity.is_warned and left_ms <= 0
         self.post(IdleChanged(key=key, is_idle=is_idle, is_overdue=is_overdue))
         was_warned = activity.is_warned

@@ -20,6 +20,7 @@ from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.devices import DeviceEvent
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.states import FailureClass
 from intertie.rules.failure.diagnosis import Observations, diagnose
@@ -76,7 +77,7 @@ class FailureDiagnoser:
     async def diagnose(self, request: Collect) -> Diagnosis:
         """Return why a run failed. Reads its logs in a thread."""
         end, command = request.end, request.command
-        if command.devices and "stopped" not in request.evidence:
+        if command.devices and Evidence.STOPPED not in request.evidence:
             age_ms = max(0, self.clock.now().utc_ms - end.at_ms)
             await asyncio.sleep(max(0, _EVENT_DELAY_MS - age_ms) / 1000)
         events = self.device_events(request.started_ms)

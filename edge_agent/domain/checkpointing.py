@@ -20,12 +20,13 @@ from edge_agent.domain.events import (
 )
 from edge_agent.domain.outbox import AgentOutbox
 from edge_agent.domain.region_clock import RegionClock
-from edge_agent.domain.run import NodeRun, Phase, reportable
+from edge_agent.domain.run import NodeRun, Phase, with_condition
 from edge_agent.domain.state import NodeRunStore, Step
 from edge_agent.domain.timers import TimerKind, TimerQueue
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.agent_session import OUT_OF_STEP, CheckpointVerdict
+from intertie.model.run_conditions import ConditionKind
 
 REFILL_NS = 600_000 * NS_PER_MS
 """A run may upload its `resources.disk` once in this time, which is the default interval."""
@@ -77,19 +78,21 @@ class CheckpointScheduler:
 
     def on_blocked(self, event: SnapshotBlocked) -> None:
         """Report why a running run's snapshot cannot be uploaded."""
-        self._set_error(event.key, reportable(event.reason))
+        self._set_error(event.key, event.reason)
 
     def _set_error(self, key: RunKey, reason: str) -> None:
         run = self._store.runs.get(key)
-        if run is not None and run.phase is Phase.RUNNING and run.snapshot_error != reason:
-            run = changed(run, snapshot_error=reason)
-            self._store.put(run)
-            self._outbox.flush(run, resend=True)
+        if run is None or run.phase is Phase.ENDED:
+            return
+        after = with_condition(run, ConditionKind.CHECKPOINT_FAILING, bool(reason), reason)
+        if after != run:
+            self._store.put(after)
+            self._outbox.flush(after, resend=True)
 
     def on_snapshot(self, event: SnapshotTaken) -> None:
         """Offer a new snapshot to the region, or schedule another attempt."""
         self._in_progress.discard(event.key)
-        self._set_error(event.key, reportable(event.problem))
+        self._set_error(event.key, event.problem)
         run = self._store.runs.get(event.key)
         if run is None or run.phase is Phase.ENDED or run.is_live == event.is_final:
             return

@@ -22,19 +22,21 @@ from edge_agent.domain.lifecycle import RunLifecycle
 from edge_agent.domain.orphans import OrphanRuns
 from edge_agent.domain.outbox import AgentOutbox
 from edge_agent.domain.processes import ProcessReconciler
-from edge_agent.domain.run import NodeRun, Phase, Stop, new_run, transition
+from edge_agent.domain.run import NodeRun, Phase, Stop, new_run, transition, with_condition
 from edge_agent.domain.slots import Slots
 from edge_agent.domain.state import NodeRunStore
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.evidence import Evidence
+from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome
 from intertie.rules.residency.paths import check_path_bounds
 
 _SUPERSEDED = Stop(outcome=Outcome.SUPERSEDED, reason="a newer run replaced it", notice_ms=0)
-_NO_SUCH_RUN = {"lost": "the node has no such run"}
+_NO_SUCH_RUN = {Evidence.LOST: "the node has no such run"}
 _MAX_REPORTED_UNKNOWN = 256
 _INTERNAL_NOTICE_MS = 10_000
-_IDLE = Stop(outcome=Outcome.CANCELLED, reason="it was idle", notice_ms=10_000, limit="idle")
+_IDLE = Stop(outcome=Outcome.CANCELLED, reason="it was idle", notice_ms=10_000, limit=Evidence.IDLE)
 
 
 class CommandHandler:
@@ -77,7 +79,7 @@ class CommandHandler:
             return
         others = [run for run in self._store.runs.values() if run.key.task == command.task]
         if any(run.key.token > command.token for run in others):
-            self._outbox.send_rejection(key, {"superseded": "the node has a newer run"})
+            self._outbox.send_rejection(key, {Evidence.SUPERSEDED: "the node has a newer run"})
             return
         for run in others:
             self._stop(run, _SUPERSEDED)
@@ -90,13 +92,13 @@ class CommandHandler:
         message = "the node could not accept the run because of an internal error"
         if key not in self._store.runs and not self._orphans.stop(key, message):
             self._reported_unknown.append(key)
-            self._outbox.send_rejection(key, {"internal": message})
+            self._outbox.send_rejection(key, {Evidence.INTERNAL: message})
 
     def _accept(self, key: RunKey, command: StartRun) -> None:
         orphan = self._orphans.adopt(key)
         slot = self._slots.allocate() if orphan is None else orphan.slot
         if slot is None:
-            self._outbox.send_rejection(key, {"staging": "all slots of the node are taken"})
+            self._outbox.send_rejection(key, {Evidence.STAGING: "all slots of the node are taken"})
             return
         run = new_run(command, slot, self._processes.assign_supervisor(key))
         self._store.add(command, run)
@@ -107,7 +109,9 @@ class CommandHandler:
         decision = check_path_bounds(site, command.within, command.not_within)
         if not decision.allowed:
             message = f"the node's site: {decision.reason}"
-            self._lifecycle.end_unstarted(run, {"residency": message, "staging": message})
+            self._lifecycle.end_unstarted(
+                run, {Evidence.RESIDENCY: message, Evidence.STAGING: message}
+            )
         elif run.phase is Phase.STAGING:
             self._outbox.flush(run)
             self._lifecycle.stage(run)
@@ -149,7 +153,7 @@ class CommandHandler:
     def on_device_memory_exceeded(self, event: DeviceMemoryExceeded) -> None:
         """Kill a run without notice, because it is taking memory from the device's other runs."""
         if (run := self._store.runs.get(event.key)) is not None:
-            reason, limit = event.message, "device_memory"
+            reason, limit = event.message, Evidence.DEVICE_MEMORY
             self._stop(run, Stop(outcome=Outcome.FAILED, reason=reason, notice_ms=0, limit=limit))
 
     def on_idle_changed(self, event: IdleChanged) -> None:
@@ -159,10 +163,9 @@ class CommandHandler:
             return
         if event.is_overdue:
             self._stop(run, _IDLE)
-        elif run.is_idle != event.is_idle:
-            run = changed(run, is_idle=event.is_idle)
-            self._store.put(run)
-            self._outbox.flush(run, resend=True)
+        elif (after := with_condition(run, ConditionKind.IDLE, event.is_idle)) != run:
+            self._store.put(after)
+            self._outbox.flush(after, resend=True)
 
     def on_internal_error(self, event: InternalErrorRaised) -> None:
         """Fail a run. One that is already stopping keeps its reason and its time to save."""
@@ -172,7 +175,7 @@ class CommandHandler:
                 outcome=Outcome.FAILED,
                 reason=event.message,
                 notice_ms=_INTERNAL_NOTICE_MS,
-                limit="internal",
+                limit=Evidence.INTERNAL,
             )
             self._stop(run, stop)
 

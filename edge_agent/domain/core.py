@@ -28,8 +28,8 @@ from edge_agent.domain.events import (
     SnapshotBlocked,
     SnapshotTaken,
     Staged,
+    StagingAdvanced,
     StagingFailed,
-    StagingProgress,
     StartFailed,
     StartRejected,
     StopTargetMissing,
@@ -195,8 +195,8 @@ class AgentCore:
                 self._commands.on_idle_changed(event)
             case Staged():
                 self._commands.on_staged(event)
-            case StagingProgress():
-                self.outbox.send_progress(event.key, event.message)
+            case StagingAdvanced():
+                self.outbox.send_progress(event.key, event.progress)
             case ImageResolved():
                 self._commands.on_image_resolved(event)
             case StagingFailed():

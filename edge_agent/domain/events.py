@@ -10,7 +10,9 @@ from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.snapshot import RunEnding
 from intertie.base.values import Value, field
 from intertie.model.agent_session import CheckpointOffer, FromAgent, FromRegionToAgent, StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
+from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
 from serverlib.runtime.effects import Erase, Write
@@ -80,7 +82,7 @@ class ProcessEnd(Value, frozen=True, kw_only=True):
     at_ns: int
     exit_code: int | None = None
     signal: int = 0
-    evidence: Mapping[str, str] = field(default_factory=dict)
+    evidence: Mapping[Evidence, str] = field(default_factory=dict)
     message: str = ""
     cpu_ms: int = 0
     memory_peak: int = 0
@@ -128,7 +130,7 @@ class StartRejected(Value, frozen=True, kw_only=True):
 
     key: RunKey
     retry: bool
-    evidence: Mapping[str, str] = field(default_factory=dict)
+    evidence: Mapping[Evidence, str] = field(default_factory=dict)
 
 
 class StopTargetMissing(Value, frozen=True):
@@ -158,11 +160,11 @@ class Staged(Value, frozen=True, kw_only=True):
     resumed_step: int
 
 
-class StagingProgress(Value, frozen=True, kw_only=True):
+class StagingAdvanced(Value, frozen=True, kw_only=True):
     """What the staging of a run is doing, for the user."""
 
     key: RunKey
-    message: str
+    progress: StagingProgress
 
 
 class ImageResolved(Value, frozen=True, kw_only=True):
@@ -173,16 +175,11 @@ class ImageResolved(Value, frozen=True, kw_only=True):
 
 
 class StagingFailed(Value, frozen=True, kw_only=True):
-    """The run could not be staged.
-
-    `evidence` names the cause: `staging` for the node or its region, `staging_user` for an error in
-    the task, `staging_transient` for a source that is down or a cache that is full, and
-    `checkpoint` if no snapshot could be restored.
-    """
+    """The run could not be staged. `evidence` names the cause."""
 
     key: RunKey
     message: str
-    evidence: str = "staging"
+    evidence: Evidence = Evidence.STAGING
 
 
 class DeviceMemoryExceeded(Value, frozen=True, kw_only=True):
@@ -260,6 +257,7 @@ class Collected(Value, frozen=True, kw_only=True):
     unmatched_outputs: tuple[int, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     saved: SavedCheckpoint | None = None
+    conditions: tuple[RunCondition, ...] = ()
     output_error: str = ""
     """Why an output is missing. Empty if all outputs were stored."""
     warning: str = ""
@@ -289,7 +287,7 @@ Event = (
     | ProgressChanged
     | IdleChanged
     | Staged
-    | StagingProgress
+    | StagingAdvanced
     | ImageResolved
     | StagingFailed
     | SnapshotBlocked
@@ -395,7 +393,7 @@ class Collect(Value, frozen=True):
     end: RunEnding
     succeeded: bool = False
     started_ms: int = 0
-    evidence: Mapping[str, str] = field(default_factory=dict)
+    evidence: Mapping[Evidence, str] = field(default_factory=dict)
     is_evicted: bool = False
     """Whether the run was stopped to free its node, so that the task continues elsewhere."""
 

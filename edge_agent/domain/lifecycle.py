@@ -21,10 +21,20 @@ from edge_agent.domain.events import (
     UsageMeasured,
 )
 from edge_agent.domain.outbox import AgentOutbox
-from edge_agent.domain.run import End, NodeRun, Phase, Stop, after_boot, transition, with_end
+from edge_agent.domain.run import (
+    End,
+    NodeRun,
+    Phase,
+    Stop,
+    after_boot,
+    transition,
+    with_condition,
+    with_end,
+)
 from edge_agent.domain.snapshot import RunEnding
 from edge_agent.domain.state import NodeRunStore, Step
 from intertie.base.values import changed
+from intertie.model.evidence import Evidence
 from intertie.model.images import pinned_image
 from intertie.model.states import Outcome
 
@@ -121,7 +131,9 @@ class RunLifecycle:
         )
         return updated
 
-    def end_unstarted(self, run: NodeRun, evidence: Mapping[str, str], message: str = "") -> None:
+    def end_unstarted(
+        self, run: NodeRun, evidence: Mapping[Evidence, str], message: str = ""
+    ) -> None:
         """End a run that never had a process, with zero run time and an empty final sample."""
         now_ms = self._step.now.utc_ms
         assert not run.sampled_ms, f"{run.key} has samples"
@@ -139,12 +151,12 @@ class RunLifecycle:
         self._checkpoints.on_exit(run.key)
         evidence = dict(process_end.evidence)
         if run.stop is not None and run.stop.outcome is Outcome.SUPERSEDED:
-            evidence["superseded"] = "1"
+            evidence[Evidence.SUPERSEDED] = "1"
         if run.stop is not None and run.stop.limit:
             evidence[run.stop.limit] = run.stop.reason
         # Without `stopped`, the process had ended by itself, and its own result counts.
-        if run.stop is not None and run.stop.by_node and "stopped" in evidence:
-            evidence["preempted"] = run.stop.reason
+        if run.stop is not None and run.stop.by_node and Evidence.STOPPED in evidence:
+            evidence[Evidence.PREEMPTED] = run.stop.reason
         if not run.started_ns:
             self.end_unstarted(run, evidence, process_end.message)
             return
@@ -160,7 +172,7 @@ class RunLifecycle:
             evidence=evidence,
             message=process_end.message,
         )
-        collects = "superseded" not in evidence and self._may_have_files(run, process_end)
+        collects = Evidence.SUPERSEDED not in evidence and self._may_have_files(run, process_end)
         run = with_end(transition(run, Phase.COLLECTING if collects else Phase.ENDED), end)
         run = after_boot(run, self._step.now.boot_id)
         self._store.put(run)
@@ -177,7 +189,11 @@ class RunLifecycle:
         needs_snapshot = command.nodes > 1 or command.checkpoint is not None
         needs_snapshot |= command.workspace is not None
         # Collecting includes the diagnosis, and a device event can explain a run without output.
-        if command.devices and (end.exit_code or end.signal) and "stopped" not in end.evidence:
+        if (
+            command.devices
+            and (end.exit_code or end.signal)
+            and Evidence.STOPPED not in end.evidence
+        ):
             return True
         return bool(
             command.outputs or end.has_outputs or end.log_bytes or needs_snapshot or end.lost
@@ -191,7 +207,9 @@ class RunLifecycle:
         if run.key in self._collecting:
             return
         self._collecting.add(run.key)
-        forced = not end.evidence.keys().isdisjoint({"oom", "disk", "lost", "unkillable"})
+        forced = not end.evidence.keys().isdisjoint(
+            {Evidence.OOM, Evidence.DISK, Evidence.LOST, Evidence.UNKILLABLE}
+        )
         exit_ = RunEnding(at_ms=end.at_ms, code=end.exit_code, signal=end.signal, forced=forced)
         command, snapshot = self._store.commands[run.key], self._checkpoints.next_request(run)
         request = Collect(run.key, command, run.slot, snapshot, exit_, end.succeeded)
@@ -212,15 +230,17 @@ class RunLifecycle:
         assert end is not None, f"{run.key} has not ended"
         if event.saved is not None and event.saved.step > run.saved_step:
             run = self._checkpoints.with_offer(run, event.saved)
+        for condition in event.conditions:
+            run = with_condition(run, condition.kind, True, condition.detail)
         evidence = dict(end.evidence)
         if event.output_error and end.succeeded:
-            evidence["output"] = event.output_error
+            evidence[Evidence.OUTPUT] = event.output_error
         if event.internal_error:
-            evidence.setdefault("internal", event.internal_error)
+            evidence.setdefault(Evidence.INTERNAL, event.internal_error)
         if event.warning:
-            evidence["output_warning"] = event.warning
+            evidence[Evidence.OUTPUT_WARNING] = event.warning
         if event.tail and not end.succeeded:
-            evidence["tail"] = event.tail
+            evidence[Evidence.TAIL] = event.tail
         end = changed(end, outputs=event.outputs, logs=event.logs, evidence=evidence)
         end = changed(end, unmatched_outputs=event.unmatched_outputs, diagnosis=event.diagnosis)
         self.update(with_end(transition(run, Phase.ENDED), end))

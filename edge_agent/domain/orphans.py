@@ -10,6 +10,7 @@ from edge_agent.domain.slots import Slots
 from edge_agent.domain.state import Step
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentRun
+from intertie.model.evidence import Evidence
 from intertie.model.states import RunState
 
 
@@ -80,7 +81,7 @@ class OrphanRuns:
         """Report an orphan as lost if it disappeared before it could be stopped."""
         if key in self._stopping:
             self.purge(key)
-            self._outbox.send_rejection(key, {"lost": "1"})
+            self._outbox.send_rejection(key, {Evidence.LOST: "1"})
 
     def purge(self, key: RunKey) -> None:
         """Delete an orphan, if there is one, and release its slot."""

@@ -15,6 +15,8 @@ from edge_agent.domain.state import SAMPLE, SHARD, Step
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.agent_session import AckUsage, FromAgent, UsageSample
+from intertie.model.evidence import Evidence
+from intertie.model.run_conditions import StagingProgress
 from intertie.model.states import RunState
 from serverlib.runtime.effects import Erase, Write
 
@@ -64,7 +66,7 @@ class AgentOutbox:
         self._awaiting_reply.clear()
         self.next_ns = None
 
-    def send_rejection(self, key: RunKey, evidence: Mapping[str, str]) -> None:
+    def send_rejection(self, key: RunKey, evidence: Mapping[Evidence, str]) -> None:
         """Report a run that is not stored here as ended, with an empty final sample. Not resent."""
         now_ms = self._step.now.utc_ms
         self._send(
@@ -91,13 +93,14 @@ class AgentOutbox:
         sent = self._sent.setdefault(run.key, _Sent())
         if not sent.unkillable:
             sent.unkillable = True
-            self._send(changed(run_update(run), evidence={"unkillable": "1"}))
+            self._send(changed(run_update(run), evidence={Evidence.UNKILLABLE: "1"}))
 
-    def send_progress(self, key: RunKey, message: str) -> None:
+    def send_progress(self, key: RunKey, progress: StagingProgress) -> None:
         """Report what a staging run is doing. This is neither stored nor resent."""
         run = self._runs.get(key)
         if run is not None and run.phase is Phase.STAGING:
-            self._send(changed(run_update(run), message=reportable(message)))
+            progress = changed(progress, detail=reportable(progress.detail))
+            self._send(changed(run_update(run), progress=progress))
 
     def send_offer(self, run: NodeRun) -> None:
         """Send the run's checkpoint offer, and resend it until the verdict arrives."""

@@ -26,6 +26,7 @@ from edge_agent.domain.timers import TimerKind, TimerQueue
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import INTERVAL_MS
+from intertie.model.evidence import Evidence
 
 _STARTED = (Phase.RUNNING, Phase.STOPPING)
 
@@ -223,7 +224,7 @@ class ProcessReconciler:
 
     def _end_lost(self, run: NodeRun) -> None:
         """End a run that the supervisor has no record of. Its exit status is unknown."""
-        end = ProcessEnd(at_ns=self._step.now.boot_ns, evidence={"lost": "1"}, lost=True)
+        end = ProcessEnd(at_ns=self._step.now.boot_ns, evidence={Evidence.LOST: "1"}, lost=True)
         if run.started_ns:
             self._end(run, end)
         else:

@@ -10,15 +10,17 @@ from enum import StrEnum
 from edge_agent.domain.events import RunKey
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed, field
-from intertie.model.agent_session import AWAITS_LAUNCH, AgentRunUpdate, CheckpointOffer, StartRun
+from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
+from intertie.model.run_conditions import NODE_KINDS, ConditionKind, RunCondition, with_conditions
 from intertie.model.secrets import secret_names
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
 from intertie.model.token import Token
 
 MAX_MESSAGE_CHARS = 2_000
-_HARMLESS = frozenset({"leftovers"})
+_HARMLESS = frozenset({Evidence.LEFTOVERS})
 """Evidence that does not indicate a failure: processes that outlived the main one were killed."""
 
 
@@ -68,20 +70,20 @@ class Stop(Value, frozen=True, kw_only=True):
     outcome: Outcome
     reason: str
     notice_ms: int
-    limit: str = ""
-    """The name of the evidence, if the agent stops the run for a limit or an internal error."""
+    limit: Evidence | None = None
+    """The evidence, if the agent stops the run for a limit or an internal error."""
     by_node: bool = False
     """Whether the node preempts the run on its own. Only the evidence then tells the region."""
 
     @property
-    def evidence(self) -> Mapping[str, str]:
+    def evidence(self) -> Mapping[Evidence, str]:
         """The evidence for a run that this stop ends before it has a process."""
-        name = "superseded" if self.outcome is Outcome.SUPERSEDED else "stopped"
+        name = Evidence.SUPERSEDED if self.outcome is Outcome.SUPERSEDED else Evidence.STOPPED
         evidence = {name: self.reason or "1"}
         if self.limit:
             evidence[self.limit] = self.reason
         if self.by_node:
-            evidence["preempted"] = self.reason
+            evidence[Evidence.PREEMPTED] = self.reason
         return evidence
 
 
@@ -92,7 +94,7 @@ class End(Value, frozen=True, kw_only=True):
     run_ms: int
     exit_code: int | None = None
     signal: int = 0
-    evidence: Mapping[str, str] = field(default_factory=dict)
+    evidence: Mapping[Evidence, str] = field(default_factory=dict)
     message: str = ""
     outputs: tuple[StoredFile, ...] = ()
     unmatched_outputs: tuple[int, ...] = ()
@@ -138,10 +140,7 @@ class NodeRun(Value, frozen=True, kw_only=True):
     stall: Diagnosis | None = None
     is_overdue: bool = False
     """Whether `stall` has lasted for the task's hang timeout."""
-    snapshot_error: str = ""
-    """Why the newest snapshot cannot be uploaded."""
-    is_idle: bool = False
-    """Whether it is a workspace that will soon reach its idle timeout."""
+    conditions: tuple[RunCondition, ...] = ()
     needs_launch: bool = False
     """Whether the region has yet to confirm that all ranks of the gang have staged."""
 
@@ -177,15 +176,22 @@ def with_end(run: NodeRun, end: End) -> NodeRun:
     return changed(run, end=changed(end, evidence=evidence, message=reportable(end.message)))
 
 
+def with_condition(run: NodeRun, kind: ConditionKind, is_true: bool, detail: str = "") -> NodeRun:
+    """Return the run with one kind of condition set or cleared."""
+    assert kind in NODE_KINDS, f"a node may not report {kind}"
+    new = [RunCondition(kind=kind, detail=reportable(detail))] if is_true else []
+    return changed(run, conditions=with_conditions(run.conditions, {kind}, new))
+
+
 def after_boot(run: NodeRun, boot_id: str) -> NodeRun:
     """Remove the `unkillable` evidence from a run of an earlier boot.
 
     A reboot proves that the processes are dead. Otherwise the region would wait forever.
     """
     end = run.end
-    if end is None or run.boot_id in ("", boot_id) or "unkillable" not in end.evidence:
+    if end is None or run.boot_id in ("", boot_id) or Evidence.UNKILLABLE not in end.evidence:
         return run
-    evidence = {name: value for name, value in end.evidence.items() if name != "unkillable"}
+    evidence = {name: value for name, value in end.evidence.items() if name != Evidence.UNKILLABLE}
     return changed(run, end=changed(end, evidence=evidence))
 
 
@@ -229,9 +235,10 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
             resumed_step=run.resumed_step,
             image_digest=run.image_digest,
             diagnosis=run.stall,
+            conditions=run.conditions,
             evidence=_live_evidence(run),
         )
-    rejected = Outcome.REJECTED if "residency" in end.evidence else None
+    rejected = Outcome.REJECTED if Evidence.RESIDENCY in end.evidence else None
     return AgentRunUpdate(
         task=run.key.task,
         token=run.key.token,
@@ -251,25 +258,21 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
         unmatched_outputs=end.unmatched_outputs,
         logs=end.logs,
         diagnosis=end.diagnosis,
+        conditions=run.conditions,
     )
 
 
-def _live_evidence(run: NodeRun) -> Mapping[str, str]:
+def _live_evidence(run: NodeRun) -> Mapping[Evidence, str]:
     """`exited` lets the region use the run's devices while its files are uploaded."""
-    if run.end is not None and "unkillable" not in run.end.evidence:
-        return {"exited": "1"}
+    if run.end is not None and Evidence.UNKILLABLE not in run.end.evidence:
+        return {Evidence.EXITED: "1"}
     if run.awaits_launch:
-        return {AWAITS_LAUNCH: "1"}
-    evidence = {"hang_timeout": "1"} if run.is_overdue else {}
-    if run.is_idle:
-        evidence["idle_warning"] = "1"
-    if run.snapshot_error:
-        evidence["snapshot_error"] = run.snapshot_error
-    return evidence
+        return {Evidence.AWAITS_LAUNCH: "1"}
+    return {Evidence.HANG_TIMEOUT: "1"} if run.is_overdue else {}
 
 
 def rejection_update(
-    task: str, token: Token, at_ms: int, evidence: Mapping[str, str]
+    task: str, token: Token, at_ms: int, evidence: Mapping[Evidence, str]
 ) -> AgentRunUpdate:
     """Build the final update for a run that this node did not accept."""
     return AgentRunUpdate(

@@ -28,6 +28,7 @@ from edge_agent.supervisor.report import RunView
 from edge_agent.supervisor.spec import StartSpec
 from intertie.base.logs import logger
 from intertie.errors import CallerError, IntertieError
+from intertie.model.evidence import Evidence
 
 _log = logger(__name__)
 
@@ -56,15 +57,15 @@ class ProcessDriver(TaskDriver):
             write_peer_files(request.command, directories)
             spec = self._specs.build(request, directories)
         except ImageError as error:
-            evidence = {"staging_user": f"run.image: {error}"}
+            evidence = {Evidence.STAGING_USER: f"run.image: {error}"}
             self._post(StartRejected(key=request.key, retry=False, evidence=evidence))
             return
         except CallerError as error:
-            evidence = {"staging_user": error.message}
+            evidence = {Evidence.STAGING_USER: error.message}
             self._post(StartRejected(key=request.key, retry=False, evidence=evidence))
             return
         except (IntertieError, OSError) as error:
-            evidence = {"staging": f"the node cannot prepare the run: {error}"}
+            evidence = {Evidence.STAGING: f"the node cannot prepare the run: {error}"}
             self._post(StartRejected(key=request.key, retry=False, evidence=evidence))
             return
         if request.supervisor == self._supervisor.incarnation:
@@ -101,7 +102,7 @@ class ProcessDriver(TaskDriver):
         try:
             body = await client.request("start", **spec.to_body())
         except TooLargeError:
-            self._post(StartRejected(key=key, retry=False, evidence={"errno": "E2BIG"}))
+            self._post(StartRejected(key=key, retry=False, evidence={Evidence.ERRNO: "E2BIG"}))
         except ProtocolError as error:
             self._post(translate.to_start_rejected(key, error))
         else:

@@ -19,17 +19,18 @@ from edge_agent.supervisor.protocol import Body, ProtocolError
 from edge_agent.supervisor.report import Ended, RunView, StartFailure
 from edge_agent.supervisor.spec import MAX_MS, MAX_REASON, FencingToken, task_of
 from intertie.base.interfaces import NS_PER_MS
+from intertie.model.evidence import Evidence
 from intertie.model.token import Epoch, Token
 
-_EVIDENCE_BY_CAUSE: Mapping[str, str] = {
-    report.BY_STOP: "stopped",
-    report.BY_PREEMPTION: "preempted",
-    report.BY_TIMEOUT: "timeout",
-    report.BY_DEADLINE: "deadline",
-    report.BY_DISK: "disk",
-    report.BY_SUPERSEDED: "superseded",
-    report.BY_SHUTDOWN: "lost",
-    report.BY_LOST: "lost",
+_EVIDENCE_BY_CAUSE: Mapping[str, Evidence] = {
+    report.BY_STOP: Evidence.STOPPED,
+    report.BY_PREEMPTION: Evidence.PREEMPTED,
+    report.BY_TIMEOUT: Evidence.TIMEOUT,
+    report.BY_DEADLINE: Evidence.DEADLINE,
+    report.BY_DISK: Evidence.DISK,
+    report.BY_SUPERSEDED: Evidence.SUPERSEDED,
+    report.BY_SHUTDOWN: Evidence.LOST,
+    report.BY_LOST: Evidence.LOST,
 }
 """Evidence key for each stop cause. SIGTERM to the supervisor is a preemption, not a shutdown."""
 _TASK_FIELDS = frozenset({"argv", "env", "cwd"})
@@ -97,12 +98,12 @@ def to_start_rejected(key: RunKey, error: ProtocolError) -> StartRejected:
     if error.reason in _RETRYABLE:
         return StartRejected(key=key, retry=True)
     if error.reason == protocol.STALE_TOKEN:
-        return StartRejected(key=key, retry=False, evidence={"superseded": error.message})
+        return StartRejected(key=key, retry=False, evidence={Evidence.SUPERSEDED: error.message})
     message = f"{error.field}: {error.message}" if error.field else error.message
     if error.field.partition("[")[0] in _TASK_FIELDS:
         text = f"the task or its image has an invalid {message}"
-        return StartRejected(key=key, retry=False, evidence={"staging_user": text})
-    return StartRejected(key=key, retry=False, evidence={"staging": message})
+        return StartRejected(key=key, retry=False, evidence={Evidence.STAGING_USER: text})
+    return StartRejected(key=key, retry=False, evidence={Evidence.STAGING: message})
 
 
 def to_usage_measured(key: RunKey, body: Body) -> UsageMeasured:
@@ -136,41 +137,43 @@ def to_process_end(ended: Ended) -> ProcessEnd:
     )
 
 
-def end_evidence(ended: Ended) -> dict[str, str]:
+def end_evidence(ended: Ended) -> dict[Evidence, str]:
     """Return the evidence of why a run ended."""
-    evidence: dict[str, str] = {}
+    evidence: dict[Evidence, str] = {}
     name = _EVIDENCE_BY_CAUSE.get(ended.by)
     if name is not None:
         evidence[name] = ended.reason or "1"
     if ended.by == report.BY_PREEMPTION:
-        evidence["stopped"] = ended.reason
+        evidence[Evidence.STOPPED] = ended.reason
     if ended.oom is not None:
-        evidence["oom"] = ended.oom
+        evidence[Evidence.OOM] = ended.oom
     if ended.unkillable:
-        evidence["unkillable"] = "1"
+        evidence[Evidence.UNKILLABLE] = "1"
     if ended.start_failure is not None:
         evidence |= start_evidence(ended.start_failure)
     if ended.internal_error:
-        evidence["internal"] = ended.internal_error
+        evidence[Evidence.INTERNAL] = ended.internal_error
     if ended.leftovers:
-        evidence["leftovers"] = str(ended.leftovers)
+        evidence[Evidence.LEFTOVERS] = str(ended.leftovers)
     return evidence
 
 
-def start_evidence(failure: StartFailure) -> dict[str, str]:
+def start_evidence(failure: StartFailure) -> dict[Evidence, str]:
     """Return the evidence of a failed start. Only a failed exec counts as the task's error."""
     if failure.stage == "exec":
-        return {"errno": failure.errno, "exec": failure.message}
+        return {Evidence.ERRNO: failure.errno, Evidence.EXEC: failure.message}
     if failure.stage == "internal":
-        return {"internal": f"internal error of the node's supervisor: {failure.message}"}
+        return {Evidence.INTERNAL: f"internal error of the node's supervisor: {failure.message}"}
     text = f"{failure.stage}: {failure.message} ({failure.errno})"
     # `staging` blames the node. `staging_transient` keeps that from lowering the node's health,
     # because an image can make its container or one of the node's hooks fail.
     if failure.stage == "hook":
-        return {"staging": text, "staging_transient": text}
-    return {"staging_transient" if failure.stage == "image" else "staging": text}
+        return {Evidence.STAGING: text, Evidence.STAGING_TRANSIENT: text}
+    if failure.stage == "image":
+        return {Evidence.STAGING_TRANSIENT: text, Evidence.CONTAINER: text}
+    return {Evidence.STAGING: text}
 
 
-def may_be_node_fault(evidence: Mapping[str, str]) -> bool:
+def may_be_node_fault(evidence: Mapping[Evidence, str]) -> bool:
     """Return whether a run failed to start for a reason that the node's self-test could find."""
-    return "staging" in evidence or evidence.get("staging_transient", "").startswith("image:")
+    return Evidence.STAGING in evidence or Evidence.CONTAINER in evidence

@@ -14,7 +14,7 @@ def main() -> None:
     """Probe the node. The disk probe uses DIRECTORY, or the current directory."""
     probes = probe_node(Path(sys.argv[1] if len(sys.argv) > 1 else ".").resolve())
     devices = {
-        found.plugin: {"value": msgspec.to_builtins(found.inventory), "source": found.status}
+        found.plugin: {"value": msgspec.to_builtins(found.inventory), "source": found.description}
         for found in asyncio.run(discover_devices())
     }
     report = msgspec.to_builtins(probes) | devices

@@ -212,7 +212,7 @@ class RegionBlobs:
                     return
                 if response.fetched_bytes:
                     fetched = format_size(response.fetched_bytes)
-                    report_blocked(f"waiting for the region, which has fetched {fetched} of a file")
+                    report_blocked(f"the region has fetched {fetched} of a file")
                 if not response.url:
                     yield response.data
                 for offset in range(request.offset, response.size_bytes, CHUNK_BYTES):
@@ -344,7 +344,7 @@ class RegionBlobs:
             if not (isinstance(last_error, InfrastructureError) or last_error.reason in transient):
                 raise last_error
             if last_error.reason is Reason.STORE_UNAVAILABLE and backoff_s > MIN_BACKOFF_S:
-                report_blocked(f"waiting for the region: {last_error.message}")
+                report_blocked(last_error.message)
             _log.info("blob service unavailable", error=last_error.message, retry_in_s=backoff_s)
             await asyncio.sleep(backoff_s * (0.5 + self._rng.random()))
             backoff_s = min(backoff_s * 2, MAX_BACKOFF_S)

@@ -50,6 +50,7 @@ from edge_agent.supervisor.machine.walk import WalkError, walk
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.names import TaskName
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.units import format_size
 
 _PIN = "pin-"
@@ -161,7 +162,7 @@ class DirectoryCache:
         Path(run.directories.root, LOGS, _PIN + key).touch()
         lock = self._locks.setdefault(key, asyncio.Lock())
         if lock.locked():
-            run.progress(f"{field}: waiting for another run that prepares it")
+            run.progress(StagingProgress(ProgressStep.WAITING_FOR_CACHE, field))
         async with lock:
             new = _Entry(self._root / f"{key}.{secrets.token_hex(12)}")
             entry = self._entries[key] = self._entries.pop(key, new)

@@ -13,12 +13,13 @@ from typing import Self
 
 from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.chunks import ReadChunk, write_chunked
-from edge_agent.run_files.progress import TransferText
+from edge_agent.run_files.progress import ProgressSink, TransferMeter
 from edge_agent.run_files.tree_pool import remove_tree
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES, ChunkLists
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, count_directories
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.units import format_size
 from intertie.tree.bundle import decode_header, is_bundle
@@ -53,11 +54,11 @@ class FileStager:
         with FileStager(cache, blobs.download, "run.files", run.progress) as files:
             await files.write(root, await files.expand(entries), uid, max_bytes)
 
-    `label` starts the progress texts and errors.
+    `label` is the field of the spec that its progress and errors name.
     """
 
     def __init__(
-        self, cache: BlobCache, download: Download, label: str, progress: Callable[[str], None]
+        self, cache: BlobCache, download: Download, label: str, progress: ProgressSink
     ) -> None:
         self._cache = cache
         self._download = download
@@ -123,7 +124,7 @@ class FileStager:
         whole = [ref for ref in writer.files if ref.sha256 not in self._chunks]
         await self._fetch(ref for ref in whole if ref.sha256 not in self._bundled)
         await self._write_chunked(root, writer)
-        self._progress(f"{self._label}: writing {len(entries)} files")
+        self._progress(StagingProgress(ProgressStep.WRITING, self._label))
         await asyncio.to_thread(self._write, writer, whole, link=read_only or uid is not None)
 
     async def _write_chunked(self, root: Path, writer: TreeWriter) -> None:
@@ -134,12 +135,12 @@ class FileStager:
             if len(self._chunks[ref.sha256]) != -(-ref.size // CHUNK_BYTES):
                 raise invalid("files", f"{ref.path[:120]!r} does not have {ref.size} bytes")
         done, total = 0, sum(ref.size for ref in files)
-        describe = TransferText(self._label)
+        meter = TransferMeter(self._label)
 
         def on_written(size: int) -> None:
             nonlocal done
             done += size
-            self._progress(describe(done, total))
+            self._progress(meter(done, total))
 
         before = await asyncio.to_thread(lambda: set(root.iterdir()))
         try:
@@ -185,7 +186,7 @@ class FileStager:
                 active.remove(sha256)
                 done += size
 
-        describe = TransferText(self._label)
+        meter = TransferMeter(self._label)
         reported = -1
         count = min(len(sizes), _CONCURRENT_DOWNLOADS)
         workers = {asyncio.create_task(work()) for _ in range(count)}
@@ -200,7 +201,7 @@ class FileStager:
                 received = done + sum(map(self._cache.partial_size, active))
                 if received != reported:  # Otherwise the text may say what the transfer waits for.
                     reported = received
-                    self._progress(describe(received, sum(sizes.values())))
+                    self._progress(meter(received, sum(sizes.values())))
         finally:
             for worker in workers:
                 worker.cancel()

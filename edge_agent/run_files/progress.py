@@ -6,42 +6,45 @@ from contextvars import ContextVar
 
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import Clock
-from intertie.model.units import format_millis, format_size
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 
 MIN_INTERVAL_S, MAX_INTERVAL_S = 1.0, 30.0
 _GROWTH = 1.2
 _MIN_RATE_S = 5.0
 """A rate over less time says little."""
 
+ProgressSink = Callable[[StagingProgress], None]
+
 
 class ProgressReporter:
-    """A context that yields a function for progress texts, and sends the latest one periodically.
+    """A context that yields a `ProgressSink`, and sends the latest progress periodically.
 
     The interval grows, so a short staging sends nothing and a long one sends two reports a minute.
     """
 
-    def __init__(self, send: Callable[[str], None]) -> None:
+    def __init__(self, send: ProgressSink) -> None:
         self._send = send
-        self._latest = self._sent = ""
+        self._latest: StagingProgress | None = None
+        self._sent: StagingProgress | None = None
 
-    def __enter__(self) -> Callable[[str], None]:
+    def __enter__(self) -> ProgressSink:
         self._report(MIN_INTERVAL_S)
         return self._update
 
     def __exit__(self, *_: object) -> None:
         self._timer.cancel()
 
-    def latest(self) -> str:
-        """Return the newest text, even if it has not been sent."""
+    def latest(self) -> StagingProgress | None:
+        """Return the newest progress, even if it has not been sent."""
         return self._latest
 
-    def _update(self, text: str) -> None:
-        self._latest = text
+    def _update(self, progress: StagingProgress) -> None:
+        self._latest = progress
 
     def _report(self, interval_s: float) -> None:
-        if (text := self._latest) != self._sent:
-            self._sent = text
-            self._send(text)
+        if (progress := self._latest) is not None and progress != self._sent:
+            self._sent = progress
+            self._send(progress)
         following_s = min(interval_s * _GROWTH, MAX_INTERVAL_S)
         self._timer = asyncio.get_running_loop().call_later(interval_s, self._report, following_s)
 
@@ -80,36 +83,29 @@ def report_blocked(reason: str) -> None:
         watch.report(reason)
 
 
-class TransferText:
-    """Describes one download, as in `data[0]: 1.2GiB of 4.0GiB (30%), 40.0MiB/s, 1m11s left`."""
+class TransferMeter:
+    """Measures the rate of one download for a field of the spec."""
 
     def __init__(self, field: str, clock: Clock | None = None) -> None:
         self._field = field
         self._clock = clock or SystemClock()
         self._first: tuple[int, int] | None = None
-        self._last: tuple[int, str] | None = None
+        self._last: StagingProgress | None = None
 
-    def __call__(self, done: int, total: int) -> str:
-        """Return the text for a number of bytes. `total` is 0 if unknown.
+    def __call__(self, done: int, total: int) -> StagingProgress:
+        """Return the progress for a number of bytes. `total` is 0 if unknown.
 
-        The text changes only with `done`, because a new text counts as progress.
+        The result changes only with `done`, because any change renews the time limit of staging.
         """
-        if self._last is None or self._last[0] != done:
-            self._last = (done, self._describe(done, total))
-        return self._last[1]
+        if self._last is None or self._last.done_bytes != done:
+            rate = self._rate(done)
+            self._last = StagingProgress(ProgressStep.DOWNLOADING, self._field, done, total, rate)
+        return self._last
 
-    def _describe(self, done: int, total: int) -> str:
-        text = f"{self._field}: {format_size(done)}"
-        if total:
-            text += f" of {format_size(total)} ({min(100, done * 100 // total)}%)"
+    def _rate(self, done: int) -> int:
         # The first report may count bytes that an earlier attempt left, so the rate starts there.
         now_ns = self._clock.now().boot_ns
         self._first = self._first or (now_ns, done)
         first_ns, first_done = self._first
         elapsed_s = (now_ns - first_ns) / 1e9
-        rate = int((done - first_done) / elapsed_s) if elapsed_s >= _MIN_RATE_S else 0
-        if rate > 0:
-            text += f", {format_size(rate)}/s"
-            if total > done:
-                text += f", {format_millis(max(1, (total - done) // rate) * 1000)} left"
-        return text
+        return int((done - first_done) / elapsed_s) if elapsed_s >= _MIN_RATE_S else 0

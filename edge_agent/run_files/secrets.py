@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
 from edge_agent.domain.events import RunKey
+from edge_agent.run_files.progress import ProgressSink
 from intertie.model.agent_session import StartRun
 from intertie.model.secrets import secret_names
 
-Progress = Callable[[str], None]
-Fetch = Callable[[StartRun, Progress], Awaitable[Mapping[str, str]]]
+Fetch = Callable[[StartRun, ProgressSink], Awaitable[Mapping[str, str]]]
 
 
 class RunSecrets:
@@ -19,7 +19,7 @@ class RunSecrets:
         self._fetches: dict[RunKey, asyncio.Future[Mapping[str, str]]] = {}
 
     async def get(
-        self, command: StartRun, progress: Progress = lambda _: None
+        self, command: StartRun, progress: ProgressSink = lambda _: None
     ) -> Mapping[str, str]:
         """Return the values by name. Raises IntertieError if they will never be available."""
         if not secret_names(command.execution):
@@ -43,7 +43,9 @@ class RunSecrets:
         for key in list(self._fetches):
             self.discard(key)
 
-    def _start(self, command: StartRun, progress: Progress) -> asyncio.Future[Mapping[str, str]]:
+    def _start(
+        self, command: StartRun, progress: ProgressSink
+    ) -> asyncio.Future[Mapping[str, str]]:
         key = RunKey(command.task, command.token)
         if key not in self._fetches:
             self._fetches[key] = asyncio.ensure_future(self._fetch(command, progress))

@@ -15,6 +15,7 @@ import msgspec
 
 from edge_agent.devices.cdi import ContainerEdits
 from edge_agent.run_files.directories import RunDirectories
+from edge_agent.run_files.progress import ProgressSink
 from intertie.base.values import Value, field
 from intertie.model.agent_session import StartRun
 
@@ -73,7 +74,7 @@ class StagingContext:
     command: StartRun
     directories: RunDirectories
     uid: int | None
-    progress: Callable[[str], None]
+    progress: ProgressSink
     """Reports the current activity to the user. It is cheap and thread-safe, and only some calls
     reach the user. The text must not include a secret. A region that stores the payload withholds
     all texts that it does not know from the federation."""

@@ -15,7 +15,7 @@ from edge_agent.drivers.delegation import NotDelegatedError, claim_cgroup
 from edge_agent.drivers.device_access import rdma_files
 from edge_agent.sandbox.runtime import HOST_NETWORK
 from edge_agent.selftest import remedies
-from edge_agent.selftest.result import NEEDS_SANDBOX, SANDBOX_OFF, Support, usable_network
+from edge_agent.selftest.result import NEEDS_SANDBOX, Support, usable_network
 from edge_agent.selftest.trials import Trial, TrialResult, Trials, TrialSettings, open_trials
 from edge_agent.supervisor.machine import project_quota
 from intertie.base.values import changed
@@ -80,7 +80,7 @@ async def _check(
 def _check_installation(settings: TrialSettings) -> Support:
     """Return what is known not to work without trying it. Blocks."""
     if settings.sandbox.mode == "off":
-        return _without_sandbox(SANDBOX_OFF)
+        return changed(_without_sandbox("sandbox.mode is `off`"), is_sandbox_off=True)
     if settings.uid is None and os.geteuid() == 0:
         return _without_sandbox("tasks would be root on the host; set uid_base above 0")
     if problem := remedies.missing_programs("crun", "catatonit") or remedies.outdated_crun():

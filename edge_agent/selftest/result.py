@@ -9,7 +9,6 @@ from intertie.base.values import Value, changed, field
 from intertie.errors import Reason, error
 from intertie.model.pool import NO_TASKS, NodeCapability
 
-SANDBOX_OFF = "sandbox.mode is `off`"
 NEEDS_SANDBOX = "needs the sandbox"
 _NO_SANDBOX_REMEDY = (
     "Run intertie server agent doctor. To run tasks without a sandbox and with the host's "
@@ -25,6 +24,7 @@ class Support(Value, frozen=True, kw_only=True):
         tasks: No task can run.
         installation: The users of tasks cannot read the agent's files, so no task can be staged.
         limits: The kernel does not enforce some or all limits of a run.
+        is_sandbox_off: The operator has turned the sandbox off.
         network: The filtered network of the sandbox.
         veth: That network uses only slirp4netns. This is slower, but not a problem.
         image_users: An image has only one user ID. That is normal without root, so it is not
@@ -42,6 +42,7 @@ class Support(Value, frozen=True, kw_only=True):
     installation: str = ""
     limits: str = ""
     sandbox: str = ""
+    is_sandbox_off: bool = False
     network: str = ""
     veth: str = "needs the filtered network"
     images: str = ""
@@ -70,11 +71,11 @@ class Support(Value, frozen=True, kw_only=True):
     def problems(self) -> dict[str, str]:
         """The parts that an operator can repair, without mere consequences and own choices."""
         found = self.parts | {f"device {index}": text for index, text in self.devices.items()}
-        return {
-            part: text
-            for part, text in found.items()
-            if text not in ("", NEEDS_SANDBOX, SANDBOX_OFF)
-        }
+        if self.sandbox:
+            del found["network"], found["images"]
+        if self.is_sandbox_off:
+            del found["sandbox"]
+        return {part: text for part, text in found.items() if text}
 
 
 def restrict(sandbox: Sandbox, support: Support) -> None:

@@ -37,8 +37,8 @@ from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.egress import EgressRule
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import Resources
-from intertie.model.units import format_size
 
 ROOT = "/intertie/python"
 VENV = f"{ROOT}/venv"
@@ -190,8 +190,12 @@ class PythonBuilder:
             # is in both directories, so each may reach the limit.
             added = disk_usage(downloads, used + max_bytes) - used
             size = disk_usage(job.entry.parent, max_bytes)
-            written = format_size(size + max(0, added))
-            run.progress(f"run.python: {job.progress.text()}, {written} written")
+            written = size + max(0, added)
+            run.progress(
+                StagingProgress(
+                    ProgressStep.BUILDING, "run.python", written, detail=job.progress.text()
+                )
+            )
             return max(size, added)
 
         return await with_size_limit(
@@ -202,7 +206,6 @@ class PythonBuilder:
             max_bytes=max_bytes,
             cache_bytes=self._cache.max_bytes,
             limit_text=limit_text,
-            is_silent=True,
         )
 
     async def _install(self, job: _Job) -> BuildReport:

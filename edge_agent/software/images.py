@@ -32,6 +32,7 @@ from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model.images import ImageReference, parse_image
 from intertie.model.names import TaskName
 from intertie.model.pool import Device
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 
 QUERY_TIMEOUT_S = 60
 STALL_S = 300
@@ -139,7 +140,7 @@ class ImageStep:
         limits = HelperLimits.of(run.command, "run.image", MIN_TRANSFER_BYTES)
         source = _Source(image, json.dumps({"auths": auths}).encode(), limits)
         if not image.digest:
-            run.progress("run.image: resolving the tag")
+            run.progress(StagingProgress(ProgressStep.RESOLVING, "run.image"))
             # For a multi-architecture image this is the index, which is the same on every node.
             manifest = await self._inspect(source, "--raw")
             image = changed(image, digest=f"sha256:{hashlib.sha256(manifest).hexdigest()}")
@@ -205,7 +206,10 @@ class ImageStep:
                 arguments = (*copy, f"docker://{source.image}", f"oci:{layout}")
                 download = self._skopeo(source, arguments, mounts)
                 try:
-                    await limit(download, files, run, "run.image: downloading", stall_s=STALL_S)
+                    step = StagingProgress(ProgressStep.DOWNLOADING, "run.image")
+                    await limit(
+                        download, files, run, "run.image: downloading", step=step, stall_s=STALL_S
+                    )
                     break
                 except IntertieError as exc:
                     if exc.reason is not Reason.UNREACHABLE or delay_s is None:
@@ -218,7 +222,8 @@ class ImageStep:
                 mounts=mounts,
                 network=False,
             )
-            result = await limit(helper, files / "rootfs", run, "run.image: unpacking")
+            step = StagingProgress(ProgressStep.UNPACKING, "run.image")
+            result = await limit(helper, files / "rootfs", run, "run.image: unpacking", step=step)
             if path := result.stdout.decode(errors="replace").strip()[:200]:
                 raise invalid("run.image", f"has a layer with the unsafe path {path!r}")
             if result.code:

@@ -11,7 +11,9 @@ from edge_agent.run_files.directory_cache import disk_usage
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.sandbox.runtime import HelperResult
 from intertie.base.background import cancel_and_wait
+from intertie.base.values import changed
 from intertie.errors import Reason, error
+from intertie.model.run_conditions import StagingProgress
 from intertie.model.spec import Resources
 from intertie.model.units import format_size
 
@@ -55,7 +57,7 @@ async def with_size_limit(
     cache_bytes: int,
     stall_s: float = float("inf"),
     limit_text: str = "",
-    is_silent: bool = False,
+    step: StagingProgress | None = None,
 ) -> T:
     """Await `work`, which fills `directory`, and report the directory's size as progress.
 
@@ -68,7 +70,7 @@ async def with_size_limit(
         cache_bytes: The size of the node's cache.
         stall_s: The longest time without a change of size.
         limit_text: Describes `max_bytes`, unless that is the operator's limit.
-        is_silent: `work` reports its progress itself.
+        step: What to report with the size. None if `work` reports its progress itself.
 
     Raises:
         IntertieError: TOO_LARGE, CACHE_FULL, UNREACHABLE after a stall, or the error of `work`.
@@ -103,8 +105,8 @@ async def with_size_limit(
                 last_size, changed_at = size, started
             elif started - changed_at > stall_s:
                 raise error(Reason.UNREACHABLE, f"{activity} made no progress for {stall_s:g}s.")
-            if not is_silent:
-                run.progress(f"{activity} ({format_size(size)})")
+            if step is not None:
+                run.progress(changed(step, done_bytes=size))
     finally:
         if not task.done():
             await cancel_and_wait(task)

@@ -75,7 +75,8 @@ class Collector:
         with self._bulkhead.catch(key, "snapshot", internal_errors.append):
             if request.command.workspace is not None:
                 home = self._checkpoints.for_home(key, request.slot)
-                saved, warnings = await home.save_final(request.snapshot)
+                saved, condition = await home.save_final(request.snapshot)
+                result = changed(result, conditions=(condition,))
             else:
                 snapshotter = self._checkpoints.for_run(key, request.slot)
                 saved, warnings = await snapshotter.upload_final(request.snapshot, request.end)

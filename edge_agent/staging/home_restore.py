@@ -9,7 +9,7 @@ from pathlib import Path
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunks import write_chunked
 from edge_agent.run_files.files import space_needed
-from edge_agent.run_files.progress import TransferText
+from edge_agent.run_files.progress import TransferMeter
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
 from intertie.errors import Reason, error
@@ -47,14 +47,14 @@ class HomeRestorer:
         await asyncio.to_thread(self._finish)
 
     async def _write(self, manifest: Manifest) -> None:
-        describe = TransferText("checkpoint")
+        meter = TransferMeter("checkpoint")
         total = manifest.size
         done = 0
 
         def on_written(size: int) -> None:
             nonlocal done
             done += size
-            self._run.progress(describe(done, total))
+            self._run.progress(meter(done, total))
 
         separate = [ref for ref in manifest.files if not is_bundle(ref)]
         writer = await asyncio.to_thread(self._writer, separate)

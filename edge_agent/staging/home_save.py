@@ -22,9 +22,9 @@ from intertie.errors import IntertieError
 from intertie.model.chunks import CHUNK_BYTES, digest_of_chunks
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, encode_manifest
 from intertie.model.outputs import BUNDLE_PREFIX
+from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
-from intertie.model.workspaces import HOME_INCOMPLETE, HOME_SAVED
 from intertie.tree.reader import RefusedError, TreeReader
 
 _PASSES = 3
@@ -60,14 +60,17 @@ class HomeSaver:
             saved = None
         return SnapshotTaken(key=request.key, saved=saved, problem=problem)
 
-    async def save_final(self, request: TakeSnapshot) -> tuple[SavedCheckpoint | None, list[str]]:
-        """Save the home of an ended run. Also return a report for the run's message."""
+    async def save_final(
+        self, request: TakeSnapshot
+    ) -> tuple[SavedCheckpoint | None, RunCondition]:
+        """Save the home of an ended run. Also return whether the save is complete."""
         for delay_s in _FINAL_RETRIES_S:
             await asyncio.sleep(delay_s)
             saved, problem = await self._try_save(request, is_final=True)
             if saved is not None or not self._tree.root.exists():
                 break
-        return saved, [HOME_INCOMPLETE + problem if problem else HOME_SAVED]
+        kind = ConditionKind.HOME_INCOMPLETE if problem else ConditionKind.HOME_SAVED
+        return saved, RunCondition(kind=kind, detail=problem)
 
     async def _try_save(
         self, request: TakeSnapshot, *, is_final: bool

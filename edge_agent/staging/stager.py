@@ -18,8 +18,8 @@ from edge_agent.domain.events import (
     ImageResolved,
     Stage,
     Staged,
+    StagingAdvanced,
     StagingFailed,
-    StagingProgress,
 )
 from edge_agent.domain.frameworks import missing_last_ckpt
 from edge_agent.run_files.blobs import RegionBlobs
@@ -27,7 +27,12 @@ from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.files import FileStager
 from edge_agent.run_files.image_users import share_checkpoint
-from edge_agent.run_files.progress import ProgressReporter, TransferWatch, current_watch
+from edge_agent.run_files.progress import (
+    ProgressReporter,
+    ProgressSink,
+    TransferWatch,
+    current_watch,
+)
 from edge_agent.run_files.results import mark_staged
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.steps import Prepared, StagingContext, StagingStep
@@ -40,8 +45,10 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest, merge_trees, tree_size
 from intertie.model.outputs import OutputPatterns
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
@@ -87,11 +94,12 @@ class Stager:
     async def stage(self, request: Stage, post: EventSink) -> Staged | StagingFailed:
         """Stage a run and return the event that reports the result. `post` gets its progress."""
         reporter = ProgressReporter(
-            lambda text: post(StagingProgress(key=request.key, message=text))
+            lambda latest: post(StagingAdvanced(key=request.key, progress=latest))
         )
         try:
             with reporter as progress:
-                watch = TransferWatch(progress)
+                waiting = StagingProgress(ProgressStep.WAITING_FOR_REGION)
+                watch = TransferWatch(lambda why: progress(changed(waiting, detail=why)))
                 current_watch.set(watch)
                 return await with_time_limit(
                     self._stage(request, progress, post),
@@ -101,16 +109,18 @@ class Stager:
                     reporter.latest,
                 )
         except IntertieError as exc:
-            evidence = "staging_user" if exc.reason in _BAD_FILES else "staging"
+            evidence = Evidence.STAGING_USER if exc.reason in _BAD_FILES else Evidence.STAGING
             return StagingFailed(key=request.key, message=str(exc), evidence=evidence)
         except OSError as exc:
             if exc.errno in _BAD_PATHS:
                 message = f"a path of the task's files or inputs is unusable: {exc.strerror}"
-                return StagingFailed(key=request.key, message=message, evidence="staging_user")
+                return StagingFailed(
+                    key=request.key, message=message, evidence=Evidence.STAGING_USER
+                )
             return StagingFailed(key=request.key, message=f"error on the node: {exc.strerror}")
 
     async def _stage(
-        self, request: Stage, progress: Callable[[str], None], post: EventSink
+        self, request: Stage, progress: ProgressSink, post: EventSink
     ) -> Staged | StagingFailed:
         directories = self._trees.create(request.key, request.slot)
         uid = self._directories.uid(request.slot)
@@ -132,7 +142,11 @@ class Stager:
             for step in self._steps:
                 prepared = await step.prepare(context, prepared)
         except IntertieError as exc:
-            evidence = "staging_user" if isinstance(exc, CallerError) else "staging_transient"
+            evidence = (
+                Evidence.STAGING_USER
+                if isinstance(exc, CallerError)
+                else Evidence.STAGING_TRANSIENT
+            )
             message = mask_text(str(exc), secrets.values())
             return StagingFailed(key=request.key, message=message, evidence=evidence)
         if prepared != Prepared():
@@ -154,7 +168,7 @@ class Stager:
             # The federation decides whether the task waits for it or starts without it.
             why = mask_text(exc.message, secrets.values())
             message = f"the checkpoint could not be restored; {why}"
-            return StagingFailed(key=request.key, message=message, evidence="checkpoint")
+            return StagingFailed(key=request.key, message=message, evidence=Evidence.CHECKPOINT)
         has_owners = prepared.image is not None and prepared.image.has_owners
         if uid is not None and has_owners and start.workspace is None:  # ssh checks modes.
             await asyncio.to_thread(share_checkpoint, directories, uid)
@@ -189,7 +203,7 @@ class Stager:
                     for rank in found[0]:
                         stager.use_chunks(rank.chunks, partial(read_fetched, found[1]))
                     return await self._write_snapshot(run, snapshot, found[0], stager)
-        run.progress("checkpoint: waiting for the region to provide it")
+        run.progress(StagingProgress(ProgressStep.WAITING_FOR_REGION, "checkpoint"))
         ranks = []
         for digest in digests:
             manifest = await self._blobs.get(digest, MAX_BYTES, run.command.task)
@@ -224,7 +238,7 @@ class Stager:
 def _out_of_space(request: Stage, why: str) -> StagingFailed:
     """The snapshot is intact, so the task must neither give it up nor use an older one."""
     message = f"{why} The snapshot was not restored, and is kept"
-    return StagingFailed(key=request.key, message=message, evidence="staging_space")
+    return StagingFailed(key=request.key, message=message, evidence=Evidence.STAGING_SPACE)
 
 
 async def _add_last_ckpt(

@@ -14,7 +14,10 @@ _MAX_STEP_MS = 10_000
 
 
 async def with_time_limit(
-    work: Awaitable[T], limit_ms: int, is_attached: Callable[[], bool], progress: Callable[[], str]
+    work: Awaitable[T],
+    limit_ms: int,
+    is_attached: Callable[[], bool],
+    progress: Callable[[], object],
 ) -> T:
     """Await `work`, and cancel it when `progress` has not changed for `limit_ms`.
 

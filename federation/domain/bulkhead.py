@@ -6,7 +6,7 @@ See `serverlib.runtime.bulkhead`.
 from federation.domain import events
 from intertie.base.values import changed
 from intertie.model.federation_session import RunUpdate
-from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.model.states import FailureClass, Outcome, Party, RunState
 from serverlib.runtime.bulkhead import Origin
 from serverlib.runtime.effects import Tick
 
@@ -68,7 +68,7 @@ def replacement_for(event: events.MessageReceived) -> events.MessageReceived | N
         state=RunState.ENDED,
         outcome=Outcome.FAILED,
         failure_class=FailureClass.INTERNAL,
-        cause="task",
+        cause=Party.TASK,
         message=REPORT_FAILED,
         run_ms=update.run_ms,  # It counts against the task's budget.
     )

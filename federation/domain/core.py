@@ -212,7 +212,7 @@ class FederationCore:
             self.tasks,
             self._links,
             lambda task_id: self._enqueuer.reclassify(task_id),
-            lambda task_id, reason: self._requests.cancel_as("link controller", task_id, reason),
+            lambda *request: self._requests.cancel_as("link controller", *request),
         )
 
     def _init_placement(

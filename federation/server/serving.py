@@ -13,6 +13,7 @@ from intertie.model import names
 from intertie.model.services import Service, ServiceKey
 from intertie.model.validate.services import check_replicas
 from intertie.model.validate.violations import Violations
+from intertie.wire.failures import STAGING_PROGRESS
 from intertie.wire.tasks import REPLICAS, SERVICE
 from serverlib.blobs.root import is_digest
 from serverlib.rpc.call import Context
@@ -84,8 +85,11 @@ class ServingServicer(ServingServiceServicer):
                 site.trust_pem = gateway.trust_pem
                 site.public_certificate = gateway.public_certificate
         for replica in message.replicas:
-            wait = core.explainer.wait_of(core.tasks.live[replica.task], self._clock.now())
+            task = core.tasks.live[replica.task]
+            wait = core.explainer.wait_of(task, self._clock.now())
             replica.message = wait.detail if wait else ""
+            if task.run is not None and task.run.progress is not None:
+                STAGING_PROGRESS.fill(task.run.progress, replica.progress)
         return message
 
 

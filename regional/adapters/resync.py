@@ -12,8 +12,7 @@ from intertie.billing.metering.grant import SignedGrant
 from intertie.model.federation_session import ResyncPage, ResyncRequest, ResyncRun
 from intertie.model.report_limits import within_limits
 from regional.domain.rows import DONE, GRANT, LISTED, RUN, SHARD
-from regional.domain.runs.gangs import build_update
-from regional.domain.runs.redaction import redact
+from regional.domain.runs.redaction import redacted_update
 from regional.domain.runs.run import RegionRun, key_of
 
 PAGE_ROWS = 200
@@ -57,7 +56,7 @@ async def _describe_run(store: Store, head: RegionRun) -> ResyncRun | None:
     stored = await store.get(SHARD, GRANT, head.key)
     signed = _grant(stored) if stored is not None else _NO_GRANT
     return ResyncRun(
-        update=within_limits(redact(build_update(ranks), head)),
+        update=within_limits(redacted_update(ranks)),
         variant=head.request.variant,
         grant=signed.grant,
         grant_index=signed.index,

@@ -10,6 +10,7 @@ from intertie.model.agent_session import (
     Heartbeat,
     UsageSample,
 )
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import Assignment
 from intertie.model.states import RunState
 from regional.domain.events import (
@@ -23,7 +24,7 @@ from regional.domain.events import (
 from serverlib.runtime.bulkhead import Origin
 
 REPORT_FAILED = "the region could not apply a report of its node because of an internal error"
-_FENCING_EVIDENCE = ("lost", "unkillable")
+_FENCING_EVIDENCE = (Evidence.LOST, Evidence.UNKILLABLE)
 """The evidence that says whether the processes of an ended run are known to be dead."""
 
 
@@ -62,7 +63,7 @@ def replacement_for(event: RegionEvent) -> RegionEvent | None:
                 task=message.task,
                 token=message.token,
                 state=RunState.ENDED,
-                evidence={**evidence, "internal": REPORT_FAILED},
+                evidence={**evidence, Evidence.INTERNAL: REPORT_FAILED},
             )
             return changed(event, message=ended)
         case AgentRunUpdate() | UsageSample() | CheckpointOffer():

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from intertie.base.values import changed
 from intertie.billing.metering import records
 from intertie.errors import Reason, error
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed
@@ -75,7 +75,7 @@ class RunRequests:
             message = f"{request.task} has no active run in this region."
             self.effects.fail(request, error(Reason.NOT_FOUND, message))
             return
-        stop = StopIntent(outcome=Outcome.EVICTED, reason=request.reason, cause="owner")
+        stop = StopIntent(outcome=Outcome.EVICTED, reason=request.reason, cause=Party.OWNER)
         self.effects.reply(request, self.stop_run(run, stop), result=run.key)
 
     def adjust_usage(self, request: AdjustUsage) -> None:

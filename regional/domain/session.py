@@ -18,8 +18,8 @@ from regional.domain.effects import Alarm, CloseFederationSession, EffectBuffer,
 from regional.domain.events import FederationConnected, FederationDisconnected, RenewalSent
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.rows import HIGH_WATER, LEADER, SHARD, SINGLETON_KEY
-from regional.domain.runs.gangs import build_update, inventory_entry
-from regional.domain.runs.redaction import redact
+from regional.domain.runs.gangs import inventory_entry
+from regional.domain.runs.redaction import redacted_update
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
 from regional.domain.settings import Site, Timing
@@ -229,7 +229,7 @@ class FederationSession:
         if run.native:
             return
         ranks = self.runs.ranks(run)
-        update = within_limits(redact(build_update(ranks), ranks[0]))
+        update = within_limits(redacted_update(ranks))
         may_be_alive = any(map(self.restore.is_held, ranks))
         if not may_be_alive or update.outcome in (None, Outcome.SUCCEEDED):
             self.send(update)

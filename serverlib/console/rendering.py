@@ -16,6 +16,12 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
 from intertie.base.interfaces import Clock
+from intertie.formats.run_status import (
+    format_amount,
+    format_condition,
+    format_step,
+    format_workspace,
+)
 from intertie.formats.text import (
     format_accelerators,
     format_coarse_duration,
@@ -85,7 +91,8 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
         lstrip_blocks=True,
         auto_reload=False,
     )
-    environment.install_gettext_translations(_catalogue(locale), newstyle=True)  # type: ignore[attr-defined]  # added by the extension
+    catalogue = _catalogue(locale)
+    environment.install_gettext_translations(catalogue, newstyle=True)  # type: ignore[attr-defined]  # added by the extension
     environment.globals |= {"language": language, "languages": LANGUAGES}
     environment.filters |= {
         "accelerators": format_accelerators,
@@ -96,9 +103,13 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
         "precise_duration": format_duration,
         "price": _format_price,
         "relative": partial(_format_relative, locale, clock),
+        "run_amount": partial(format_amount, _=catalogue.gettext),
+        "run_condition": partial(format_condition, _=catalogue.gettext),
+        "run_step": partial(format_step, _=catalogue.gettext),
         "size": format_size,
         "trim_zeros": trim_zeros,
         "utc": lambda ms: f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
+        "workspace_details": partial(format_workspace, _=catalogue.gettext),
     }
     return environment
 

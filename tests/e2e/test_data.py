@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from intertie.formats.run_status import format_status
 from intertie.model.spec import DataItem, Residency
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
@@ -106,8 +107,10 @@ async def test_download_resumes_shows_progress_and_is_never_stale(
     item, script = DataItem(name="set", uri=web.url("/set")), "sha256sum < data/set"
     task = await user.submit(script, data=(item,))
     try:
-        text = "data[0]: 2.0MiB of 3.0MiB (66%)"
-        await user.wait_until(task, lambda t: bool(t.run and text in t.run.message), text, 90)
+        text = "data[0]: downloading, 2.0MiB of 3.0MiB (66%)"
+        await user.wait_until(
+            task, lambda t: bool(t.run and text in format_status((), t.run.progress)), text, 90
+        )
     finally:
         web.max_response_bytes = 1 << 40
         web.resumed.set()

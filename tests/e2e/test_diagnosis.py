@@ -13,6 +13,7 @@ import pytest
 from intertie.base.values import changed
 from intertie.formats.specfile import spec_from_dict
 from intertie.model.failure import EvidenceSource
+from intertie.model.run_conditions import ConditionKind
 from intertie.model.spec import Gang, TaskSpec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
@@ -103,13 +104,15 @@ async def test_a_stall_is_a_warning_that_clears_when_quiet_work_resumes(
 ) -> None:
     task = await user.create(_python(user, WAITS, hang_timeout=30_000))
     stalled = await user.wait_until(
-        task, lambda t: t.run is not None and "no progress" in t.run.message, "a warning", 60
+        task, lambda t: t.run is not None and bool(t.run.conditions), "a warning", 60
     )
     for pid in user.processes(task):
         if b"wait_for_data" in Path(f"/proc/{pid}/cmdline").read_bytes():
             os.kill(pid, signal.SIGUSR1)
-    assert not HAS_PY_SPY or "wait_for_data (<string>:4)" in last_run(stalled).message
-    resumed = await user.wait_until(task, lambda t: not last_run(t).message, "no warning")
+    (hang,) = last_run(stalled).conditions
+    assert hang.kind is ConditionKind.POSSIBLE_HANG
+    assert not HAS_PY_SPY or "wait_for_data (<string>:4)" in hang.detail
+    resumed = await user.wait_until(task, lambda t: not last_run(t).conditions, "no warning")
     assert resumed.state is TaskState.RUNNING
     assert "it has made no progress for" in cluster.cli("task", "events", task.id).stdout
 

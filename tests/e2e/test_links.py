@@ -17,6 +17,7 @@ from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
+from intertie.formats.run_status import format_status
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import federation_dns_name
 from intertie.model.meters import EGRESS_METER, LINK_METER
@@ -127,7 +128,9 @@ async def test_a_connection_waits_for_a_hub_that_is_not_listening_yet(
     hub = await user.submit(f"until [ -e {go} ]; do sleep 0.1; done; {python(HUB)}")
     links = (Link(task=hub.id, port=PORT),)
     worker = await user.submit(python(ECHO), connect=links)
-    await user.wait_until(worker, lambda t: "9092 is down" in last_run(t).message, "a warning")
+    await user.wait_until(
+        worker, lambda t: "9092 is down" in format_status(last_run(t).conditions, None), "a warning"
+    )
     neighbour = await user.wait(await user.submit(python(ECHO)))
     assert neighbour.state is TaskState.FAILED
     go.touch()

@@ -10,6 +10,7 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.formats.run_status import format_workspace
 from intertie.model.spec import (
     CheckpointSpec,
     Residency,
@@ -56,7 +57,7 @@ class Lab:
         changes = WorkspaceChanges(resources=changed(SIZE, **resources) if resources else None)
         await asyncio.gather(*(self.client.start_workspace("lab", changes) for _ in range(2)))
         workspace = await self.client.wait_for_workspace("lab")
-        assert workspace.state is WorkspaceState.RUNNING, workspace.details
+        assert workspace.state is WorkspaceState.RUNNING, format_workspace(workspace)
         return workspace
 
     async def stop(self) -> Workspace:
@@ -126,7 +127,7 @@ async def test_a_full_home_is_saved_and_needs_a_larger_disk(lab: Lab) -> None:
     await lab.create()
     await lab.run("echo kept > notes; head -c 99000000 /dev/zero > large", check=False)
     stopped = await lab.stopped()
-    assert "disk" in stopped.details
+    assert "disk" in format_workspace(stopped)
     assert len(stopped.task.runs) == 1
     with pytest.raises(IntertieError, match="but the home has"):
         await lab.start(disk=32 << 20)
@@ -157,7 +158,8 @@ async def test_changing_files_do_not_prevent_saves_and_a_loss_is_reported(
     await lab.run('mkdir -p "$(printf "%0250d/" 1 2 3 4 5)"; echo kept > notes')
 
     async def is_saved() -> bool:
-        if "longer than" not in (await lab.get()).unsaved:
+        unsaved = (await lab.get()).unsaved
+        if unsaved is None or "longer than" not in unsaved.detail:
             return False
         return "notes" in {f.path for f in (await lab.client.get_checkpoint(str(name))).files}
 
@@ -174,7 +176,7 @@ async def test_load_delays_the_idle_stop_and_a_terminal_gets_the_warning(lab: La
     script = "timeout 14 sh -c 'while :; do :; done' || echo computed; sleep 100"
     output = await lab.run(script, terminal=Terminal(), check=False)
     assert b"This workspace is idle" in output.partition(b"computed")[2]
-    assert "idle" in (await lab.stopped()).details
+    assert "idle" in format_workspace(await lab.stopped())
 
 
 @pytest.mark.heavy
@@ -225,7 +227,7 @@ async def test_it_resumes_from_a_periodic_save_when_its_node_is_lost(
     first = last_run(task)
     cluster.crash(first.node)
     await user.wait_until(task, lambda t: last_run(t).token > first.token, "a new run", 90)
-    assert "lost" in (await lab.start()).details
+    assert "lost" in format_workspace(await lab.start())
     assert await lab.run("wc -c < data") == b"1000000\n"
 
 

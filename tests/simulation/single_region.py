@@ -24,6 +24,7 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import (
     Assignment,
     FederationHello,
@@ -350,13 +351,13 @@ class SingleRegion:
 
     def _stop(self, node: ScriptedNode, command: StopRun) -> None:
         if node.cannot_kill:
-            left = {"unkillable": "1", "lost": "1"}
+            left = {Evidence.UNKILLABLE: "1", Evidence.LOST: "1"}
             self._report_state(node, node.runs[command.task], RunState.ENDED, left)
         elif node.stop_takes_ms:
             takes_ms = min(node.stop_takes_ms, command.notice_ms)
             node.stopping.setdefault(command.task, self.now_ns + takes_ms * MS)
         else:
-            self.end(node.id, command.task, signal=15, evidence={"stopped": "1"})
+            self.end(node.id, command.task, signal=15, evidence={Evidence.STOPPED: "1"})
 
     def _end_checkpointed(self) -> None:
         """End the stopping runs that have finished their checkpoint."""
@@ -365,14 +366,16 @@ class SingleRegion:
                 if due_ns <= self.now_ns:
                     del node.stopping[task]
                     ran_ms = (self.now_ns - node.started_ns[task]) // MS
-                    self.end(node.id, task, signal=15, evidence={"stopped": "1"}, ran_ms=ran_ms)
+                    self.end(
+                        node.id, task, signal=15, evidence={Evidence.STOPPED: "1"}, ran_ms=ran_ms
+                    )
 
     def _report_state(
         self,
         node: ScriptedNode,
         command: StartRun,
         state: RunState,
-        evidence: dict[str, str] | None = None,
+        evidence: dict[Evidence, str] | None = None,
     ) -> None:
         update = AgentRunUpdate(
             task=command.task,
@@ -394,7 +397,7 @@ class SingleRegion:
         *,
         exit_code: int | None = None,
         signal: int = 0,
-        evidence: dict[str, str] | None = None,
+        evidence: dict[Evidence, str] | None = None,
         ran_ms: int = 1_000,
     ) -> None:
         """End a run on a node and report its final usage sample."""

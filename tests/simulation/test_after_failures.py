@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from federation.domain.events import CreateTask, RetryTask
 from intertie.base.values import changed
+from intertie.model.evidence import Evidence
 from intertie.model.names import TaskName, task_id
 from intertie.model.spec import TaskSpec, Tolerance
 from intertie.model.states import RunState, TaskState
@@ -50,7 +51,7 @@ def _retry(world: SingleRegion, task: Task) -> object:
     )
 
 
-def _fails(world: SingleRegion, task: Task, evidence: dict[str, str]) -> str:
+def _fails(world: SingleRegion, task: Task, evidence: dict[Evidence, str]) -> str:
     """Fail the task's current run, and return the name of its node."""
     [node] = world.nodes_running(_name(task))
     world.end(node, _name(task), signal=9, evidence=evidence)
@@ -62,10 +63,14 @@ def test_task_with_the_same_failure_on_two_nodes_is_held_until_retried(
 ) -> None:
     task = submit(spec)
     world.run(500)
-    first = _fails(world, task, {"staging_transient": "cannot open /data/1/x", "tail": "ab"})
+    first = _fails(
+        world, task, {Evidence.STAGING_TRANSIENT: "cannot open /data/1/x", Evidence.TAIL: "ab"}
+    )
     world.kill(first)  # Forces the retry onto the other node.
     world.run(5_000)
-    second = _fails(world, task, {"staging_transient": "cannot open /data/2/x", "tail": "ab"})
+    second = _fails(
+        world, task, {Evidence.STAGING_TRANSIENT: "cannot open /data/2/x", Evidence.TAIL: "ab"}
+    )
     after = world.task(task.id)
     assert after.state is TaskState.HELD, "two of three attempts, but the same failure"
     assert after.held is not None
@@ -87,10 +92,10 @@ def test_the_same_fault_of_two_nodes_does_not_hold_the_task(
 ) -> None:
     task = submit(spec)
     world.run(500)
-    first = _fails(world, task, {"staging": "sandbox: Operation not supported"})
+    first = _fails(world, task, {Evidence.STAGING: "sandbox: Operation not supported"})
     world.kill(first)
     world.run(5_000)
-    _fails(world, task, {"staging": "sandbox: Operation not supported"})
+    _fails(world, task, {Evidence.STAGING: "sandbox: Operation not supported"})
     assert world.task(task.id).state is TaskState.PENDING
 
 
@@ -103,7 +108,7 @@ def test_node_is_quarantined_after_different_tasks_fail_on_it(
     for n, kind in enumerate("abc"):
         task = _submit_as(world, f"team-{kind}", changed(once, name=kind), n + 1)
         world.run(1_000)
-        assert _fails(world, task, {"staging": f"{kind}: no driver"}) == bad
+        assert _fails(world, task, {Evidence.STAGING: f"{kind}: no driver"}) == bad
         assert world.task(task.id).state is TaskState.HELD
     assert (QUARANTINED, bad) in world.region_rows
     waiting = submit(spec)

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from intertie.model.evidence import Evidence
 from intertie.model.names import TaskName
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, TaskState
@@ -58,7 +59,7 @@ def test_unkillable_stay_run_is_not_restarted_until_it_exits(
         assert world.nodes_running(_name(task)) == [node]
     assert _processes(world, task) == 1
     world.nodes[node].cannot_kill = False
-    world.end(node, _name(task), signal=9, evidence={"stopped": "1"}, ran_ms=60_000)
+    world.end(node, _name(task), signal=9, evidence={Evidence.STOPPED: "1"}, ran_ms=60_000)
     assert world.task(task.id).runs[0].outcome is Outcome.EVICTED
     world.run(60_000)
     assert len(world.nodes_running(_name(task))) == 1
@@ -108,7 +109,7 @@ def test_removed_node_gets_no_work_until_its_old_run_stops(
     world.run(10_000)
     assert len(node.processes) == 1, "no new work while the old run exists"
     node.cannot_kill = False
-    world.end(name, _name(task), signal=9, evidence={"stopped": "1"}, ran_ms=10_000)
+    world.end(name, _name(task), signal=9, evidence={Evidence.STOPPED: "1"}, ran_ms=10_000)
     world.run(5_000)
     assert world.nodes_running(_name(task)) == [other]
     assert len(node.processes) > 1, "the node gets work again"

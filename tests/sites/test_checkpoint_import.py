@@ -38,7 +38,7 @@ def test_an_import_resumes_after_each_outage_and_shows_its_progress(bed: Bed) ->
 
     def has_advanced() -> bool:
         shown = " ".join(laptop.run("intertie task show load").split())
-        found = re.search(r"from eu: \S+ of \S+ \((\d+)%\), \S+/s, \S+ left", shown)
+        found = re.search(r"from eu .* \S+ of \S+ \((\d+)%\), \S+/s, \S+ left", shown)
         assert found is not None, shown
         assert int(found[1]) > percents[-1], shown
         percents.append(int(found[1]))

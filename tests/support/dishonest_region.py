@@ -27,6 +27,7 @@ from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import REPORT, Gateway
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.outputs import BUNDLE_PREFIX
+from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.states import FailureClass, Outcome, RunState, WaitReason
 from intertie.model.task import CheckpointRef, StoredFile, Wait
@@ -67,7 +68,9 @@ def failed_with(text: str, failures: int = 1) -> dict[str, Any]:
         diagnosis=diagnosis,
     )
     return {
-        **dict.fromkeys(("node", "cause", "message"), text),
+        **dict.fromkeys(("node", "message"), text),
+        "conditions": (RunCondition(kind=ConditionKind.HOME_INCOMPLETE, detail=text),),
+        "progress": StagingProgress(ProgressStep.DOWNLOADING, short, detail=short),
         **dict.fromkeys(("nodes", "excluded", "placement_reasons"), (text,)),
         "failure_class": FailureClass.IO,
         "failures": (failure,) * failures,

@@ -217,14 +217,16 @@ class CoreHarness:
         """Create a task or an array and return it."""
         return reply(self.create(spec, **more), Task)
 
-    def cancel(self, task: Task, *, etag: str = "", project: str = PROJECT) -> list[object]:
+    def cancel(
+        self, task: Task, *, etag: str = "", project: str = PROJECT, reason: str = "enough"
+    ) -> list[object]:
         self._count += 1
         return self.handle(
             CancelTask(
                 correlation_id=self._count,
                 id=task.id,
                 project=project,
-                reason="enough",
+                reason=reason,
                 actor="ann",
                 request_id=f"request-{self._count}",
                 request_digest="d",

@@ -35,7 +35,7 @@ from intertie.billing.pricing.prices import PAYLOAD_TYPE, PriceList
 from intertie.model.money import Money
 from intertie.model.names import shard_of_id
 from intertie.model.shards import MIRROR_SHARD
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from intertie.model.token import Epoch
 from intertie.sdk.metering import grants as pulled
 from intertie.sdk.metering.directory import GRANTS, TRUST, LogDirectory
@@ -151,7 +151,7 @@ class Month:
             records.Span(grant.assigned_ms, grant.assigned_ms + ran_ms, ran_ms),
             outcome=Outcome.RECLAIMED if lost_ms else Outcome.SUCCEEDED,
             time=RunTime(ran_ms - lost_ms, lost_ms, lost_ms),
-            cause="owner" if lost_ms else "task",
+            cause=Party.OWNER if lost_ms else Party.TASK,
             complete=True,
         )
 

@@ -24,6 +24,7 @@ from edge_agent.sandbox.limits import HelperLimits
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.python import PythonStep
 from intertie.base.values import changed
+from intertie.formats.run_status import format_status
 from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.token import Epoch, Token
 from intertie.sdk.membership.selftest import host_problems
@@ -144,7 +145,7 @@ class BuildNode:
             ),
             directories=TreePool(self._directories).create(key, 0),
             uid=self.sandbox.helper_uid,
-            progress=self.progress.append,
+            progress=lambda progress: self.progress.append(format_status((), progress)),
         )
         write_files(Path(run.directories.work), files)
         for path in Path(run.directories.work).rglob("*"):

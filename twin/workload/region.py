@@ -23,7 +23,7 @@ from intertie.model.grid import GridData, GridPoint
 from intertie.model.lending import Lending
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
-from intertie.model.states import Outcome, RunState, WaitReason
+from intertie.model.states import Outcome, Party, RunState, WaitReason
 from intertie.model.task import CheckpointRef, Wait
 from intertie.model.token import Token
 from intertie.model.units import GIB, HOUR_MS
@@ -68,7 +68,7 @@ class SimulatedRun:
     placed_ms: int = 0
     started_ms: int = 0
     is_stopping: bool = False
-    evicted_by: str = "federation"
+    evicted_by: Party = Party.FEDERATION
     speed: float = 1.0
 
 
@@ -177,7 +177,7 @@ class SimulatedRegion:
         """Evict a run at the federation's request."""
         run = self.runs.get(cancel.task.rpartition("/")[2])
         if run is not None and cancel.max_unsaved_ms:
-            run.evicted_by = "submitter"
+            run.evicted_by = Party.SUBMITTER
             self._report(run, RunState.STOPPING)
             checkpoint = run.task.spec.checkpoint
             self._stop(run, Outcome.EVICTED, None if checkpoint and checkpoint.write_time else 0)
@@ -428,7 +428,7 @@ class SimulatedRegion:
             self._context.on_progress(task)
         times = {"ended_ms": now_ms, "useful_ms": saved_ms, "lost_ms": ran_ms - saved_ms}
         # Without the cause, a run that is withdrawn from the queue would lower the region's rating.
-        cause = run.evicted_by if outcome is Outcome.EVICTED else ""
+        cause = run.evicted_by if outcome is Outcome.EVICTED else None
         self._report(
             run, RunState.ENDED, outcome=outcome, cause=cause, checkpoint=checkpoint, **times
         )

@@ -31,6 +31,8 @@ _MIN_WRAP_WIDTH = 32
 _PIPE_WIDTH = 100
 _COMMAND = re.compile(r"`[^`]{1,80}`|\bintertie [a-z-][^,;()]*?(?=[,;()]|\. |\.?$)")
 _log_filters: dict[TextIO, LogFilter] = {}
+_status_streams: set[TextIO] = set()
+"""Has stderr while a status line is on it."""
 _STYLES = {
     "SUCCEEDED": "green",
     "RUNNING": "cyan",
@@ -213,8 +215,26 @@ def print_notice(text: str) -> None:
     _write(message, err=True)
 
 
+def print_status(text: str) -> None:
+    """Show a line on stderr, which must be a terminal, until any other output replaces it."""
+    _erase_status()
+    if text:
+        # Auto-wrap is off meanwhile, because only one row of the terminal is erased.
+        sys.stderr.write(f"\x1b[?7l{escape(text)}\x1b[?7h")
+        sys.stderr.flush()
+        _status_streams.add(sys.stderr)
+
+
+def _erase_status() -> None:
+    if _status_streams:
+        stream = _status_streams.pop()
+        stream.write("\r\x1b[K")
+        stream.flush()
+
+
 def write_log(data: bytes, *, err: bool = False) -> None:
     """Write a task's output to stdout or stderr: byte for byte when piped, else filtered."""
+    _erase_status()
     stream = sys.stderr if err else sys.stdout
     if stream.isatty():
         data = _log_filters.setdefault(stream, LogFilter()).feed(data).encode()
@@ -240,6 +260,7 @@ def should_show_progress() -> bool:
 
 
 def _write(text: str, *, err: bool = False) -> None:
+    _erase_status()
     for stream, log in _log_filters.items():
         stream.write(log.interrupt())
         stream.flush()

@@ -22,6 +22,7 @@ from intertie.cli.tasks.merged_logs import print_logs
 from intertie.cli.tasks.specs import Changes, TaskFile, read_task
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.errors import Exit, IntertieError, invalid
+from intertie.formats.run_status import format_status
 from intertie.formats.text import format_time
 from intertie.model.service_routes import MODEL_ENDPOINT, KeyUsage
 from intertie.model.services import Replica, RevisionState, Service, ServiceKey, ServiceRegion
@@ -181,7 +182,8 @@ async def _show_failure(client: Client, task_id: str) -> None:
 
 
 def _replica_row(replica: Replica) -> list[str]:
-    return [replica.task, str(replica.revision), replica.region, replica.state, replica.message]
+    details = format_status((), replica.progress) or replica.message
+    return [replica.task, str(replica.revision), replica.region, replica.state, details]
 
 
 def _print_service(service: Service, key: str = "") -> None:

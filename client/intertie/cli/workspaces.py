@@ -19,10 +19,12 @@ from intertie.cli.tasks import inline
 from intertie.cli.tasks.specs import Changes, parse_changes, read_task
 from intertie.cli.tasks.ssh import exec_ssh
 from intertie.errors import Exit, IntertieError, Reason, error, invalid
+from intertie.formats.run_status import format_condition, format_workspace
 from intertie.formats.specfile import parse_spec
 from intertie.formats.specwriter import format_spec
 from intertie.formats.text import format_accelerators, format_age, format_time, format_time_left
 from intertie.model.spec import RunSpec, TaskSpec
+from intertie.model.states import WaitReason
 from intertie.model.units import format_millis, format_size
 from intertie.model.workspaces import Workspace, WorkspaceChanges, WorkspaceState
 from intertie.sdk.client import Client
@@ -54,8 +56,8 @@ def _json(workspace: Workspace) -> dict[str, Any]:
     return {
         "name": workspace.name,
         "state": workspace.state.value,
-        "details": workspace.details,
-        "unsaved": workspace.unsaved,
+        "details": format_workspace(workspace),
+        "unsaved": format_condition(workspace.unsaved) if workspace.unsaved else "",
         "saved_ms": workspace.saved_ms,
         "expires_ms": workspace.expires_ms,
         "task": json_of(workspace.task),
@@ -73,7 +75,7 @@ WORKSPACES: View[Workspace] = View(
         Column("HOME", lambda w: format_size(w.task.checkpoint.size) if w.task.checkpoint else ""),
         Column("SAVED", lambda w: format_age(w.saved_ms)),
         Column("EXPIRES", lambda w: format_time_left(w.expires_ms)),
-        Column("DETAILS", lambda w: w.details),
+        Column("DETAILS", format_workspace),
     ],
     lambda workspace: workspace.name,
     _json,
@@ -330,7 +332,8 @@ async def _list(client: Client) -> list[Workspace]:
 def _warn_if_unsaved(workspace: Workspace) -> None:
     if workspace.unsaved:
         saved = format_time(workspace.saved_ms) or "never"
-        print_notice(f"warning: {workspace.name}: {workspace.unsaved} (last save: {saved})")
+        problem = format_condition(workspace.unsaved)
+        print_notice(f"warning: {workspace.name}: {problem} (last save: {saved})")
 
 
 async def _name_or_default(client: Client, name: str) -> str:
@@ -352,10 +355,11 @@ class _StatusPrinter:
         self._last = ""
 
     def __call__(self, workspace: Workspace) -> None:
-        line = f"{workspace.name}: {workspace.state}  {workspace.details}".rstrip()
+        line = f"{workspace.name}: {workspace.state}  {format_workspace(workspace)}".rstrip()
         if line != self._last:
             print_notice(line)
-            if workspace.state is WorkspaceState.STARTING and ": capability: " in line:
+            wait = workspace.task.wait
+            if wait is not None and wait.reason is WaitReason.NO_MATCHING_REGION:
                 print_notice(
                     "To ask for less, stop it and start it with --memory, --disk or --gpus."
                 )
@@ -375,7 +379,7 @@ async def _wait_until_running(client: Client, old: Workspace, timeout_s: float |
     workspace = await _wait(client, old.task.id, timeout_s)
     run = workspace.task.run
     if workspace.state is WorkspaceState.STOPPED or run is None:
-        print_notice(f"{old.name} did not start: {workspace.details}")
+        print_notice(f"{old.name} did not start: {format_workspace(workspace)}")
         print_notice(f"Its home is kept. See: intertie task logs {old.task.id}")
         raise typer.Exit(Exit.TASK_FAILED)
     if old.state is WorkspaceState.RUNNING:

@@ -7,10 +7,12 @@ from collections.abc import Mapping, Sequence
 
 from intertie.base.values import Value, field
 from intertie.model.debug import DialBack
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.health import CheckDevices, DeviceReport
 from intertie.model.pilots import PilotStatus
 from intertie.model.pool import NodeCapability
+from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.spec import DataItem, Link, OutputSpec, RunSpec, ServiceSpec, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, StoredFile
@@ -19,8 +21,6 @@ from intertie.model.token import Token
 
 MAX_OUTPUT_FILES = 10_000
 MAX_OUTPUT_PATH_BYTES = 1_000_000
-AWAITS_LAUNCH = "awaits_launch"
-"""The evidence of a rank that has staged, and waits for `LaunchRun`."""
 OUT_OF_STEP = "OUT_OF_STEP"
 """The verdict on snapshots between which the ranks of a gang have saved again."""
 
@@ -100,7 +100,7 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     signal: int = 0
     outcome: Outcome | None = None
     failure_class: FailureClass | None = None
-    evidence: Mapping[str, str] = field(default_factory=dict)
+    evidence: Mapping[Evidence, str] = field(default_factory=dict)
     message: str = ""
     resumed_step: int = 0
     image_digest: str = ""
@@ -108,6 +108,8 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     unmatched_outputs: tuple[int, ...] = ()
     logs: tuple[StoredFile, ...] = ()
     diagnosis: Diagnosis | None = None
+    conditions: tuple[RunCondition, ...] = ()
+    progress: StagingProgress | None = None
 
 
 class UsageSample(Value, frozen=True, kw_only=True):

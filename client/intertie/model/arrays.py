@@ -167,7 +167,8 @@ def new_member(array: Task, index: int) -> Task:
         version=0,
     )
     if array.is_final:
-        return changed(member, message=f"not started: {array.message}")
+        message = f"not started: {array.message}"
+        return changed(member, message=message, failed_upstream=array.failed_upstream)
     return changed(member, state=TaskState.PENDING, message="", failure_class=None)
 
 

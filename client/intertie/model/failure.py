@@ -94,6 +94,7 @@ class Held(Value, frozen=True, kw_only=True):
     remedy: str
     since_ms: int
     failures: tuple[Failure, ...] = ()
+    is_expiring: bool = False
 
 
 class Attestation(Value, frozen=True, kw_only=True):

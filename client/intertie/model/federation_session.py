@@ -13,8 +13,9 @@ from intertie.model.failure import Attestation, Failure
 from intertie.model.gateway import Gateway
 from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
+from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
-from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.task import CheckpointOrigin, CheckpointRef, StoredFile, Wait
 from intertie.model.token import Epoch, Token
 
@@ -67,10 +68,6 @@ class LeaseRenew(Value, frozen=True, kw_only=True):
     seq: int
 
 
-STORAGE_REFUSAL = "`intertie task delete` frees space"
-"""How `Offer.refusal` ends if the project has reached the region's storage limit."""
-
-
 class Offer(Value, frozen=True, kw_only=True):
     """Response to OfferRequest: how many units the region can run, and how soon.
 
@@ -93,6 +90,7 @@ class Offer(Value, frozen=True, kw_only=True):
     notice_ms: int = 0
     max_project_bytes: int = 0
     pilot_grace_ms: int = 0
+    is_storage_full: bool = False
 
 
 class AssignAck(Value, frozen=True, kw_only=True):
@@ -126,7 +124,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     exit_code: int | None = None
     signal: int = 0
     failure_class: FailureClass | None = None
-    cause: str = ""
+    cause: Party | None = None
     message: str = ""
     useful_ms: int = 0
     lost_ms: int = 0
@@ -144,6 +142,9 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     placement_reasons: tuple[str, ...] = ()
     run_ms: int = 0
     proof_salt: str = ""
+    conditions: tuple[RunCondition, ...] = ()
+    progress: StagingProgress | None = None
+    is_redacted: bool = False
 
 
 class GrantRequest(Value, frozen=True, kw_only=True):

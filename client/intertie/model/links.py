@@ -12,8 +12,6 @@ from intertie.model.states import TaskState
 from intertie.model.task import Task
 
 MAX_LINKS = 16
-TARGET_SUCCEEDED = "the task that it connects to has succeeded"
-"""The `cancel_reason` of a task that was stopped at the regular end of its group."""
 
 
 def link_references(spec: TaskSpec) -> Iterator[tuple[str, str]]:
@@ -48,4 +46,4 @@ def ended_with_target(task: Task) -> bool:
     """Return whether a task was stopped only because its target had succeeded."""
     if task.members is not None and task.members.failed:
         return False
-    return task.state is TaskState.CANCELLED and task.cancel_reason == TARGET_SUCCEEDED
+    return task.state is TaskState.CANCELLED and task.ends_with_target

@@ -10,6 +10,7 @@ from intertie.base.values import changed
 from intertie.model.failure import Failure
 from intertie.model.federation_session import RunUpdate
 from intertie.model.outputs import BUNDLE_PREFIX, MAX_LISTING_BYTES
+from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.task import StoredFile
 from intertie.model.texts import shortened
@@ -19,11 +20,13 @@ MAX_MESSAGE_BYTES = 16_384
 MAX_DETAIL_BYTES = 2_048
 """The limit of other sentences, such as the reason for a wait or a refusal."""
 MAX_NAME_BYTES = 128
-"""The limit of names and codes, such as a node or a cause."""
+"""The limit of names and codes, such as a node or a signature."""
 MAX_FAILURES = 32
 """A run keeps its newest failures."""
 MAX_EXCLUDED = 256
 """More than the nodes of all placements of the largest gang."""
+MAX_CONDITIONS_PER_KIND = 8
+"""A limit for each kind, so that a large gang cannot hide one kind behind another."""
 MAX_LOG_SEGMENTS = 16
 """Each of the two streams has a head and a tail."""
 MAX_LOG_BYTES = 1 << 30
@@ -72,8 +75,9 @@ def within_limits(update: RunUpdate) -> RunUpdate:
     return changed(
         update,
         node=_name(update.node),
-        cause=_name(update.cause),
         message=shortened(update.message, MAX_MESSAGE_BYTES),
+        conditions=bounded_conditions(update.conditions),
+        progress=bounded_progress(update.progress),
         logs=tuple(
             StoredFile(path=_name(f.path), sha256=_name(f.sha256), size=f.size, start=f.start)
             for f in update.logs[:MAX_LOG_SEGMENTS]
@@ -87,6 +91,32 @@ def within_limits(update: RunUpdate) -> RunUpdate:
             shortened(each, _bytes_per_entry(update.placement_reasons))
             for each in update.placement_reasons
         ),
+    )
+
+
+def bounded_conditions(conditions: Sequence[RunCondition]) -> tuple[RunCondition, ...]:
+    """Return the first conditions of each kind, most urgent kind first, with shortened details."""
+    kept: list[RunCondition] = []
+    for kind in ConditionKind if conditions else ():
+        same = [each for each in conditions if each.kind is kind][:MAX_CONDITIONS_PER_KIND]
+        for each in same:
+            detail = shortened(each.detail, MAX_DETAIL_BYTES // len(same))
+            kept.append(changed(each, detail=detail, since_ms=max(0, each.since_ms)))
+    return tuple(kept)
+
+
+def bounded_progress(progress: StagingProgress | None) -> StagingProgress | None:
+    """Return a progress with short texts, and with numbers from which a bar can be drawn."""
+    if progress is None:
+        return None
+    total_bytes = min(max(0, progress.total_bytes), MAX_BYTES)
+    return changed(
+        progress,
+        field=_name(progress.field),
+        done_bytes=min(max(0, progress.done_bytes), total_bytes or MAX_BYTES),
+        total_bytes=total_bytes,
+        bytes_per_s=min(max(0, progress.bytes_per_s), MAX_BYTES),
+        detail=_detail(progress.detail),
     )
 
 

@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from intertie.base.values import Value
 from intertie.model.forecast import Forecast
+from intertie.model.run_conditions import StagingProgress
 from intertie.model.service_routes import KeyUsage, ServiceTraffic
 from intertie.model.spec import Replicas, ServiceProtocol
 
@@ -84,6 +85,7 @@ class Replica(Value, frozen=True, kw_only=True):
     state: ReplicaState
     age_ms: int = 0
     message: str = ""
+    progress: StagingProgress | None = None
 
 
 class Service(Value, frozen=True, kw_only=True):

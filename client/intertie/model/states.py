@@ -72,6 +72,16 @@ class Outcome(StrEnum):
     TIMED_OUT = "TIMED_OUT"
 
 
+class Party(StrEnum):
+    """Who ended a run or is stopping it. This decides credits; metering logs store the values."""
+
+    OWNER = "owner"
+    REGION = "region"
+    FEDERATION = "federation"
+    TASK = "task"
+    SUBMITTER = "submitter"
+
+
 class RegionState(StrEnum):
     """Administrative state of a region."""
 
@@ -129,6 +139,7 @@ class WaitReason(StrEnum):
     ARRAY_LIMIT = "ARRAY_LIMIT"
     OFF_PEAK = "OFF_PEAK"
     CHECKPOINT = "CHECKPOINT"
+    STORAGE = "STORAGE"
 
 
 class OnDisconnect(StrEnum):

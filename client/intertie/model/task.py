@@ -1,17 +1,20 @@
 """Tasks, runs, task events and plans, as the federation stores and returns them."""
 
 from collections.abc import Mapping
+from enum import StrEnum
 
 from intertie.base.values import Value, field
 from intertie.model.decision import Decision
 from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.money import Money
 from intertie.model.names import TaskName
+from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.spec import TaskSpec
 from intertie.model.states import (
     TASK_FINAL,
     FailureClass,
     Outcome,
+    Party,
     RunState,
     TaskState,
     WaitReason,
@@ -178,7 +181,7 @@ class Run(Value, frozen=True, kw_only=True):
     exit_code: int | None = None
     signal: int = 0
     failure_class: FailureClass | None = None
-    cause: str = ""
+    cause: Party | None = None
     message: str = ""
     useful_ms: int = 0
     lost_ms: int = 0
@@ -202,6 +205,10 @@ class Run(Value, frozen=True, kw_only=True):
     move_reason: str = ""
     max_share: int = 0
     """For a share of a device, the thousandths that count against the project's quota."""
+    conditions: tuple[RunCondition, ...] = ()
+    progress: StagingProgress | None = None
+    is_redacted: bool = False
+    """Whether the region has withheld details. `Client.with_details` reads them."""
 
     @property
     def moved_to(self) -> str:
@@ -310,6 +317,8 @@ class Task(Value, frozen=True, kw_only=True):
     failure_class: FailureClass | None = None
     message: str = ""
     cancel_reason: str = ""
+    ends_with_target: bool = False
+    failed_upstream: str = ""
     held: Held | None = None
     retried_run: int = 0
     relays: tuple[str, ...] = ()
@@ -348,6 +357,11 @@ class Task(Value, frozen=True, kw_only=True):
     def run(self) -> Run | None:
         """The current run: the latest one, or the run that a `duplicate` task continued with."""
         return self.runs[-1] if self.runs else None
+
+    @property
+    def live_run(self) -> Run | None:
+        """The current run, unless it has ended."""
+        return self.run if self.run is not None and self.run.state is not RunState.ENDED else None
 
     @property
     def duplicate_run(self) -> Run | None:
@@ -403,6 +417,8 @@ class TaskEvent(Value, frozen=True, kw_only=True):
     run: int = 0
     message: str = ""
     run_state: RunState | None = None
+    conditions: tuple[RunCondition, ...] = ()
+    progress: StagingProgress | None = None
 
 
 class VariantVerdict(Value, frozen=True, kw_only=True):
@@ -437,6 +453,7 @@ class Verdict(Value, frozen=True, kw_only=True):
     variant: int = -1
     reason: WaitReason | None = None
     assumed: tuple[str, ...] = ()
+    is_duration_assumed: bool = False
     per_hour: Money | None = None
     cost: Money | None = None
     success_ms: int = 0
@@ -454,6 +471,15 @@ class Verdict(Value, frozen=True, kw_only=True):
         return next((weight.value for weight in self.weights if weight.name == name), 0.0)
 
 
+class CheckReason(StrEnum):
+    """Why a region has failed a filter that has several remedies."""
+
+    ASSUMED_DOWN = "ASSUMED_DOWN"
+    ESTIMATED = "ESTIMATED"
+    LINK = "LINK"
+    LINK_UNMEASURED = "LINK_UNMEASURED"
+
+
 class Check(Value, frozen=True):
     """Result of one filter: what the task needs and what the region has."""
 
@@ -461,6 +487,7 @@ class Check(Value, frozen=True):
     need: str
     have: str
     passed: bool
+    reason: CheckReason | None = None
 
 
 class Weight(Value, frozen=True):

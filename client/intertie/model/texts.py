@@ -106,7 +106,7 @@ def _find_conflicts(paths: Sequence[str]) -> Iterator[tuple[int, str]]:
             yield i, f"{paths[i][:120]!r} is listed twice"
             continue
         if above and above[-1] != "/":
-            yield i, f"{paths[i][:120]!r} is inside {above[-1][:-1][:120]!r}, which is a file"
+            yield i, f"{paths[i][:120]!r} is inside {above[-1][:-1][:120]!r}, which is listed too"
         above.append(prefix)
 
 

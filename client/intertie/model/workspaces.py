@@ -3,19 +3,14 @@
 from enum import StrEnum
 
 from intertie.base.values import Value, changed
+from intertie.model.run_conditions import ConditionKind, RunCondition, find_condition
 from intertie.model.spec import Placement, Resources, TaskSpec, WorkspaceSpec
-from intertie.model.states import Outcome, RunState, TaskState
+from intertie.model.states import RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.model.units import DAY_MS
 
 MAX_HOME_ENTRIES = 2_000_000
 """The most files and directories that a snapshot of a home has. It bounds the agent's memory."""
-
-# Parts of a run's message. Clients look for them, so they are part of the protocol.
-HOME_SAVED = "home: saved"
-HOME_INCOMPLETE = "home: not everything was saved: "
-NOT_SAVED = "the checkpoint is not being saved: "
-IDLE_WARNING = "the workspace is idle, and stops soon unless you use it"
 
 
 class WorkspaceState(StrEnum):
@@ -97,47 +92,18 @@ class Workspace(Value, frozen=True):
         return self.expires_ms and self.expires_ms - min(7 * DAY_MS, self.settings.retention // 2)
 
     @property
-    def details(self) -> str:
-        """Why it has stopped, what it waits for, or what its node reports."""
-        task = self.task
-        if task.held is not None:
-            return task.message
-        if task.wait is not None:
-            return task.wait.detail
-        if task.run is None or not task.region:
-            return ""
-        return task.run.message or _earlier_loss(task)
-
-    @property
-    def unsaved(self) -> str:
-        """What its latest run has lost or is failing to save. Empty if the files are safe."""
+    def unsaved(self) -> RunCondition | None:
+        """What its latest run has lost or is failing to save. None if the files are safe."""
         runs = (run for run in reversed(self.task.runs) if run.started_ms or run.lost_ms)
         run = next(runs, None)
-        return "" if run is None else _unsaved_by(run)
+        return None if run is None else unsaved_by(run)
 
 
-def _earlier_loss(task: Task) -> str:
-    """Describe what was lost since the last start, before the workspace restarted by itself."""
-    for run in reversed([run for run in task.runs if run.n > task.retried_run]):
-        if run.started_ms and (problem := _unsaved_by(run)):
-            return problem
-        for failure in run.failures:
-            if failure.is_retried and failure.outcome is Outcome.LOST:
-                return f"it was lost on {failure.location}, and resumed from its last save"
-    return ""
-
-
-def _unsaved_by(run: Run) -> str:
+def unsaved_by(run: Run) -> RunCondition | None:
+    """Return what a run of a workspace has lost or is failing to save, or None."""
     if run.state is not RunState.ENDED:
-        return run.message if run.message.startswith(NOT_SAVED) else ""
-    if HOME_SAVED in run.message:
-        return ""
-    _, is_reported, problem = run.message.partition(HOME_INCOMPLETE)
-    if is_reported:
-        return f"not everything was saved: {problem}"
-    return f"run {run.n} ended without a final save, so its last changes may be lost"
-
-
-def without_save_report(message: str) -> str:
-    """Return a run's message without the confirmation that its home was saved."""
-    return "; ".join(part for part in message.split("; ") if part != HOME_SAVED)
+        return find_condition(run.conditions, ConditionKind.CHECKPOINT_FAILING)
+    if find_condition(run.conditions, ConditionKind.HOME_SAVED):
+        return None
+    incomplete = find_condition(run.conditions, ConditionKind.HOME_INCOMPLETE)
+    return incomplete or RunCondition(kind=ConditionKind.HOME_NOT_SAVED, since_ms=run.ended_ms)

@@ -12,6 +12,7 @@ from intertie.model.failure import Attestation, Failure
 from intertie.model.health import Health, Quarantine
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.pool import NodeCapability, Summary
+from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.states import Outcome, Reachability, RegionState, RunState
 from intertie.model.task import CheckpointRef, StoredFile, Task, TaskEvent, Wait
 from intertie.model.telemetry import NodeTelemetry
@@ -122,6 +123,8 @@ class PoolRun(Value, frozen=True, kw_only=True):
     attestation: Attestation | None = None
     wait: Wait | None = None
     rank: int = 0
+    conditions: tuple[RunCondition, ...] = ()
+    progress: StagingProgress | None = None
 
 
 class TaskOutput(Value, frozen=True, kw_only=True):

@@ -43,13 +43,13 @@ class _Container(Protocol):
     def __len__(self) -> int: ...
 
 
-class EnumTable(dict[int, Any]):
-    """Enum members by protobuf number. An unknown number raises FieldError."""
+class EnumTable(dict[int | str, Any]):
+    """Enum members by protobuf number or map key. An unknown one raises FieldError."""
 
-    def __missing__(self, number: int) -> NoReturn:
-        if number == 0:
+    def __missing__(self, key: int | str) -> NoReturn:
+        if key == 0:
             raise FieldError("is required")
-        raise FieldError(f"has the unknown value {number}")
+        raise FieldError(f"has the unknown value {key!r:.60}")
 
 
 def generate(
@@ -91,6 +91,8 @@ def _bind(
     scope[f"d_{name}"] = match.fallback
     if match.kind in (FieldKind.MESSAGE, FieldKind.MESSAGES):
         scope[f"r_{name}"], scope[f"w_{name}"] = inner(match)
+    if match.kind is FieldKind.MAP and match.inner is not None:
+        scope[f"e_{name}"] = EnumTable({member.value: member for member in match.inner})
     if match.kind is FieldKind.ENUM:
         assert match.inner is not None, name
         assert match.descriptor.enum_type is not None, name
@@ -160,7 +162,8 @@ def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:
         case FieldKind.MESSAGES:
             return f"read_each(r_{name}, r) if (r := {value}) else ()", True
         case FieldKind.MAP:
-            return f"{{k: r[k] for k in r}} if (r := {value}) else {{}}", False
+            key = f"e_{name}[k]" if match.inner else "k"
+            return f"{{{key}: r[k] for k in r}} if (r := {value}) else {{}}", bool(match.inner)
 
 
 def _from_model_error(error: CallerError) -> FieldError:

@@ -194,9 +194,11 @@ def _field_kind(hint: object, descriptor: FieldDescriptor) -> tuple[FieldKind, t
     origin = get_origin(hint)
     if origin is Mapping:
         entry = descriptor.message_type.fields_by_name
-        _assert_scalar(get_args(hint)[0], entry["key"])
-        _assert_scalar(get_args(hint)[1], entry["value"])
-        return FieldKind.MAP, None
+        key, value = get_args(hint)
+        enum = key if issubclass(key, StrEnum) else None  # Protobuf has no enums as keys.
+        _assert_scalar(str if enum else key, entry["key"])
+        _assert_scalar(value, entry["value"])
+        return FieldKind.MAP, enum
     assert descriptor.is_repeated == (origin is tuple), descriptor.full_name
     if origin is tuple:
         item = get_args(hint)[0]

@@ -9,8 +9,8 @@ from edge_agent.run_files.progress import report_received
 from edge_agent.run_files.steps import StagingContext
 from intertie.api.agent.v1.input_service_pb2 import ListInputFilesRequest
 from intertie.errors import CallerError, error
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
-from intertie.model.units import format_size
 from intertie.wire.tasks import FILE_REF
 
 RETRY_S = 2.0
@@ -32,7 +32,7 @@ async def list_input_files(
         files: list[FileRef] = []
         bundles: list[FileRef] = []
         chunk_lists: list[str] = []
-        run.progress(f"{field}: fetching the outputs of the upstream task")
+        run.progress(StagingProgress(ProgressStep.FETCHING, field))
         try:
             async for part in connection.input_stub().ListInputFiles(request):
                 files += map(FILE_REF.from_pb, part.files)
@@ -42,12 +42,12 @@ async def list_input_files(
                     ready_bytes = part.ready_bytes
                     retries = 0
                     report_received()
-                    run.progress(f"{field}: {format_size(part.ready_bytes)} are in the region")
+                    run.progress(StagingProgress(ProgressStep.FETCHING, field, ready_bytes))
             return files, bundles, chunk_lists
         except grpc.aio.AioRpcError as failure:
             exc = connection.to_error(failure)
         retries += 1
         if (isinstance(exc, CallerError) and not exc.retry_after_ms) or retries > MAX_RETRIES:
             raise error(exc.reason, f"{field}: {exc.message}", remedy=exc.remedy)
-        run.progress(f"{field}: waiting for the outputs of the upstream task ({exc.reason})")
+        run.progress(StagingProgress(ProgressStep.WAITING_FOR_REGION, field, detail=exc.reason))
         await asyncio.sleep(RETRY_S)

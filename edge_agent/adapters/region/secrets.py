@@ -1,14 +1,15 @@
 """Fetch the secrets of a run from the region."""
 
 import asyncio
-from collections.abc import Callable
 
 import grpc.aio
 
 from edge_agent.adapters.region.connection import RegionConnection
+from edge_agent.run_files.progress import ProgressSink
 from intertie.api.federation.v1.secret_service_pb2 import GetRunSecretsRequest
 from intertie.errors import Reason
 from intertie.model.agent_session import StartRun
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 
 TIMEOUT_S = 60.0
 MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
@@ -22,7 +23,7 @@ _PERMANENT = {
 
 
 async def fetch_secrets(
-    connection: RegionConnection, command: StartRun, progress: Callable[[str], None]
+    connection: RegionConnection, command: StartRun, progress: ProgressSink
 ) -> dict[str, str]:
     """Return the values by name. Wait while they are unreachable, because the run was accepted.
 
@@ -38,7 +39,9 @@ async def fetch_secrets(
             exc = connection.to_error(failure)
             if exc.reason in _PERMANENT:
                 raise exc from None
-            progress(f"waiting for secrets: {exc.message}")
+            progress(
+                StagingProgress(ProgressStep.WAITING_FOR_REGION, "run.secrets", detail=exc.message)
+            )
         else:
             return {each.name: each.value.decode(errors="replace") for each in response.secrets}
         await asyncio.sleep(backoff_s)

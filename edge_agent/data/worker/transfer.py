@@ -266,6 +266,6 @@ def explain(exc: Exception) -> IntertieError:
     if isinstance(exc, TypeError | LookupError | AttributeError):
         return error(Reason.INTERNAL, f"unexpected {type(exc).__name__}: {line}.")
     is_permanent = isinstance(exc, ValueError | RefusedError | MemoryError | FileNotFoundError)
-    if is_permanent or "CERTIFICATE_VERIFY_FAILED" in text or "changed while it was" in text:
+    if is_permanent or "CERTIFICATE_VERIFY_FAILED" in text:
         return error(Reason.INVALID_FIELD, f"{line or type(exc).__name__}.")
     return error(Reason.UNREACHABLE, f"the server is unreachable: {line or type(exc).__name__}.")

@@ -24,7 +24,7 @@ from federation.domain.timing import Timing
 from intertie.base.values import changed
 from intertie.model.federation_session import RegionHello, ResyncRequest, RunUpdate
 from intertie.model.names import TaskName, order_of_id
-from intertie.model.states import OnDisconnect, Outcome, RegionState, TaskState, WaitReason
+from intertie.model.states import OnDisconnect, Outcome, Party, RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.token import Epoch
 
@@ -68,7 +68,7 @@ class ResyncTracker:
 
     def with_lost_cancel(self, task: Task, end: RunUpdate) -> Task:
         """Mark a task as CANCELLING if its run's end shows a cancel from before the restore."""
-        is_cancel = end.outcome is Outcome.CANCELLED and end.cause == "submitter"
+        is_cancel = end.outcome is Outcome.CANCELLED and end.cause is Party.SUBMITTER
         if not is_cancel or not self.predates_restore(end.token.epoch.generation):
             return task
         reason = task.cancel_reason or end.message

@@ -22,15 +22,11 @@ from intertie.model.money import Money
 from intertie.model.pool import NodeClass
 from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.states import RegionState, WaitReason
-from intertie.model.task import Check
+from intertie.model.task import Check, CheckReason
 from intertie.model.texts import shortened
 from intertie.model.units import format_millis
 from intertie.rules.residency import day_of, decide
 from intertie.rules.residency.links import LinkEnd
-
-ASSUMED_DOWN = "one that is assumed to be down"
-UNMEASURED = "no measurement"
-ESTIMATE_NOT_ALLOWED = "(estimated; requires `latency.allow_estimated`)"
 
 
 class FilterInput(Value, frozen=True):
@@ -48,26 +44,30 @@ class FilterInput(Value, frozen=True):
 
 
 class RoutingFilter(Value, frozen=True, gc=True):
-    """A filter. `evaluate` returns (need, have, passed).
+    """A filter. `evaluate` returns (need, have, passed), or a check that has a reason.
 
     `reason` is the task's wait reason if this is the only filter that fails.
     """
 
     name: str
-    evaluate: Callable[[FilterInput], tuple[str, str, bool]]
+    evaluate: Callable[[FilterInput], tuple[str, str, bool] | Check]
     reason: WaitReason
 
     def check(self, subject: FilterInput) -> Check:
         """Run the filter."""
         assert len(subject.scheduling_class.requests) == 1, "filters check one variant"
-        need, have, passed = self.evaluate(subject)
+        result = self.evaluate(subject)
+        if isinstance(result, Check):
+            return result
+        need, have, passed = result
         # `have` can quote every class of the region's summary.
         return Check(self.name, need, shortened(have, MAX_DETAIL_BYTES), passed)
 
 
-def _state(s: FilterInput) -> tuple[str, str, bool]:
+def _state(s: FilterInput) -> tuple[str, str, bool] | Check:
     if s.region in s.facts.down:
-        return "an active region", ASSUMED_DOWN, False
+        have = "one that is assumed to be down"
+        return Check("state", "an active region", have, False, CheckReason.ASSUMED_DOWN)
     state = s.member.state
     if state is RegionState.ACTIVE:
         return "an active region", "active", True
@@ -102,7 +102,7 @@ def _placement(s: FilterInput) -> tuple[str, str, bool]:
     return " and ".join(need) or "any", have, passed
 
 
-def _residency(s: FilterInput) -> tuple[str, str, bool]:
+def _residency(s: FilterInput) -> tuple[str, str, bool] | Check:
     within = s.scheduling_class.within
     not_within = s.scheduling_class.not_within
     need = []
@@ -117,7 +117,7 @@ def _residency(s: FilterInput) -> tuple[str, str, bool]:
     path = s.member.hello.jurisdiction
     ruling = decide(s.facts.policy, s.scheduling_class.residency, path, day_of(s.facts.now.utc_ms))
     if ruling.allowed and (failed := link_residency(s.scheduling_class, s.region, path, s.facts)):
-        return failed.need, failed.have, False
+        return failed
     is_explained = ruling.allowed or ruling.rule in need  # Need and path already explain it.
     have = path if is_explained else f"{path} ({ruling.rule}: {ruling.reason})"
     return " and ".join(need) or "any", have, ruling.allowed
@@ -165,22 +165,22 @@ def _capability(s: FilterInput) -> tuple[str, str, bool]:
     return format_request(request), have or "no nodes", False
 
 
-def _latency(s: FilterInput) -> tuple[str, str, bool]:
+def _latency(s: FilterInput) -> tuple[str, str, bool] | Check:
     if failed := failed_latency(s.scheduling_class.links, s.region, s.facts.latencies):
-        return failed.need, failed.have, False
+        return failed
     bound = s.scheduling_class.latency
     if bound is None:
         return "any", "-", True
     need = f"p95 <= {bound.max_rtt} ms from {bound.origin}"
     rtt = round_trip(bound, s.region, s.facts.latencies)
     if rtt is None:
-        return need, UNMEASURED, False
+        return need, "no measurement", False
     is_estimated = isinstance(rtt, Estimated)
     have = f"{rtt.p95_ms:.1f} ms"
-    if is_estimated:
-        have += " (estimated)" if bound.allow_estimated else f" {ESTIMATE_NOT_ALLOWED}"
-    passed = rtt.p95_ms <= bound.max_rtt and (bound.allow_estimated or not is_estimated)
-    return need, have, passed
+    if is_estimated and not bound.allow_estimated:
+        have += " (estimated; requires `latency.allow_estimated`)"
+        return Check("latency", need, have, False, CheckReason.ESTIMATED)
+    return need, f"{have} (estimated)" if is_estimated else have, rtt.p95_ms <= bound.max_rtt
 
 
 def _budget(s: FilterInput) -> tuple[str, str, bool]:

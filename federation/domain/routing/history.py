@@ -12,7 +12,7 @@ from typing import NamedTuple
 from intertie.base.values import Value, changed
 from intertie.model.failure import EvidenceSource
 from intertie.model.spec import Kind
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.task import Run
 
 HALF_LIFE_MS = 7 * 24 * 3_600_000
@@ -211,9 +211,9 @@ def counts_against(run: Run) -> bool:
     diagnosis = run.failures[-1].diagnosis if run.failures else None
     if run.outcome is Outcome.FAILED and diagnosis and diagnosis.source is EvidenceSource.LOG:
         return False  # A task must not be able to lower a region's rating by what it prints.
-    if run.outcome is Outcome.EVICTED and run.cause == "submitter":
+    if run.outcome is Outcome.EVICTED and run.cause is Party.SUBMITTER:
         return False
-    was_withdrawn = run.cause == "federation" and not run.started_ms
+    was_withdrawn = run.cause is Party.FEDERATION and not run.started_ms
     return run.outcome in _FAILED and run.failure_class not in _USER_FAILURES and not was_withdrawn
 
 

@@ -4,13 +4,9 @@ from collections.abc import Iterable
 
 from federation.domain.routing.latency import Latencies, Measured
 from intertie.base.values import Value
-from intertie.model.task import Check
+from intertie.model.task import Check, CheckReason
 from intertie.rules.residency import Constraints, Hop, Policy
 from intertie.rules.residency.links import LinkEnd, link_violation
-
-NEEDS_LINK = "a link with"
-"""How the `need` of a check starts if a link has caused its failure."""
-NO_MEASUREMENT = "no measurement"
 
 
 class LinkPeer(Value, frozen=True, kw_only=True):
@@ -37,7 +33,7 @@ def failed_residency(
         other = LinkEnd(peer.constraints, peer.path or own.path)
         relays = () if peer.region == region else peer.relays
         if problem := link_violation(policy, own, other, relays, day):
-            return Check("residency", _need(peer), problem, False)
+            return Check("residency", _need(peer), problem, False, CheckReason.LINK)
     return None
 
 
@@ -51,9 +47,9 @@ def failed_latency(peers: Iterable[LinkPeer], region: str, latencies: Latencies)
         measured = [rtt.p95_ms for rtt in directions if isinstance(rtt, Measured)]
         need = f"{_need(peer)} at p95 <= {peer.max_rtt_ms} ms"
         if not measured:
-            return Check("latency", need, NO_MEASUREMENT, False)
+            return Check("latency", need, "no measurement", False, CheckReason.LINK_UNMEASURED)
         if max(measured) > peer.max_rtt_ms:
-            return Check("latency", need, f"{max(measured):.1f} ms", False)
+            return Check("latency", need, f"{max(measured):.1f} ms", False, CheckReason.LINK)
     return None
 
 
@@ -64,7 +60,7 @@ def link_remedy(check: Check) -> str:
             f"Residency forbids {check.need}: {check.have}. Run both tasks where both are allowed. "
             "If the target's region has no gateway, they may also need `residency.allow_relay`."
         )
-    if check.have == NO_MEASUREMENT:
+    if check.reason is CheckReason.LINK_UNMEASURED:
         return "Its round trip to the target's region is not measured: allow probes of a beacon."
     return (
         f"Raise `max_rtt` in `connect` above {check.have}, or give the target a closer `placement`."
@@ -72,4 +68,4 @@ def link_remedy(check: Check) -> str:
 
 
 def _need(peer: LinkPeer) -> str:
-    return f"{NEEDS_LINK} {peer.name}" + (f" in {peer.region}" if peer.region else "")
+    return f"a link with {peer.name}" + (f" in {peer.region}" if peer.region else "")

@@ -428,7 +428,8 @@ class OfferRounds:
             detail += f"; {region} expects to start it in {format_millis(round(wait_ms + 499, -3))}"
         if round_.sample.deferred:
             detail += f"; {round_.sample.deferred} more are deferred because runs often fail there"
-        self._back_off(queue, WaitReason.NO_CAPACITY, detail)
+        is_full = {offer.is_storage_full for offer in round_.offers.values()} == {True}
+        self._back_off(queue, WaitReason.STORAGE if is_full else WaitReason.NO_CAPACITY, detail)
         if round_.preferred:  # Ask the other regions as soon as `spill_after` has passed.
             queue.due_ns = max(now_ns, min(queue.due_ns, _spill_at_ns(queue)))
 
@@ -440,7 +441,8 @@ class OfferRounds:
         queue.due_ns = now.boot_ns + backoff_ms * NS_PER_MS
         wake_delay_ms = min(backoff_ms // _WAKE_DIVISOR, _MAX_WAKE_DELAY_MS)
         queue.min_due_ns = now.boot_ns + wake_delay_ms * NS_PER_MS
-        queue.explain, queue.lacks_capacity = None, reason is WaitReason.NO_CAPACITY
+        queue.explain = None
+        queue.lacks_capacity = reason in (WaitReason.NO_CAPACITY, WaitReason.STORAGE)
         queue.wait = Wait(
             reason=reason,
             detail=detail,

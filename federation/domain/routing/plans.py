@@ -17,7 +17,7 @@ from federation.domain.routing.loss import risk_wait_ms
 from federation.domain.routing.off_peak import StartTimes, best_regions, may_wait
 from federation.domain.routing.offers import clamp_offer, for_variants
 from federation.domain.routing.ranking import rank
-from federation.domain.routing.remedies import NO_OFFER, remedy_for
+from federation.domain.routing.remedies import remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.variants import waits_for_best
@@ -166,7 +166,10 @@ class Planner:
         chosen, remedy = self._choose(pending, verdicts), ""
         if not chosen:
             members = pending.what_if.members(self._fleet.members)
-            remedy = remedy_for(pending.scheduling_class, verdicts, members, self._tasks.at_region)
+            timed_out = pending.regions - pending.offers.keys()
+            remedy = remedy_for(
+                pending.scheduling_class, verdicts, members, self._tasks.at_region, timed_out
+            )
         plan = Plan(verdicts=verdicts, chosen=chosen, remedy=remedy, warnings=warnings)
         self._effects.reply(pending.correlation_id, plan)
 
@@ -242,7 +245,7 @@ def _with_offer(pending: _PendingPlan, v: Verdict) -> Verdict:
         return v
     offer = pending.offers.get(v.region)
     if offer is None:
-        return changed(v, units_now=0, assumed=(*v.assumed, NO_OFFER))
+        return changed(v, units_now=0, assumed=(*v.assumed, "offer timed out: start time unknown"))
     v = changed(v, position=offer.position, preempts=offer.preempts)
     v = changed(v, saturated=offer.saturated or v.saturated)
     v = changed(v, staging_allowance_ms=offer.staging_allowance_ms)

@@ -9,23 +9,16 @@ from collections.abc import Collection, Mapping, Sequence
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting
-from federation.domain.routing.filters import (
-    ASSUMED_DOWN,
-    ESTIMATE_NOT_ALLOWED,
-    UNMEASURED,
-)
 from federation.domain.routing.lending import lendable_units, lending_rejection
-from federation.domain.routing.links import NEEDS_LINK, link_remedy
+from federation.domain.routing.links import link_remedy
 from federation.domain.routing.mismatch import capability_remedy
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.position import parse_position
 from intertie.model.spec import Latency
 from intertie.model.states import RegionState
-from intertie.model.task import Check, Verdict
+from intertie.model.task import Check, CheckReason, Verdict
 from intertie.model.units import format_bytes, format_millis
-
-NO_OFFER = "offer timed out: start time unknown"
 
 _WHEN_FREED = "the task starts when a run there ends or is preempted for it"
 _GONE = (RegionState.LEFT, RegionState.REMOVED)
@@ -49,14 +42,18 @@ def remedy_for(
     verdicts: Sequence[Verdict],
     members: Mapping[str, FleetMember],
     guests: Mapping[str, Collection[str]],
+    timed_out: Collection[str] = (),
 ) -> str:
-    """Return the remedy as text. `guests` holds the IDs of the tasks at each region."""
+    """Return the remedy as text.
+
+    `guests` holds the IDs of the tasks at each region. `timed_out` regions have sent no offer.
+    """
     if not verdicts:
         return "No region is connected to the federation: see `intertie region list`."
     best = min(verdicts, key=lambda v: (_difficulty(v, members[v.region]), v.region))
     classes = _classes(members.get(best.region))
     if best.feasible:
-        if NO_OFFER in best.assumed:
+        if best.region in timed_out:
             return f"{best.region} can run it, but did not report a start time before the timeout."
         if _is_lending_exhausted(scheduling_class, best, members.get(best.region)):
             owner = f"The owner of {best.region} does not lend enough now. The task starts when"
@@ -85,7 +82,7 @@ def _difficulty(v: Verdict, member: FleetMember) -> tuple[int, ...]:
 
 
 def _residency(scheduling_class: SchedulingClass, check: Check) -> str:
-    if check.need.startswith(NEEDS_LINK):
+    if check.reason is CheckReason.LINK:
         return link_remedy(check)
     remedy = f"No connected region satisfies the task's residency ({check.need}): it waits for one."
     if scheduling_class.residency.sources:
@@ -138,13 +135,13 @@ def _device(request: ResourceRequest) -> str:
     return f"{model} of {format_bytes(request.device_memory)}" if request.device_memory else model
 
 
-def _latency_advice(have: str, v: Verdict, bound: Latency) -> str:
+def _latency_advice(check: Check, v: Verdict, bound: Latency) -> str:
     region, origin = v.region, bound.origin
-    if have == UNMEASURED and parse_position(origin) is not None:
+    if v.rtt_p95_ms is None and parse_position(origin) is not None:
         return f"{region} has not declared its position: name a nearby region as `latency.origin`."
     if v.rtt_p95_ms is None:
         return f"{region} has not been measured from there: allow probes of its beacon."
-    changes = ["`latency.allow_estimated: true`"] if have.endswith(ESTIMATE_NOT_ALLOWED) else []
+    changes = ["`latency.allow_estimated: true`"] if check.reason is CheckReason.ESTIMATED else []
     if v.rtt_p95_ms > bound.max_rtt:
         changes.append(f"`latency.max_rtt` to at least {math.ceil(v.rtt_p95_ms)}ms")
     return f"Set {' and '.join(changes)}."
@@ -187,8 +184,8 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     return f"{refusal}: change the task to match, or ask the owner to lend on other terms."
 
 
-def _state_advice(have: str, region: str) -> str:
-    if have == ASSUMED_DOWN:
+def _state_advice(check: Check, region: str) -> str:
+    if check.reason is CheckReason.ASSUMED_DOWN:
         return f"No other region can run the task while {region} is down."
     return "Its operator or an administrator must make it active again."
 
@@ -206,13 +203,13 @@ def _advice(
             return _lending(scheduling_class, member)
         case "data":
             return f"Give the data a `uri`, or copy it to {region}."
-        case "latency" if check.need.startswith(NEEDS_LINK):
+        case "latency" if check.reason in (CheckReason.LINK, CheckReason.LINK_UNMEASURED):
             return link_remedy(check)
         case "latency":
             assert scheduling_class.latency is not None, (
                 "the latency filter fails only with a limit"
             )
-            return _latency_advice(check.have, v, scheduling_class.latency)
+            return _latency_advice(check, v, scheduling_class.latency)
         case "budget":
             return _budget_advice(check, v, scheduling_class)
         case "deadline":
@@ -220,7 +217,7 @@ def _advice(
         case "reachable":
             return f"The task can be routed when {region} is reachable and accepts tasks again."
         case "state":
-            return _state_advice(check.have, region)
+            return _state_advice(check, region)
         case "offer":
             return f"The region rejects the task: {check.have}."
     requests = [scheduling_class.requests[index] for index in scheduling_class.variants]

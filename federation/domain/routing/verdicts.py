@@ -45,7 +45,7 @@ def verdict(
     estimate, price = chosen.estimate, chosen.price
     request = scheduling_class.requests[chosen.variant]
     listed = options if len(scheduling_class.names) > 1 else ()
-    assumed = (*estimate.assumed, *_assumptions(factors))
+    assumed = (*estimate.assumed, *describe_assumptions(factors))
     if len(scheduling_class.variants) > facts.max_variants:
         assumed += (f"only the {facts.max_variants} fastest variants that fit are compared",)
     saturated = sum(c.saturated for c in classes if c.saturated and fitting.fits(request, c))
@@ -63,6 +63,7 @@ def verdict(
         reason=reason_of(failed) if failed else None,
         rtt_p95_ms=rtt.p95_ms if rtt is not None else None,
         assumed=assumed,
+        is_duration_assumed=scheduling_class.work.is_guess,
         per_hour=price.per_hour,
         cost=price.total,
         grid_g_per_kwh=price.grid_g_per_kwh,
@@ -136,12 +137,20 @@ def _nearness(s: FilterInput) -> tuple[float, bool]:
     return float(weights.nearness(rtt.p95_ms, float(bound.max_rtt))), False
 
 
-def _assumptions(factors: Sequence[Weight]) -> Iterator[str]:
+def describe_assumptions(factors: Sequence[Weight]) -> Iterator[str]:
     """Describe the assumed factors. Skip `lost`, which has the same basis as `success`."""
     for factor in factors:
-        if factor.assumed and factor.name != "lost":
-            why = " (no history in this region)" if factor.name == "success" else ""
-            yield f"{factor.name} {factor.value:.3g}{why}"
+        if not factor.assumed or factor.name == "lost":
+            continue
+        match factor.name:
+            case "success":
+                yield f"at least {factor.value:.0%} of runs succeed (no history in this region)"
+            case "gravity":
+                yield f"copying the inputs takes {1 - factor.value:.0%} of the time"
+            case "nearness":
+                yield "the round trip is close to the latency limit (not measured)"
+            case _:
+                yield f"{factor.name} {factor.value:.3g}"
 
 
 def why_waiting(verdicts: Sequence[Verdict]) -> tuple[WaitReason, str]:

@@ -202,10 +202,10 @@ class Arrays:
 
     # --- requests --------------------------------------------------------------------------------
 
-    def cancel(self, array: Task, reason: str, actor: str) -> Task:
+    def cancel(self, array: Task, reason: str, actor: str, with_target: bool) -> Task:
         """Stop creating members. The caller has cancelled the live ones."""
         after = changed(array, state=TaskState.CANCELLING, cancel_reason=reason, failure_class=None)
-        return self._store(array, after, "CANCEL", actor)
+        return self._store(array, changed(after, ends_with_target=with_target), "CANCEL", actor)
 
     def add_replica(self, revision: Task, region: str) -> None:
         """Create a replica of a service in `region`, unless its project may queue no more tasks."""

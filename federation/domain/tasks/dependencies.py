@@ -109,8 +109,11 @@ class Dependencies:
                 detail += f" ({format_summary(upstream.members, upstream.state)})"
             self._tasks.record_event(task, after, "UPSTREAM_SUCCEEDED", detail)
             return after
-        message = ". ".join(_failure(upstream))
+        problem, failed = _failure(upstream)
+        remedy = f"To continue both: intertie task retry {failed}"
+        message = f"{problem}. {remedy if failed else 'Submit both tasks again.'}"
         after = lifecycle.fail_pending(task, FailureClass.UPSTREAM, message, now_ms)
+        after = changed(after, failed_upstream=failed)
         self._tasks.update(task, after, "UPSTREAM_FAILED", message)
         return after
 
@@ -156,11 +159,10 @@ def _name(task: Task) -> str:
 
 
 def _failure(upstream: Task) -> tuple[str, str]:
-    """Return the problem and the remedy for a task whose upstream task did not succeed."""
+    """Return why an upstream task did not succeed, and the ID of the task to retry, if any."""
     subject = f"its upstream task {_name(upstream)}"
     if upstream.state is TaskState.CANCELLED:
-        return f"{subject} was cancelled", "Submit both tasks again."
+        return f"{subject} was cancelled", ""
     if upstream.failure_class is FailureClass.UPSTREAM:
-        # Repeat the remedy, which names the task that failed first.
-        return f"{subject} could not start", upstream.message.rpartition(". ")[2]
-    return f"{subject} failed", f"To continue both: intertie task retry {upstream.id}"
+        return f"{subject} could not start", upstream.failed_upstream
+    return f"{subject} failed", upstream.id

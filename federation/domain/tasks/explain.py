@@ -19,13 +19,14 @@ from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.model.arrays import format_summary
 from intertie.model.decision import Decision
-from intertie.model.federation_session import STORAGE_REFUSAL
+from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run, Task, Wait
 from intertie.model.units import format_millis
 from intertie.model.variants import declared_speed, required_variant, with_variant
 
 _ACTIVE = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
+_MAY_STILL_RUN = frozenset({ConditionKind.STOP_UNCONFIRMED, ConditionKind.UNKILLABLE})
 _FREE_STORAGE = (
     "Delete finished tasks with `intertie task delete`, or ask the region's operator to raise "
     "`retention.max_project_bytes`."
@@ -127,11 +128,11 @@ class Explainer:
             remedy = task.held.remedy if task.held is not None else ""
         elif wait and wait.reason is WaitReason.CHECKPOINT:
             remedy = _NO_CHECKPOINT
-        elif (wait and wait.reason is WaitReason.NO_CAPACITY) or not any(
+        elif (wait and wait.reason in (WaitReason.NO_CAPACITY, WaitReason.STORAGE)) or not any(
             v.feasible and v.units_now for v in verdicts
         ):
             members, at_region = self._fleet.members, self._tasks.at_region
-            if wait and STORAGE_REFUSAL in wait.detail:
+            if wait and wait.reason is WaitReason.STORAGE:
                 remedy = _FREE_STORAGE
             elif not any(v.feasible and v.saturated for v in verdicts):
                 remedy = remedy_for(scheduling_class, verdicts, members, at_region)
@@ -203,11 +204,10 @@ class Explainer:
                 since_ms=task.updated_ms,
                 next="waits until the region reconnects",
             )
-        # The message of a run that is not stopping yet is about an earlier placement.
-        if run.state is RunState.STOPPING and run.message:
+        if any(condition.kind in _MAY_STILL_RUN for condition in run.conditions):
             return Wait(
                 reason=WaitReason.STALE,
-                detail=run.message,
+                detail=f"the end of run {run.n} on {run.node_names} is not confirmed",
                 since_ms=task.updated_ms,
                 next="waits until the node reconnects or is confirmed dead",
             )
@@ -287,9 +287,7 @@ def _format_seconds(ms: int) -> str:
 
 def _starting_wait(run: Run) -> Wait:
     reason, detail = WaitReason.STARTING, f"preparing the run on {run.node_names or run.region}"
-    if run.state is RunState.STAGING and run.message:
-        detail = run.message
-    elif run.state is RunState.ASSIGNED:
+    if run.state is RunState.ASSIGNED:
         reason, detail = WaitReason.QUEUED_IN_REGION, f"sent to {run.region}, not yet on a node"
     elif run.state is RunState.QUEUED:
         reason, detail = WaitReason.QUEUED_IN_REGION, f"waiting for a node at {run.region}"

@@ -8,7 +8,6 @@ task FAILED at once (see `intertie.rules.failure.recovery`).
 from intertie.model.failure import EvidenceSource, Failure, Held
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
-from intertie.model.workspaces import without_save_report
 from intertie.rules.failure.remedies import NODE_FAULT, remedy
 from serverlib.scheduling.blame import repeated_signature
 
@@ -56,7 +55,7 @@ def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held
 
 def workspace_hold(task: Task, result: TaskState, now_ms: int) -> Held:
     """Return why a workspace has stopped, where another task would end with `result`."""
-    reason = without_save_report(task.message) or "its command has ended"
+    reason = task.message or "its command has ended"
     advice = f"intertie workspace start {task.display_name}"
     if result is TaskState.CANCELLED:
         reason = task.cancel_reason or "it was stopped"

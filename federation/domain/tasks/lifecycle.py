@@ -16,6 +16,7 @@ from intertie.model.states import (
     FailureClass,
     OnDisconnect,
     Outcome,
+    Party,
     RunState,
     TaskState,
     WaitReason,
@@ -136,9 +137,11 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
         "state": RunState.ENDED,
         "outcome": Outcome.SUPERSEDED,
         "ended_ms": run.assigned_ms,
-        "cause": "federation",
+        "cause": Party.FEDERATION,
         "message": f"run {run.n} replaced it after the restored backup was taken",
         "wait": None,
+        "conditions": (),
+        "progress": None,
     }
     runs = [r if r.state is RunState.ENDED else changed(r, **superseded) for r in task.runs]
     return transition(
@@ -249,11 +252,13 @@ def lose_run(task: Task, now_ms: int, message: str, attestation: Attestation | N
         state=RunState.ENDED,
         outcome=Outcome.LOST,
         ended_ms=now_ms,
-        cause="region",
+        cause=Party.REGION,
         message=message,
         failures=(*before.failures, failure),
         attestation=attestation or before.attestation,
         wait=None,
+        conditions=(),
+        progress=None,
     )
     changes: dict[str, object] = {"runs": (*task.runs[:-1], run), "message": message}
     return _after_end(task, Outcome.LOST, None, now_ms, changes)
@@ -278,7 +283,7 @@ def reject_run(task: Task, reason: str, message: str, now_ms: int) -> Task:
         state=RunState.ENDED,
         outcome=Outcome.REJECTED,
         ended_ms=now_ms,
-        cause="region",
+        cause=Party.REGION,
         message=f"{reason}: {message}",
     )
     changes: dict[str, object] = {"runs": (*task.runs[:-1], run)}
@@ -402,9 +407,11 @@ def _finish(task: Task, state: TaskState, now_ms: int, changes: dict[str, object
         state=RunState.ENDED,
         outcome=Outcome.SUPERSEDED,
         ended_ms=now_ms,
-        cause="federation",
+        cause=Party.FEDERATION,
         message=f"run {_primary_run(after).n} ended the task first",
         wait=None,
+        conditions=(),
+        progress=None,
     )
     return changed(after, runs=(*after.runs[:-2], superseded, after.runs[-1]))
 
@@ -484,6 +491,7 @@ def retry(task: Task, now_ms: int) -> Task:
         now_ms,
         held=None,
         message="",
+        failed_upstream="",
         exit_code=None,
         failure_class=None,
         attempts=0,
@@ -541,6 +549,9 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         failures=failures_in(run, update),
         attestation=update.attestation or run.attestation,
         wait=update.wait,
+        conditions=update.conditions,
+        progress=update.progress,
+        is_redacted=update.is_redacted,
         nodes=update.nodes or run.nodes,
         placement_reasons=update.placement_reasons or run.placement_reasons,
     )

@@ -7,17 +7,17 @@ queue, or it ends. The timers are in memory, so they start again when another re
 from collections.abc import Callable
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.routing.links import NO_MEASUREMENT
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.links import TaskLinks, has_run, is_up, name_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
+from intertie.base.values import changed
 from intertie.model.federation_session import CancelRun
-from intertie.model.links import TARGET_SUCCEEDED, targets_of
+from intertie.model.links import targets_of
 from intertie.model.spec import Link
 from intertie.model.states import FailureClass, TaskState
-from intertie.model.task import Task
+from intertie.model.task import CheckReason, Task
 from intertie.rules.residency import constraints_of
 
 REVIEW_S = 5
@@ -36,7 +36,7 @@ class LinkController:
         tasks: The live tasks.
         links: The index of links.
         reclassify: Queues a task again under its current constraints, if it is queued.
-        cancel: Cancels a task or an array, given its ID and a reason.
+        cancel: Cancels a task or an array, given its ID, a reason and `Task.ends_with_target`.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class LinkController:
         tasks: TaskStore,
         links: TaskLinks,
         reclassify: Callable[[str], None],
-        cancel: Callable[[str, str], None],
+        cancel: Callable[[str, str, bool], None],
     ) -> None:
         self._effects = effects
         self._tasks = tasks
@@ -128,7 +128,7 @@ class LinkController:
         if failed.name == "latency":
             if target.run.assigned_ms <= source.run.assigned_ms:
                 return  # Routing has checked this pair. Congestion is no reason to lose work.
-            if failed.have == NO_MEASUREMENT and age_s < MAX_ABSENCE_S:
+            if failed.reason is CheckReason.LINK_UNMEASURED and age_s < MAX_ABSENCE_S:
                 return  # A replica that has just started has no measurements.
         self._evict(source, f"it needs {failed.need}, but {source.region} has {failed.have}")
 
@@ -139,9 +139,9 @@ class LinkController:
             return
         result = self._results.get(target_id)
         if result is None or result.state is TaskState.CANCELLED:
-            self._cancel(source.id, self._describe_end(target_id))
+            self._cancel(source.id, self._describe_end(target_id), False)
         elif result.state is TaskState.SUCCEEDED and has_started:
-            self._cancel(source.id, TARGET_SUCCEEDED)
+            self._cancel(source.id, "the task that it connects to has succeeded", True)
         else:
             self._fail(source, target_id)
 
@@ -153,6 +153,9 @@ class LinkController:
         elif source.members is None or not source.failure_class:
             now_ms = self._effects.now.utc_ms
             after = lifecycle.fail_pending(source, FailureClass.UPSTREAM, message, now_ms)
+            result = self._results.get(target_id)
+            if result is not None and result.state is TaskState.FAILED:
+                after = changed(after, failed_upstream=target_id)
             self._tasks.update(source, after, "UPSTREAM_FAILED", message)
 
     def _describe_end(self, target_id: str) -> str:

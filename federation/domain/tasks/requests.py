@@ -98,22 +98,26 @@ class TaskRequests:
             task = self._cancel(task, event.reason, event.actor)
         self._effects.reply(event.correlation_id, task)
 
-    def cancel_as(self, controller: str, task_id: str, reason: str) -> None:
+    def cancel_as(
+        self, controller: str, task_id: str, reason: str, with_target: bool = False
+    ) -> None:
         """Cancel a task on behalf of a controller, unless it has ended or is being cancelled."""
         task = self._tasks.live.get(task_id)
         if task is not None and task.state is not TaskState.CANCELLING:
-            self._cancel(task, reason, controller)
+            self._cancel(task, reason, controller, with_target)
 
-    def _cancel(self, task: Task, reason: str, actor: str) -> Task:
+    def _cancel(self, task: Task, reason: str, actor: str, with_target: bool = False) -> Task:
         if task.members is not None:
             for member in self._arrays.live_members(task):
-                self._cancel(member, reason, actor)
-            return self._arrays.cancel(task, reason, actor)
+                self._cancel(member, reason, actor, with_target)
+            return self._arrays.cancel(task, reason, actor, with_target)
         if task.state is TaskState.CANCELLING:
             return task
         state = TaskState.CANCELLING if task.state in _STATES_WITH_RUN else TaskState.CANCELLED
         now_ms = self._effects.now.utc_ms
-        after = lifecycle.transition(task, state, now_ms, cancel_reason=reason)
+        after = lifecycle.transition(
+            task, state, now_ms, cancel_reason=reason, ends_with_target=with_target
+        )
         self._tasks.update(task, after, "CANCEL", reason, actor=actor)
         for region in task.regions:
             send_cancel(self._effects, after, region)

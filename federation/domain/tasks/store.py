@@ -11,7 +11,7 @@ from federation.domain.rows import DONE, LIVE, SPEC, scope_of
 from federation.domain.tasks.index import update_index
 from intertie.base.values import changed
 from intertie.model.names import order_of_id, shard_of_id
-from intertie.model.states import RunState, TaskState, WaitReason
+from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task, TaskEvent
 from serverlib.runtime.effects import Record
 
@@ -125,6 +125,7 @@ class TaskStore:
     ) -> None:
         """Append an event to the change log. See `update` for the arguments."""
         run = after.run
+        live = after.live_run
         event = TaskEvent(
             task=str(after.name),
             at_ms=self._effects.now.utc_ms,
@@ -135,6 +136,8 @@ class TaskStore:
             run=run.n if run is not None else 0,
             run_state=run.state if run is not None else None,
             message=message,
+            conditions=live.conditions if live is not None else (),
+            progress=live.progress if live is not None else None,
         )
         self._effects.emit(Record(shard_of_id(after.id), after.id, after.project, event))
 
@@ -161,8 +164,8 @@ def _progress(task: Task) -> tuple[object, ...]:
     if run is None:
         return ()
     is_fetching = run.wait is not None and run.wait.reason is WaitReason.CHECKPOINT
-    message = (
-        run.message if is_fetching or run.state in (RunState.STAGING, RunState.RUNNING) else ""
-    )
+    message = run.message if is_fetching else ""
+    # A region reports often while it fetches a checkpoint, so only the beginning is an event.
+    progress = run.progress is not None if is_fetching else run.progress
     retries = sum(failure.is_retried for failure in run.failures)
-    return run.token, run.state, run.node, task.excluded, message, retries
+    return run.token, run.state, run.node, task.excluded, message, retries, run.conditions, progress

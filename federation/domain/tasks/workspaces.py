@@ -6,14 +6,13 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.model.units import format_millis
 from intertie.model.workspaces import Workspace
-
-_EXPIRING = "; it expires soon unless it is started"
 
 
 class WorkspaceTracker:
@@ -64,12 +63,12 @@ class WorkspaceTracker:
             return
         self.deadline = None
         for task in [self._tasks.live[task_id] for task_id in self._ids.values()]:
-            if task.state is not TaskState.HELD:
+            if task.state is not TaskState.HELD or task.held is None:
                 continue
             is_due = _due_ms(task) <= now.utc_ms and self._is_clock_confirmed()
             if not is_due or self._is_blocked(task):
                 self._set_timer(task)
-            elif task.message.endswith(_EXPIRING):
+            elif task.held.is_expiring:
                 retention = format_millis(Workspace(task).settings.retention)
                 text = f"the workspace expired after it was stopped for {retention}"
                 after = lifecycle.transition(
@@ -77,8 +76,9 @@ class WorkspaceTracker:
                 )
                 self._tasks.update(task, after, "WORKSPACE_EXPIRED", text)
             else:
-                text = task.message + _EXPIRING
-                after = lifecycle.transition(task, task.state, now.utc_ms, message=text)
+                text = f"{task.message}; it expires soon unless it is started"
+                held = changed(task.held, is_expiring=True)
+                after = lifecycle.transition(task, task.state, now.utc_ms, message=text, held=held)
                 self._tasks.update(task, after, "WORKSPACE_EXPIRING")
                 self._tasks.record_event(task, after, "WORKSPACE_EXPIRING", text)
 
@@ -90,4 +90,5 @@ class WorkspaceTracker:
 
 def _due_ms(task: Task) -> int:
     workspace = Workspace(task)
-    return workspace.expires_ms if task.message.endswith(_EXPIRING) else workspace.expiry_warning_ms
+    is_warned = task.held is not None and task.held.is_expiring
+    return workspace.expires_ms if is_warned else workspace.expiry_warning_ms

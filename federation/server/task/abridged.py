@@ -3,6 +3,7 @@
 import msgspec
 
 from intertie.base.values import changed
+from intertie.model.run_conditions import FINAL_KINDS, RunCondition
 from intertie.model.task import Run, StoredFile, Task
 from intertie.model.validate.limits import MAX_BYTES
 
@@ -31,6 +32,7 @@ def abridged(task: Task) -> Task:
 def _without_details(run: Run) -> Run:
     # As for a task whose regions keep the details, one entry without a path has the total size.
     size = min(sum(file.size for file in run.outputs), MAX_BYTES)
+    kinds = {condition.kind for condition in run.conditions}
     return changed(
         run,
         message=OMITTED,
@@ -43,4 +45,7 @@ def _without_details(run: Run) -> Run:
         checkpoint=None,
         attestation=None,
         wait=None,
+        conditions=tuple(RunCondition(kind=kind) for kind in sorted(kinds & FINAL_KINDS)),
+        progress=None,
+        is_redacted=False,
     )

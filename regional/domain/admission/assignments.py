@@ -17,7 +17,7 @@ from intertie.model.federation_session import (
 from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
 from intertie.model.requires import SANDBOX
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Token
 from intertie.model.validate import resource_requests
 from regional.domain.admission.lending import Lender
@@ -84,7 +84,7 @@ class Assignments:
         older = self.runs.latest(assignment.task)
         if older is not None and self.runs.has_live_rank(older):
             request = StopIntent(
-                outcome=Outcome.SUPERSEDED, reason="a newer run exists", cause="federation"
+                outcome=Outcome.SUPERSEDED, reason="a newer run exists", cause=Party.FEDERATION
             )
             if self.controller.stop(older, request).is_live:
                 # Two runs of a task must not overlap. The federation assigns it again later.
@@ -118,12 +118,12 @@ class Assignments:
                 return
         elif cancel.if_queued and not all(rank.state is RunState.QUEUED for rank in ranks):
             return
-        outcome, cause = Outcome.CANCELLED, "submitter"
+        outcome, cause = Outcome.CANCELLED, Party.SUBMITTER
         if cancel.superseded:
-            outcome, cause = Outcome.SUPERSEDED, "federation"
+            outcome, cause = Outcome.SUPERSEDED, Party.FEDERATION
         elif cancel.evict:
             outcome = Outcome.EVICTED
-            cause = "submitter" if cancel.for_task else "federation"
+            cause = Party.SUBMITTER if cancel.for_task else Party.FEDERATION
         self.controller.stop(run, StopIntent(outcome=outcome, reason=cancel.reason, cause=cause))
 
     def on_grant_renewal(self, renewal: GrantRenewal) -> None:

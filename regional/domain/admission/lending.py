@@ -15,7 +15,7 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import Lending, Quantity, Reclaim, ReclaimState
 from intertie.model.pool import LendingTerms
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from intertie.model.units import format_bytes
 from regional.domain.admission.lending_rules import (
     Guest,
@@ -215,7 +215,7 @@ class Lender:
         placed = {run.key: run for run in self._guest_runs()}
         victims = select_victims([self._as_guest(run) for run in placed.values()], self.lent())
         request = StopIntent(
-            outcome=Outcome.RECLAIMED, reason=reason, cause="owner", notice_ms=notice_ms
+            outcome=Outcome.RECLAIMED, reason=reason, cause=Party.OWNER, notice_ms=notice_ms
         )
         for key in victims:
             assert not placed[key].native, "native runs are never reclaimed"

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from intertie.base.values import Value, changed
 from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Residency, TaskSpec
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import Outcome, Party, RunState
 from intertie.rules.residency import (
     EMPTY_POLICY,
     OnDeny,
@@ -116,4 +116,4 @@ def enforce_policy(
 def rejection(decision: ResidencyDecision) -> StopIntent:
     """Return the stop request for a queued run that violates the policy."""
     reason = f"RESIDENCY_VIOLATION by {decision.rule}: {decision.reason}"
-    return StopIntent(outcome=Outcome.REJECTED, reason=reason, cause="federation")
+    return StopIntent(outcome=Outcome.REJECTED, reason=reason, cause=Party.FEDERATION)

@@ -8,7 +8,7 @@ from intertie.base.values import changed
 from intertie.model.failure import Diagnosis, EvidenceSource, Failure
 from intertie.model.health import CheckDevices, DeviceError, DeviceReport
 from intertie.model.pool import Device
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.units import DAY_MS
 from regional.domain.effects import EffectBuffer
 from regional.domain.health.attribution import attribute, is_same_failure, quarantine_reason
@@ -98,7 +98,7 @@ class HealthController:
             request = StopIntent(
                 outcome=Outcome.FAILED,
                 failure_class=FailureClass.HARDWARE,
-                cause="region",
+                cause=Party.REGION,
                 reason=cause.reason,
                 diagnosis=Diagnosis(
                     failure_class=FailureClass.HARDWARE,
@@ -116,7 +116,7 @@ class HealthController:
         reason = f"{cause.reason}, so the run saves a checkpoint and moves"
         request = StopIntent(  # The task's own load may have caused it, such as by overheating.
             outcome=Outcome.EVICTED,
-            cause="region",
+            cause=Party.REGION,
             reason=reason,
             credit_percent=UNPROVEN_FAULT_PERCENT,
         )

@@ -82,7 +82,7 @@ class NodeController:
             node.session_id = 0
             self.pool.mark_changed(node.id)
             self.pool.unreachable.add(node.id)
-            self.run_controller.update_stop_messages(node.id)
+            self.run_controller.update_stop_conditions(node.id)
 
     def accept_message(self, event: NodeMessage) -> PoolNode | None:
         """Return the sender and update its last-seen time, or None if the session is stale."""

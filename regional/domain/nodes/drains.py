@@ -12,8 +12,9 @@ from dataclasses import dataclass
 
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentRunUpdate
+from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer, RejectNode
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.runs.commands import grace_ms
@@ -61,7 +62,7 @@ class NodeDrains:
 
         Without a stop request, a native run would end for good instead of returning to the queue.
         """
-        if update.state is not RunState.ENDED or "preempted" not in update.evidence:
+        if update.state is not RunState.ENDED or Evidence.PREEMPTED not in update.evidence:
             return
         run = self.runs.find_on_node(node.id, update.task, update.token)
         if run is not None and run.is_live and run.native and run.stop is None:
@@ -79,7 +80,7 @@ class NodeDrains:
         request = StopIntent(
             outcome=Outcome.PREEMPTED,
             reason=f"preempted, because {why}; this uses no attempt",
-            cause="owner",
+            cause=Party.OWNER,
             notice_ms=notice_ms,
         )
         ranks = self.runs.ranks(run)

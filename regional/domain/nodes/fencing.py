@@ -9,6 +9,7 @@ The run itself does not wait for this.
 from dataclasses import dataclass
 
 from intertie.model.agent_session import AgentHello, AgentRunUpdate
+from intertie.model.evidence import Evidence
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
@@ -42,7 +43,7 @@ class Fencing:
         if run is None:
             return
         has_ended = update.state is RunState.ENDED
-        if kill_failed(update) or (not has_ended and update.evidence.get("unkillable")):
+        if kill_failed(update) or (not has_ended and update.evidence.get(Evidence.UNKILLABLE)):
             self.add_unfenced(run.with_placement(unkillable=True))
         elif has_ended and not (run.placement.unkillable and _has_no_record(update)):
             self._release(run)
@@ -119,7 +120,7 @@ def kill_failed(update: AgentRunUpdate) -> bool:
 
     A run that was only slow to die is also reported as `unkillable`, but not as `lost`.
     """
-    return bool(update.evidence.get("unkillable") and update.evidence.get("lost"))
+    return bool(update.evidence.get(Evidence.UNKILLABLE) and update.evidence.get(Evidence.LOST))
 
 
 def _has_no_record(update: AgentRunUpdate) -> bool:
@@ -127,7 +128,7 @@ def _has_no_record(update: AgentRunUpdate) -> bool:
 
     A node purges a run whose end was acknowledged, even if its processes are still alive.
     """
-    return bool(update.evidence.get("lost")) and not update.started_ms
+    return bool(update.evidence.get(Evidence.LOST)) and not update.started_ms
 
 
 def is_dead(run: RegionRun, hello: AgentHello) -> bool:

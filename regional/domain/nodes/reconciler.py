@@ -4,16 +4,17 @@ from dataclasses import dataclass
 
 from intertie.base.values import changed
 from intertie.model.agent_session import (
-    AWAITS_LAUNCH,
     AckRun,
     AgentHello,
     AgentRun,
     AgentRunUpdate,
     StopRun,
 )
-from intertie.model.states import RUN_TRANSITIONS, FailureClass, Outcome, RunState
+from intertie.model.evidence import Evidence
+from intertie.model.report_limits import bounded_progress
+from intertie.model.run_conditions import ConditionKind
+from intertie.model.states import RUN_TRANSITIONS, FailureClass, Outcome, Party, RunState
 from intertie.model.token import Token
-from intertie.model.workspaces import IDLE_WARNING, NOT_SAVED
 from regional.domain.bulkhead import REPORT_FAILED
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import LinkChanged, ReportFailed
@@ -27,9 +28,6 @@ from regional.domain.runs.first_cause import FirstCause
 from regional.domain.runs.lifecycle import placement_age_ms, transition
 from regional.domain.runs.run import RegionRun, StopIntent, placement_id
 from regional.domain.runs.store import RunStore
-
-MAX_PROGRESS_CHARS = 200
-LINK_DOWN = "the link to port"
 
 
 @dataclass(eq=False)
@@ -53,7 +51,7 @@ class RunReconciler:
             may_use_them = (run.task, run.token) in reported or not run.has_started
             if may_use_them and run.stop is None and not node.has_devices_of(run):
                 reason = f"{node.id} came back with other devices than the run was given"
-                request = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause="region")
+                request = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.REGION)
                 self.controller.stop(run, request)
         for run in self.pool.runs_on(node.id):
             if (agent_run := reported.pop((run.task, run.token), None)) is not None:
@@ -71,7 +69,7 @@ class RunReconciler:
         for run in self.pool.runs_on(node.id):
             if run.wait is not None:
                 self.controller.update(run, transition(run, run.state, wait=None))
-        self.controller.update_stop_messages(node.id)
+        self.controller.update_stop_conditions(node.id)
         for run in self.fencing.unconfirmed_placements(node.hello):
             self._probe(run)
 
@@ -125,34 +123,21 @@ class RunReconciler:
                 self.first_cause.on_ended(run)
             return
         self._apply_state(run, update)
-        if AWAITS_LAUNCH in update.evidence:
+        if Evidence.AWAITS_LAUNCH in update.evidence:
             self.barrier.on_report(run)
         if update.state is RunState.RUNNING and run.stop is None:
             self.first_cause.on_running(self.runs.by_key[run.key], update)
-            self._show_warning(self.runs.by_key[run.key], update)
-
-    def _show_warning(self, run: RegionRun, update: AgentRunUpdate) -> None:
-        """Set or clear a warning about unsaved files or idleness, unless there is another one."""
-        reason = update.evidence.get("snapshot_error", "")[:MAX_PROGRESS_CHARS]
-        message = reason and NOT_SAVED + reason
-        if not message and "idle_warning" in update.evidence:
-            message = IDLE_WARNING
-        is_free = not run.message or run.message.startswith((NOT_SAVED, IDLE_WARNING))
-        if reason and run.message.startswith(LINK_DOWN):
-            is_free = True  # Unsaved work matters more.
-        if run.state is RunState.RUNNING and is_free and run.message != message:
-            self.controller.update(run, transition(run, run.state, message=message))
 
     def on_link_changed(self, event: LinkChanged) -> None:
-        """Set or clear the warning about a link, unless there is another warning."""
+        """Set or clear the condition of one link."""
         run = self.runs.get(event.key)
         if run is None or run.state is not RunState.RUNNING:
             return
-        prefix = f"{LINK_DOWN} {event.port} is down: "
-        printable = "".join(filter(str.isprintable, event.problem[:MAX_PROGRESS_CHARS]))
-        message = printable and prefix + printable
-        if (not run.message or run.message.startswith(prefix)) and run.message != message:
-            self.controller.update(run, transition(run, run.state, message=message))
+        now_ms = self.effects.now.utc_ms
+        after = run.with_condition(
+            ConditionKind.LINK_DOWN, bool(event.problem), now_ms, event.problem, event.port
+        )
+        self.controller.update_conditions(run, after)
 
     def on_report_failed(self, event: ReportFailed) -> None:
         """Stop the run of a report that caused an internal error."""
@@ -161,7 +146,7 @@ class RunReconciler:
             request = StopIntent(
                 outcome=Outcome.FAILED,
                 reason=REPORT_FAILED,
-                cause="task",  # A tenant may be able to provoke a bug, so the run earns no credit.
+                cause=Party.TASK,  # A tenant may be able to provoke a bug, so it earns no credit.
                 failure_class=FailureClass.INTERNAL,
             )
             self.controller.stop(run, request)
@@ -172,15 +157,16 @@ class RunReconciler:
         if state not in RUN_TRANSITIONS[run.state]:
             state = run.state
         just_started = bool(update.started_ms) and not placement.started_ms
-        unkillable = placement.unkillable or bool(update.evidence.get("unkillable"))
-        awaits_launch = AWAITS_LAUNCH in update.evidence
-        message = run.message
-        if run.state is RunState.STAGING:
-            is_staging = update.state is RunState.STAGING and not awaits_launch
-            message = (update.message[:MAX_PROGRESS_CHARS] or message) if is_staging else ""
-        is_same = (state, unkillable, message) == (run.state, placement.unkillable, run.message)
+        unkillable = placement.unkillable or bool(update.evidence.get(Evidence.UNKILLABLE))
+        awaits_launch = Evidence.AWAITS_LAUNCH in update.evidence
+        progress = None
+        if state is RunState.STAGING and not awaits_launch:
+            progress = bounded_progress(update.progress) or run.progress
+        after = run.with_node_conditions(update.conditions, self.effects.now.utc_ms)
+        is_same = (state, unkillable, progress) == (run.state, placement.unkillable, run.progress)
+        is_same &= after.conditions == run.conditions
         is_same &= awaits_launch == placement.awaits_launch
-        just_exited = bool(update.evidence.get("exited")) and not placement.exited
+        just_exited = bool(update.evidence.get(Evidence.EXITED)) and not placement.exited
         if is_same and not just_started and not just_exited:
             return
         unbilled_ms = max(0, placement_age_ms(run, self.effects.now) - placement.overhead_ms)
@@ -193,7 +179,9 @@ class RunReconciler:
             exited=placement.exited or just_exited,
             staging_ms=unbilled_ms if just_started else placement.staging_ms,
         )
-        self.controller.update(run, transition(run, state, placement=placement, message=message))
+        self.controller.update(
+            run, transition(after, state, placement=placement, progress=progress)
+        )
 
     def stop_orphan(self, node_id: str, task: str, token: Token, state: RunState) -> None:
         """Stop a placement that a node should not have, or acknowledge it if it has ended."""

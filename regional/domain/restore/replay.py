@@ -14,9 +14,10 @@ from intertie.base.values import changed
 from intertie.billing.metering.record_ids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.names import TaskName
-from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.token import Token
 from regional.domain.runs import lifecycle
+from regional.domain.runs.classify import Cause
 from regional.domain.runs.run import RegionRun, StopIntent, key_of
 
 MAX_ENDED_RUNS = 10_000
@@ -157,14 +158,9 @@ def apply_log(run: RegionRun, logged: LoggedRun, now_ms: int) -> RegionRun:
     if outcome is Outcome.SUCCEEDED and run.spec.outputs:
         outcome = Outcome.LOST
     after = after.with_result(exit_code=0 if outcome is Outcome.SUCCEEDED else None)
-    return lifecycle.end(
-        after.with_restore(is_end_logged=True),
-        outcome,
-        now_ms,
-        cause="region",
-        message=f"it ended {logged.outcome.value} {_AFTER_BACKUP}",
-        failure_class=logged.failure_class,
-    )
+    summary = f"it ended {logged.outcome.value} {_AFTER_BACKUP}"
+    cause = Cause(outcome, logged.failure_class, Party.REGION, summary)
+    return lifecycle.end(after.with_restore(is_end_logged=True), cause, now_ms)
 
 
 def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
@@ -187,13 +183,15 @@ def _with_placement(run: RegionRun, logged: LoggedRun) -> RegionRun:
     retries_used = new_placements - (run.state is RunState.QUEUED)
     # No requeue: the run may succeed before its node gets the stop command.
     reason = f"it was placed again {_AFTER_BACKUP}"
-    stop = StopIntent(outcome=Outcome.LOST, reason=reason, cause="region")
+    stop = StopIntent(outcome=Outcome.LOST, reason=reason, cause=Party.REGION)
     return changed(
         run,
         state=RunState.STAGING if can_continue else RunState.STOPPING,
         stop=run.stop if can_continue else run.stop or stop,
         token=logged.token,
         wait=None,
+        conditions=(),
+        progress=None,
         placement=changed(
             placement,
             node=logged.node,

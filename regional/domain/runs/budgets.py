@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.model.federation_session import GrantRequest
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.units import format_millis
 from regional.domain.runs.commands import grace_ms, stop_command
 from regional.domain.runs.lifecycle import placement_age_ms
@@ -109,13 +109,13 @@ class BudgetTimers:
             return changed(run.stop, notice_ms=self._default_grace_ms)
         if FailureClass.TIME_LIMIT in reached:
             reason = "it exceeded run.timeout, which includes the time that is billed for staging"
-            return StopIntent(outcome=Outcome.TIMED_OUT, reason=reason, cause="task")
+            return StopIntent(outcome=Outcome.TIMED_OUT, reason=reason, cause=Party.TASK)
         return StopIntent(
             outcome=Outcome.PREEMPTED,
             failure_class=FailureClass.BUDGET,
             reason=f"the {format_millis(run.billing.budget_ms)} of run time reserved "
             "from a budget or a prepaid balance are running out",
-            cause="federation",
+            cause=Party.FEDERATION,
             notice_ms=max(self._lead_ms(run), self._default_grace_ms),
         )
 

@@ -8,8 +8,10 @@ from collections.abc import Mapping
 
 from intertie.base.values import Value, changed
 from intertie.model.agent_session import AgentRunUpdate
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.gateway import WITHHELD
+from intertie.model.states import FailureClass, Outcome, Party
 from intertie.rules.failure.diagnosis import LIMITS, Observations, diagnose
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
 from regional.domain.runs.run import StopIntent
@@ -26,15 +28,33 @@ _ERRNO_MESSAGES: Mapping[str, str] = {
 
 
 class Cause(Value, frozen=True):
-    """Why a run ended. `cause` names the responsible party, such as "task" or "region"."""
+    """Why a run ended. `cause` names the responsible party.
+
+    `summary` contains nothing from the task. `detail` and the `warning` about its files may.
+    """
 
     outcome: Outcome
     failure_class: FailureClass | None
-    cause: str
-    message: str
+    cause: Party
+    summary: str
     diagnosis: Diagnosis | None = None
     credit_percent: int = 100
     """The most of the run time that may be credited, if the party is the owner or the region."""
+    detail: str = ""
+    warning: str = ""
+
+    @property
+    def message(self) -> str:
+        """The whole explanation, for users."""
+        reason = ": ".join(filter(None, (self.summary, self.detail)))
+        return "; ".join(filter(None, (reason, self.warning)))
+
+    @property
+    def redacted_message(self) -> str:
+        """The explanation for a federation that may not store the task's payload."""
+        if self.detail:
+            return changed(self, detail=WITHHELD, warning="").message
+        return changed(self, warning=self.warning and WITHHELD).message
 
 
 def classify(
@@ -49,99 +69,116 @@ def classify(
             when the run ended.
     """
     evidence = {name: text[:MAX_EVIDENCE] for name, text in update.evidence.items()}
-    if evidence.get("unkillable") and evidence.get("lost"):
+    if evidence.get(Evidence.UNKILLABLE) and evidence.get(Evidence.LOST):
         return _UNKILLABLE
     if stop is not None and not _succeeded(update):
         return stop_cause(stop)
     for name, cause in _EVIDENCE_CAUSES.items():
-        if evidence.get(name) and not (name == "timeout" and evidence.get("oom")):
+        if evidence.get(name) and not (name is Evidence.TIMEOUT and evidence.get(Evidence.OOM)):
             return cause
     if any(evidence.get(name) for name in LIMITS):
-        return _NODE_OOM if evidence.get("oom") == "node" else _diagnosed_cause(update, evidence)
-    if evidence.get("deadline"):
+        return (
+            _NODE_OOM
+            if evidence.get(Evidence.OOM) == "node"
+            else _diagnosed_cause(update, evidence)
+        )
+    if evidence.get(Evidence.DEADLINE):
         return _lease_expiry_cause(federation_was_down)
-    if evidence.get("residency"):
-        return Cause(Outcome.REJECTED, None, "region", evidence["residency"])
-    errno = evidence.get("errno", "")
+    if evidence.get(Evidence.RESIDENCY):
+        return Cause(Outcome.REJECTED, None, Party.REGION, "", detail=evidence[Evidence.RESIDENCY])
+    errno = evidence.get(Evidence.ERRNO, "")
     if errno:
-        text = evidence.get("exec") or _ERRNO_MESSAGES.get(
+        text = evidence.get(Evidence.EXEC) or _ERRNO_MESSAGES.get(
             errno, f"it could not be started ({errno})"
         )
-        return Cause(Outcome.FAILED, FailureClass.USER, "task", text)
+        return Cause(Outcome.FAILED, FailureClass.USER, Party.TASK, "", detail=text)
     for name, (failure_class, party) in _TRANSFER_FAILURES.items():
         if evidence.get(name):
             return _transfer_cause(failure_class, party, evidence[name])
     if update.exit_code == 0:
-        return Cause(Outcome.SUCCEEDED, None, "task", "")
+        return Cause(Outcome.SUCCEEDED, None, Party.TASK, "")
     return _diagnosed_cause(update, evidence)
 
 
 def with_output_warning(cause: Cause, update: AgentRunUpdate) -> Cause:
-    """Append the agent's warning about omitted outputs or logs to the message."""
-    warning = update.evidence.get("output_warning", "")[:MAX_EVIDENCE]
-    if warning in cause.message:
-        return cause
-    return changed(cause, message="; ".join(filter(None, (cause.message, warning))))
+    """Add the agent's warning about omitted outputs or logs, unless it repeats the error."""
+    warning = update.evidence.get(Evidence.OUTPUT_WARNING, "")[:MAX_EVIDENCE]
+    return cause if warning in cause.detail else changed(cause, warning=warning)
 
 
 def stop_cause(stop: StopIntent) -> Cause:
     """Return the cause of a run that ended because of a stop request."""
     failure = FailureClass.TIME_LIMIT if stop.outcome is Outcome.TIMED_OUT else stop.failure_class
     return Cause(
-        stop.outcome, failure, stop.cause, stop.reason, stop.diagnosis, stop.credit_percent
+        stop.outcome,
+        failure,
+        stop.cause,
+        stop.reason,
+        stop.diagnosis,
+        stop.credit_percent,
+        stop.detail,
     )
 
 
-_TRANSFER_FAILURES: Mapping[str, tuple[FailureClass, str]] = {
+_TRANSFER_FAILURES: Mapping[Evidence, tuple[FailureClass, Party]] = {
     # A tenant may be able to provoke a bug, so the run earns no credit.
-    "internal": (FailureClass.INTERNAL, "task"),
-    "staging": (FailureClass.ENVIRONMENT, "region"),
-    "staging_space": (FailureClass.ENVIRONMENT, "region"),
-    "staging_user": (FailureClass.USER, "task"),
-    "staging_transient": (FailureClass.ENVIRONMENT, "task"),
-    "checkpoint": (FailureClass.CHECKPOINT, "region"),
-    "output": (FailureClass.USER, "task"),
+    Evidence.INTERNAL: (FailureClass.INTERNAL, Party.TASK),
+    Evidence.STAGING: (FailureClass.ENVIRONMENT, Party.REGION),
+    Evidence.STAGING_SPACE: (FailureClass.ENVIRONMENT, Party.REGION),
+    Evidence.STAGING_USER: (FailureClass.USER, Party.TASK),
+    Evidence.STAGING_TRANSIENT: (FailureClass.ENVIRONMENT, Party.TASK),
+    Evidence.CHECKPOINT: (FailureClass.CHECKPOINT, Party.REGION),
+    Evidence.OUTPUT: (FailureClass.USER, Party.TASK),
 }
-_EVIDENCE_CAUSES: Mapping[str, Cause] = {
-    "lost": Cause(
-        Outcome.LOST, None, "region", "the node lost it", credit_percent=UNPROVEN_FAULT_PERCENT
+_EVIDENCE_CAUSES: Mapping[Evidence, Cause] = {
+    Evidence.LOST: Cause(
+        Outcome.LOST, None, Party.REGION, "the node lost it", credit_percent=UNPROVEN_FAULT_PERCENT
     ),
-    "preempted": Cause(
+    Evidence.PREEMPTED: Cause(
         Outcome.PREEMPTED,
         None,
-        "owner",
+        Party.OWNER,
         "its node was shut down",
         credit_percent=UNPROVEN_FAULT_PERCENT,
     ),
-    "idle": Cause(Outcome.CANCELLED, None, "task", "it was idle for workspace.idle_timeout"),
-    "superseded": Cause(Outcome.SUPERSEDED, None, "federation", "a newer run replaced it"),
-    "timeout": Cause(Outcome.TIMED_OUT, FailureClass.TIME_LIMIT, "task", "it exceeded run.timeout"),
+    Evidence.IDLE: Cause(
+        Outcome.CANCELLED, None, Party.TASK, "it was idle for workspace.idle_timeout"
+    ),
+    Evidence.SUPERSEDED: Cause(
+        Outcome.SUPERSEDED, None, Party.FEDERATION, "a newer run replaced it"
+    ),
+    Evidence.TIMEOUT: Cause(
+        Outcome.TIMED_OUT, FailureClass.TIME_LIMIT, Party.TASK, "it exceeded run.timeout"
+    ),
 }
 _NODE_OOM = Cause(
     Outcome.FAILED,
     FailureClass.ENVIRONMENT,
-    "region",
+    Party.REGION,
     "the node ran out of memory while the run was within its limit",
     credit_percent=0,
 )
 _UNKILLABLE = Cause(
     Outcome.FAILED,
     FailureClass.HARDWARE,
-    "region",
+    Party.REGION,
     "its processes could not be killed",
     credit_percent=0,
 )
-FIXED_MESSAGES = frozenset(cause.message for cause in _EVIDENCE_CAUSES.values())
-"""Messages that contain nothing from the task."""
 
 
-def _transfer_cause(failure_class: FailureClass, party: str, message: str) -> Cause:
+def _transfer_cause(failure_class: FailureClass, party: Party, message: str) -> Cause:
     if failure_class is FailureClass.CHECKPOINT:
         # It is no attempt of the task, and no fault of the node. A task can damage its own S3
         # objects, so it earns no credit.
-        return Cause(Outcome.EVICTED, failure_class, party, message, credit_percent=0)
+        return Cause(Outcome.EVICTED, failure_class, party, "", detail=message, credit_percent=0)
     return Cause(
-        Outcome.FAILED, failure_class, party, message, credit_percent=UNPROVEN_FAULT_PERCENT
+        Outcome.FAILED,
+        failure_class,
+        party,
+        "",
+        detail=message,
+        credit_percent=UNPROVEN_FAULT_PERCENT,
     )
 
 
@@ -149,17 +186,17 @@ def _lease_expiry_cause(federation_was_down: bool) -> Cause:
     """Attribute an expired lease to the federation only if the region's own lease had run out."""
     if federation_was_down:
         text = "its lease expired while the federation was unreachable"
-        return Cause(Outcome.LOST, None, "federation", text)
+        return Cause(Outcome.LOST, None, Party.FEDERATION, text)
     text = "its lease expired while the region was unreachable"
-    return Cause(Outcome.LOST, None, "region", text, credit_percent=UNPROVEN_FAULT_PERCENT)
+    return Cause(Outcome.LOST, None, Party.REGION, text, credit_percent=UNPROVEN_FAULT_PERCENT)
 
 
 def _succeeded(update: AgentRunUpdate) -> bool:
     """Return whether the process exited with 0 on its own, even if a stop was under way."""
-    return update.exit_code == 0 and not update.signal and not update.evidence.get("stopped")
+    return update.exit_code == 0 and not update.signal and not update.evidence.get(Evidence.STOPPED)
 
 
-def _diagnosed_cause(update: AgentRunUpdate, evidence: Mapping[str, str]) -> Cause:
+def _diagnosed_cause(update: AgentRunUpdate, evidence: Mapping[Evidence, str]) -> Cause:
     """A node sends no diagnosis for a run without output, so its exit status decides."""
     found = update.diagnosis or diagnose(
         Observations(
@@ -170,5 +207,7 @@ def _diagnosed_cause(update: AgentRunUpdate, evidence: Mapping[str, str]) -> Cau
         )
     )
     is_hardware = found.is_verified and found.failure_class is FailureClass.HARDWARE
-    party = "region" if is_hardware else "task"
-    return Cause(Outcome.FAILED, found.failure_class, party, found.message, found)
+    party = Party.REGION if is_hardware else Party.TASK
+    return Cause(
+        Outcome.FAILED, found.failure_class, party, found.summary, found, detail=found.evidence
+    )

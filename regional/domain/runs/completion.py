@@ -10,9 +10,11 @@ from dataclasses import dataclass
 
 from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AgentRunUpdate
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Failure
 from intertie.model.pool import WHOLE
-from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.model.run_conditions import ConditionKind
+from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.rules.failure.recovery import ELSEWHERE, Action, action_for
 from intertie.rules.failure.signature import signature
 from regional.domain.effects import EffectBuffer
@@ -29,7 +31,6 @@ from regional.domain.runs.credits import (
     with_reclaim_limit,
 )
 from regional.domain.runs.gangs import blame_unreachable_rank, excluded_nodes, require_outputs
-from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.run import RegionRun, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
@@ -83,6 +84,7 @@ class RunCompletion:
             unmatched_outputs=update.unmatched_outputs,
             logs=update.logs,
         )
+        observed = observed.with_node_conditions(update.conditions, now.utc_ms)
         cause = require_outputs(ranks, observed, cause)
         self.record_run_time(observed.placement.run_ms)
         if run.stop is None and update.exit_code == 0 and run.placement.created_boot_time:
@@ -93,7 +95,7 @@ class RunCompletion:
         if run.stop is None or run.stop.caused_by_rank < 0:  # Otherwise another rank failed.
             failure = _failure(run, cause, update)
             # The task chooses its sources and their size, so they must not get a node quarantined.
-            if update.evidence.keys() & {"staging_transient", "staging_space"}:
+            if update.evidence.keys() & {Evidence.STAGING_TRANSIENT, Evidence.STAGING_SPACE}:
                 self.pool.locality.avoid(run)
             else:
                 self.on_placement_end(observed, cause.outcome, failure)
@@ -109,7 +111,7 @@ class RunCompletion:
 
         Args:
             run: The placed rank.
-            message: The explanation for users.
+            message: The explanation for users. It must not quote the task.
             node_is_dead: Whether to exclude the node. A node that was only unreachable or has
                 restarted may be used again, because it may be the only suitable one.
 
@@ -124,7 +126,11 @@ class RunCompletion:
             return self._end(run, run, cause)
         failure_class = FailureClass.HARDWARE if node_is_dead else None
         cause = Cause(
-            Outcome.LOST, failure_class, "region", message, credit_percent=UNPROVEN_FAULT_PERCENT
+            Outcome.LOST,
+            failure_class,
+            Party.REGION,
+            message,
+            credit_percent=UNPROVEN_FAULT_PERCENT,
         )
         return self._complete(run, run, cause, _failure(run, cause, None))
 
@@ -141,7 +147,7 @@ class RunCompletion:
             failure = self._with_context(observed, failure)
         retry = self._should_retry(observed, cause, failure)
         # Only verified evidence blames the region, so a task cannot earn a credit with its logs.
-        if cause.cause == "region" and cause.outcome in (Outcome.FAILED, Outcome.LOST):
+        if cause.cause is Party.REGION and cause.outcome in (Outcome.FAILED, Outcome.LOST):
             observed = with_fault_credit(observed, cause.credit_percent)
         if failure is not None:
             failures = (*observed.attempts.failures, changed(failure, is_retried=retry))
@@ -153,7 +159,7 @@ class RunCompletion:
                     self.pool.locality.avoid(rank)
         if retry:
             exclude = _excludes_node(cause)
-            after = lifecycle.requeue(observed, cause.message, cause=cause.cause, exclude=exclude)
+            after = lifecycle.requeue(observed, cause, exclude=exclude)
             self.controller.update(before, after)
         else:
             after = self._end(before, observed, cause)
@@ -163,11 +169,8 @@ class RunCompletion:
     def _end(self, before: RegionRun, observed: RegionRun, cause: Cause) -> RegionRun:
         after = lifecycle.end(
             observed,
-            cause.outcome,
+            cause,
             self.effects.now.utc_ms,
-            cause=cause.cause,
-            message=cause.message,
-            failure_class=cause.failure_class,
             exclude=_excludes_node(cause),
             caused_by_rank=observed.stop.caused_by_rank if observed.stop is not None else -1,
         )
@@ -224,9 +227,11 @@ class RunCompletion:
         """Make the other ranks end or requeue like this one, unless it succeeded."""
         if run.resources.nodes == 1 or (cause.outcome is Outcome.SUCCEEDED and not requeue):
             return
+        source = f"rank {run.rank} on {run.node or 'no node'}"
         request = StopIntent(
             outcome=Outcome.LOST if requeue else cause.outcome,
-            reason=f"rank {run.rank} on {run.node or 'no node'}: {cause.message}",
+            reason=f"{source}: {cause.summary}" if cause.summary else source,
+            detail=cause.detail,
             cause=cause.cause,
             caused_by_rank=run.rank,
             requeue=requeue,
@@ -240,12 +245,8 @@ class RunCompletion:
 
     def _mark_unkillable(self, run: RegionRun) -> None:
         """Leave the rank on its node. The end is not acknowledged, so the node keeps its record."""
-        message = f"{run.node} could not kill it and may still run it, until it is confirmed dead"
-        if run.placement.unkillable and run.message == message:
-            return
-        state = RunState.STOPPING if run.stop is not None else run.state
-        after = transition(run.with_placement(unkillable=True), state, message=message)
-        self.controller.update(run, after)
+        after = run.with_condition(ConditionKind.UNKILLABLE, True, self.effects.now.utc_ms)
+        self.controller.update_conditions(run, after.with_placement(unkillable=True))
 
 
 def _may_abandon(run: RegionRun) -> bool:
@@ -264,9 +265,9 @@ def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Fai
         return None
     digest = ""
     # A signature that repeats on other nodes blames the task, but several disks can be full.
-    is_disk_full = update is not None and "staging_space" in update.evidence
+    is_disk_full = update is not None and Evidence.STAGING_SPACE in update.evidence
     if update is not None and cause.outcome is Outcome.FAILED and not is_disk_full:
-        tail = update.evidence.get("tail", "")
+        tail = update.evidence.get(Evidence.TAIL, "")
         digest = signature(
             cause.failure_class, update.exit_code, update.signal, cause.message, tail
         )
@@ -275,9 +276,9 @@ def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Fai
         outcome=cause.outcome,
         failure_class=cause.failure_class,
         signature=digest,
-        message=cause.message,
+        message=cause.summary if cause.outcome is Outcome.LOST else cause.message,
         diagnosis=cause.diagnosis,
-        is_node_fault=cause.cause == "region" and cause.outcome is Outcome.FAILED,
+        is_node_fault=cause.cause is Party.REGION and cause.outcome is Outcome.FAILED,
     )
 
 

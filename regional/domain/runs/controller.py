@@ -3,12 +3,14 @@
 from dataclasses import dataclass
 
 from intertie.base.values import changed
+from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Token
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs import lifecycle, usage
+from regional.domain.runs.classify import stop_cause
 from regional.domain.runs.commands import (
     ZonePaths,
     awaits_image_digest,
@@ -42,6 +44,11 @@ class RunController:
         """Store a change of a rank and report it to the federation."""
         self.runs.save(before, after)
         self.session.report(after)
+
+    def update_conditions(self, before: RegionRun, after: RegionRun) -> None:
+        """Store and report the result of `RegionRun.with_condition`, if it is a change."""
+        if after.conditions != before.conditions:
+            self.update(before, after.revised())
 
     def finish(self, before: RegionRun | None, after: RegionRun) -> None:
         """Store an ended rank together with its end record, and report it."""
@@ -121,20 +128,14 @@ class RunController:
         after = run
         if run.state is RunState.QUEUED:
             assert not run.node, "a queued run has no node"
-            after = lifecycle.end(
-                run,
-                request.outcome,
-                self.effects.now.utc_ms,
-                cause=request.cause,
-                message=request.reason,
-                failure_class=request.failure_class,
-                caused_by_rank=request.caused_by_rank,
-            )
+            cause = changed(stop_cause(request), failure_class=request.failure_class)
+            now_ms = self.effects.now.utc_ms
+            after = lifecycle.end(run, cause, now_ms, caused_by_rank=request.caused_by_rank)
             self.finish(None, after)
             return after
         if run.stop is None or (run.stop.allows_retry and not request.allows_retry):
-            message = self._stop_message(run)
-            after = transition(run, RunState.STOPPING, stop=request, message=message)
+            after = transition(run, RunState.STOPPING, stop=request, progress=None)
+            after = self._with_stop_condition(after)
             self.update(run, after)
         elif 0 <= request.notice_ms < stop_command(run, self.timing.notice_ms).notice_ms:
             after = transition(run, run.state, stop=changed(run.stop, notice_ms=request.notice_ms))
@@ -148,15 +149,13 @@ class RunController:
         """Send the stop command of a stopping rank."""
         self.pool.send(run.node, stop_command(run, self.timing.notice_ms))
 
-    def update_stop_messages(self, node_id: str) -> None:
-        """Refresh the status message of stopping runs after their node connects or disconnects."""
+    def update_stop_conditions(self, node_id: str) -> None:
+        """Refresh the conditions of stopping runs after their node connects or disconnects."""
         for run in self.pool.runs_on(node_id):
-            message = self._stop_message(run)
-            if run.stop is not None and run.message != message:
-                self.update(run, transition(run, run.state, message=message))
+            if run.stop is not None:
+                self.update_conditions(run, self._with_stop_condition(run))
 
-    def _stop_message(self, run: RegionRun) -> str:
-        if self.pool.connected(run.node) is not None:
-            return ""
-        limit = "its lease expires" if run.has_lease else "the run is confirmed dead"
-        return f"{run.node} is unreachable and may still run it, until it reconnects or {limit}"
+    def _with_stop_condition(self, run: RegionRun) -> RegionRun:
+        is_unreachable = self.pool.connected(run.node) is None
+        now_ms = self.effects.now.utc_ms
+        return run.with_condition(ConditionKind.STOP_UNCONFIRMED, is_unreachable, now_ms)

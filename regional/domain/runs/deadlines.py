@@ -10,7 +10,7 @@ import heapq
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.run import RegionRun, RunStopper, StopIntent
@@ -59,7 +59,7 @@ class DeadlineTimers:
                 reason = "the task's deadline passed"
                 if run.state is RunState.QUEUED:
                     reason += " while it waited for a node"
-                stop = StopIntent(outcome=Outcome.TIMED_OUT, reason=reason, cause="submitter")
+                stop = StopIntent(outcome=Outcome.TIMED_OUT, reason=reason, cause=Party.SUBMITTER)
                 self.stop_run(run, stop)
 
 

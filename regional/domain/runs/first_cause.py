@@ -10,12 +10,13 @@ from dataclasses import dataclass, field
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.agent_session import AgentRunUpdate
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
-from intertie.model.states import Outcome, RunState
+from intertie.model.run_conditions import ConditionKind, find_condition
+from intertie.model.states import Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.controller import RunController
-from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.run import RegionRun, StopIntent
 from regional.domain.runs.store import RunStore
 
@@ -74,7 +75,9 @@ class FirstCause:
 
     def on_running(self, run: RegionRun, update: AgentRunUpdate) -> None:
         """Record that a rank has stalled, or that it makes progress again."""
-        if update.diagnosis is not None or run.key in self._reports:
+        # After a restart of the region, only the stored condition tells of an earlier stall.
+        was_warned = find_condition(run.conditions, ConditionKind.POSSIBLE_HANG) is not None
+        if update.diagnosis is not None or run.key in self._reports or was_warned:
             self._record(run, update)
             self._review(run)
 
@@ -90,7 +93,9 @@ class FirstCause:
         """
         ranks = self._live_ranks(run)
         stalls = self._sorted_reports(ranks, RunState.RUNNING)
-        overdue = [rank for rank, report in stalls if "hang_timeout" in report.update.evidence]
+        overdue = [
+            rank for rank, report in stalls if Evidence.HANG_TIMEOUT in report.update.evidence
+        ]
         warnings = {}
         for rank, report in stalls[:1]:
             is_cause = not report.diagnosis.is_symptom
@@ -98,18 +103,22 @@ class FirstCause:
                 self._stop(rank, report.diagnosis)
                 return
             if is_cause or len(stalls) == len(ranks):
-                warnings[rank.key] = f"possible hang: {report.diagnosis.message}"
+                warnings[rank.key] = report.diagnosis.message
+        now_ms = self.effects.now.utc_ms
         for rank in ranks:
-            message = warnings.get(rank.key, "")
-            if rank.state is RunState.RUNNING and rank.message != message:
-                self.controller.update(rank, transition(rank, rank.state, message=message))
+            if rank.key != run.key and rank.key not in self._reports:
+                continue  # It may not have reported since the region restarted.
+            detail = warnings.get(rank.key, "")
+            after = rank.with_condition(ConditionKind.POSSIBLE_HANG, bool(detail), now_ms, detail)
+            self.controller.update_conditions(rank, after)
 
     def _stop(self, rank: RegionRun, stall: Diagnosis) -> None:
         """Kill without notice, which a hung process cannot use. Its end stops the other ranks."""
         request = StopIntent(
             outcome=Outcome.FAILED,
-            reason=stall.message,
-            cause="task",
+            reason=stall.summary,
+            detail=stall.evidence,
+            cause=Party.TASK,
             notice_ms=0,
             failure_class=stall.failure_class,
             diagnosis=stall,

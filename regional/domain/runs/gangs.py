@@ -10,7 +10,8 @@ from collections.abc import Container, Sequence
 from intertie.base.values import changed
 from intertie.model.federation_session import InventoryEntry, RunUpdate
 from intertie.model.outputs import missing_outputs
-from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
+from intertie.model.states import FailureClass, Outcome, Party, RunState
 from regional.domain.runs.checkpoints import newest_checkpoint
 from regional.domain.runs.classify import Cause
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
@@ -30,8 +31,10 @@ def blame_unreachable_rank(
     peer = next((rank for rank in ranks if rank.node in unreachable), None)
     if peer is None:
         return cause
-    message = f"{cause.message} while {peer.node}, with rank {peer.rank}, was unreachable"
-    return Cause(Outcome.LOST, None, "region", message, credit_percent=UNPROVEN_FAULT_PERCENT)
+    message = (
+        f"{cause.summary or 'it failed'} while {peer.node}, with rank {peer.rank}, was unreachable"
+    )
+    return Cause(Outcome.LOST, None, Party.REGION, message, credit_percent=UNPROVEN_FAULT_PERCENT)
 
 
 def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) -> Cause:
@@ -49,7 +52,7 @@ def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) ->
     missing = [output.path or "*" for i, output in enumerate(run.spec.outputs) if i in unmatched]
     if not missing:
         return cause
-    return Cause(Outcome.FAILED, FailureClass.USER, "task", missing_outputs(missing))
+    return Cause(Outcome.FAILED, FailureClass.USER, Party.TASK, "", detail=missing_outputs(missing))
 
 
 def gang_state(ranks: Sequence[RegionRun]) -> RunState:
@@ -111,6 +114,8 @@ def build_update(ranks: Sequence[RegionRun]) -> RunUpdate:
         failure_class=first.result.failure_class,
         cause=first.stop.cause if first.stop and state is RunState.STOPPING else first.cause,
         message=_message(ranks, first) if is_gang else head.message,
+        conditions=_conditions(ranks) if is_gang else head.conditions,
+        progress=_progress(ranks),
         useful_ms=head.run_ms - head.billing.lost_ms if state is RunState.ENDED else 0,
         run_ms=max(run.run_ms for run in ranks),
         lost_ms=head.billing.lost_ms,
@@ -143,8 +148,23 @@ def excluded_nodes(ranks: Sequence[RegionRun]) -> tuple[str, ...]:
 def _message(ranks: Sequence[RegionRun], first: RegionRun) -> str:
     """Return the status message of a gang, prefixed with the rank that it comes from."""
     source = first if first.message else next((run for run in ranks if run.message), first)
+    return f"rank {source.rank} on {source.node}: {source.message}" if source.message else ""
+
+
+def _conditions(ranks: Sequence[RegionRun]) -> tuple[RunCondition, ...]:
+    """Return the conditions of all ranks of a gang, and name the first rank that delays it."""
+    conditions = [changed(each, rank=run.rank) for run in ranks for each in run.conditions]
     staging = [run for run in ranks if run.state is RunState.STAGING]
     late = [run for run in staging if not run.placement.awaits_launch]
-    if not source.message and 0 < len(late) < len(staging):
-        return f"waiting for rank {late[0].rank} on {late[0].node} to finish staging"
-    return f"rank {source.rank} on {source.node}: {source.message}" if source.message else ""
+    if 0 < len(late) < len(staging):
+        delay = RunCondition(kind=ConditionKind.DELAYS_GANG, since_ms=late[0].placement.created_ms)
+        conditions.append(changed(delay, rank=late[0].rank))
+    return tuple(conditions)
+
+
+def _progress(ranks: Sequence[RegionRun]) -> StagingProgress | None:
+    """Return the progress of the first rank that has any. A queued gang shares its progress."""
+    for run in ranks:
+        if run.progress is not None:
+            return changed(run.progress, rank=run.rank if len(ranks) > 1 and run.node else None)
+    return None

@@ -8,9 +8,11 @@ the federation, which decides whether the task waits or restarts (docs/tasks/che
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
-from intertie.model.states import FailureClass, Outcome, RunState, WaitReason
+from intertie.base.values import changed
+from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.states import FailureClass, Outcome, Party, RunState, WaitReason
 from intertie.model.task import Wait
-from intertie.model.units import format_millis, format_size
+from intertie.model.units import format_millis
 from regional.domain.effects import EffectBuffer, ImportCheckpoint
 from regional.domain.events import ImportEnded, ImportProgressed
 from regional.domain.restore.status import RestoreStatus
@@ -30,6 +32,7 @@ class _Import:
     due_ns: int
     progress_ns: int
     done_bytes: int = 0
+    problem: str = ""
 
 
 @dataclass(eq=False)
@@ -78,8 +81,7 @@ class ImportingRuns:
                 self.effects.emit(ImportCheckpoint(run))
             else:
                 stalled = f"no progress for {format_millis(self.stall_ms)}"
-                problem = run.wait.detail.partition(_PROBLEM)[2] if run.wait else ""
-                self._give_up(run, f"{stalled}: {problem}" if problem else stalled)
+                self._give_up(run, f"{stalled}: {state.problem}" if state.problem else stalled)
         self.deadline = min((state.due_ns for state in self._imports.values()), default=None)
 
     def on_progress(self, event: ImportProgressed) -> None:
@@ -91,11 +93,17 @@ class ImportingRuns:
         if event.done_bytes != state.done_bytes:
             state.done_bytes = event.done_bytes
             state.progress_ns = now.boot_ns
-        wait = _wait(run, event)
-        if wait != run.wait:
+        state.problem = event.problem
+        wait = _wait(run, event.problem)
+        rate = 0 if event.problem else event.bytes_per_s
+        progress = StagingProgress(
+            ProgressStep.FETCHING, "checkpoint", event.done_bytes, event.total_bytes, rate
+        )
+        if (wait, progress) != (run.wait, run.progress):
             # A new message is a task event. It stays, so that a flapping link causes only one.
-            message = f"{_fetching(run)}: {event.problem}" if event.problem else run.message
-            self.controller.update(run, run.revised(wait=wait, message=message))
+            text = f"{_fetching(run)}: {event.problem}" if event.problem else run.redacted_message
+            after = run.revised(wait=wait, progress=progress, message=text, redacted_message=text)
+            self.controller.update(run, after)
 
     def on_ended(self, event: ImportEnded) -> None:
         """Admit a run to the queue if its snapshot has arrived. Otherwise end it."""
@@ -104,13 +112,14 @@ class ImportingRuns:
         run = self.runs.by_key[event.key]
         if event.snapshot is not None:
             for rank in self.runs.ranks(run):
-                self.runs.save(rank, rank.revised(imported=event.snapshot, wait=None, message=""))
+                after = rank.revised(imported=event.snapshot, wait=None, progress=None)
+                self.runs.save(rank, changed(after, message="", redacted_message=""))
             self.controller.session.report(self.runs.by_key[event.key])
         elif event.is_too_large:
             request = StopIntent(
                 outcome=Outcome.FAILED,
                 reason=f"the checkpoint at {_source(run)} is larger than resources.disk",
-                cause="task",
+                cause=Party.TASK,
                 failure_class=FailureClass.USER,
             )
             self.controller.stop(run, request)
@@ -125,13 +134,10 @@ class ImportingRuns:
         request = StopIntent(
             outcome=Outcome.EVICTED,
             reason=f"{self.region} could not fetch the checkpoint from {_source(run)}: {problem}",
-            cause="region",
+            cause=Party.REGION,
             failure_class=FailureClass.CHECKPOINT,
         )
         self.controller.stop(run, request)
-
-
-_PROBLEM = ", interrupted: "
 
 
 def _source(run: RegionRun) -> str:
@@ -144,19 +150,10 @@ def _fetching(run: RegionRun) -> str:
     return f"fetching the checkpoint from {_source(run)}"
 
 
-def _wait(run: RegionRun, event: ImportProgressed) -> Wait:
-    detail = _fetching(run)
-    done, total = event.done_bytes, event.total_bytes
-    if total:
-        detail += f": {format_size(done)} of {format_size(total)} ({100 * done // total}%)"
-    if event.problem:
-        detail += _PROBLEM + event.problem
-    elif rate := event.bytes_per_s:
-        left_ms = max(1, (total - done) // rate) * 1000
-        detail += f", {format_size(rate)}/s, {format_millis(left_ms)} left"
+def _wait(run: RegionRun, problem: str) -> Wait:
     return Wait(
         reason=WaitReason.CHECKPOINT,
-        detail=detail,
+        detail=f"{_fetching(run)}, interrupted: {problem}" if problem else _fetching(run),
         since_ms=run.request.queued_ms,
         next="gets a node when the checkpoint has arrived",
     )

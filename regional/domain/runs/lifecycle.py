@@ -6,8 +6,10 @@ docs/reference/states.md shows the allowed transitions.
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import split_run_time
-from intertie.model.states import FailureClass, Outcome, RunState, check_run
+from intertie.model.run_conditions import FINAL_KINDS
+from intertie.model.states import RunState, check_run
 from intertie.model.token import Token
+from regional.domain.runs.classify import Cause
 from regional.domain.runs.run import PlacementHistory, RegionRun, RunPlacement
 
 
@@ -58,13 +60,15 @@ def place(
         billing=changed(
             run.billing, metered_until_ms=max(run.billing.metered_until_ms, metered_until_ms)
         ),
-        cause="",
+        cause=None,
         message="",
+        redacted_message="",
+        progress=None,
         wait=None,
     )
 
 
-def requeue(run: RegionRun, message: str, *, cause: str, exclude: bool) -> RegionRun:
+def requeue(run: RegionRun, cause: Cause, *, exclude: bool) -> RegionRun:
     """Return a placed rank back in the queue. Its work since the last checkpoint counts as lost.
 
     With `exclude`, the run is never placed on the same node again.
@@ -103,27 +107,24 @@ def requeue(run: RegionRun, message: str, *, cause: str, exclude: bool) -> Regio
         result=changed(run.result, exit_code=None, signal=0),
         stop=None,
         wait=None,
-        cause=cause,
-        message=message,
+        cause=cause.cause,
+        message=cause.message,
+        redacted_message=cause.redacted_message,
+        progress=None,
+        conditions=(),
     )
 
 
 def end(
-    run: RegionRun,
-    outcome: Outcome,
-    now_ms: int,
-    *,
-    cause: str,
-    message: str = "",
-    failure_class: FailureClass | None = None,
-    exclude: bool = False,
-    caused_by_rank: int = -1,
+    run: RegionRun, cause: Cause, now_ms: int, *, exclude: bool = False, caused_by_rank: int = -1
 ) -> RegionRun:
     """Return the ended rank, with its run time split into useful and lost.
 
     With `exclude`, later runs of the task avoid this node too. See docs/billing/metering.md.
     """
-    time = split_run_time(run.placement.run_ms, run.placement.unsaved_ms, outcome, cause)
+    time = split_run_time(
+        run.placement.run_ms, run.placement.unsaved_ms, cause.outcome, cause.cause
+    )
     lost_ms = run.billing.lost_ms + time.lost_ms
     reclaimed_ms = run.billing.reclaimed_ms + time.reclaimed_ms
     assert reclaimed_ms <= lost_ms <= run.run_ms, "reclaimed <= lost <= total run time"
@@ -132,15 +133,18 @@ def end(
         RunState.ENDED,
         result=changed(
             run.result,
-            outcome=outcome,
+            outcome=cause.outcome,
             ended_ms=now_ms,
-            failure_class=failure_class,
+            failure_class=cause.failure_class,
             caused_by_rank=caused_by_rank,
         ),
         attempts=_exclude_node(run) if exclude else run.attempts,
         billing=changed(run.billing, lost_ms=lost_ms, reclaimed_ms=reclaimed_ms),
-        cause=cause,
-        message=message,
+        cause=cause.cause,
+        message=cause.message,
+        redacted_message=cause.redacted_message,
+        progress=None,
+        conditions=tuple(each for each in run.conditions if each.kind in FINAL_KINDS),
         stop=None,
         wait=None,
     )

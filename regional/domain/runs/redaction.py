@@ -1,90 +1,63 @@
 """Remove from a run's update what the federation must not learn if regions store the payload.
 
-Messages may quote the command or a file name, and unsalted digests confirm a guess. Clients read
+Details may quote the command or a file name, and unsalted digests confirm a guess. Clients read
 the complete update from the gateway.
 """
 
 import hmac
-import re
+from collections.abc import Sequence
 
 from intertie.base.values import changed
+from intertie.model.failure import Failure
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import WITHHELD
 from intertie.model.spec import TaskSpec
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import Outcome
 from intertie.model.task import StoredFile
-from intertie.model.workspaces import HOME_SAVED, IDLE_WARNING, NOT_SAVED
-from regional.domain.runs.classify import FIXED_MESSAGES
+from regional.domain.runs.gangs import build_update
 from regional.domain.runs.run import RegionRun
 
-_SIZE = r"[\d.]+[KMGTP]?i?B"
-_RANK = r"(rank \d+ on [\w.-]+: )*"
-_STALL = r"it has made no progress for \w+(, and [\w /]+)?"
-_HARMLESS = re.compile(
-    rf"{_RANK}(it exited with code \d+|signal \d+ ended it|"
-    rf"(run\.files|checkpoint|(data|model_weights)\[\d+\]): {_SIZE}( of {_SIZE} \(\d+%\))?)"
-)
-_STOPPED = frozenset({Outcome.CANCELLED, Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED})
-"""Outcomes whose message is the reason of a stop request, followed by any warning about outputs."""
 
-
-def redact(update: RunUpdate, run: RegionRun) -> RunUpdate:
-    """Return the update that the federation receives. `run` is rank 0."""
-    ref = run.spec.payload
-    if ref is None:
-        return update
-
-    summaries = [re.escape(f.diagnosis.summary) for f in update.failures if f.diagnosis]
-    diagnosed = re.compile(f"{_RANK}(possible hang: )?({'|'.join((*summaries, _STALL))})(?=: |$)")
-
-    def text(message: str) -> str:
-        if not message or message in FIXED_MESSAGES or _HARMLESS.fullmatch(message):
-            return message
-        if summary := diagnosed.match(message):
-            return message if summary[0] == message else f"{summary[0]}: {WITHHELD}"
-        return WITHHELD
+def redacted_update(ranks: Sequence[RegionRun]) -> RunUpdate:
+    """Return the update of a run that the federation receives."""
+    complete = build_update(ranks)
+    spec = ranks[0].spec
+    if spec.payload is None:
+        return complete
+    salt = spec.payload.salt
 
     def keyed(signature: str) -> str:
         # The same salt in every region keeps equal failures comparable.
         status, _, digest = signature.rpartition(" ")
-        return signature and f"{status} {_mac(ref.salt, digest).hex()[: len(digest)]}"
+        return signature and f"{status} {_mac(salt, digest).hex()[: len(digest)]}"
 
-    message = text(update.message)
-    if update.state is RunState.QUEUED and not update.placements:
-        message = update.message
-    elif update.outcome in _STOPPED and run.resources.nodes == 1:
-        reason, _, warning = update.message.partition("; ")
-        message = f"{reason}; {WITHHELD}" if warning else reason
-    if run.spec.workspace is not None:
-        message = _with_home_status(message, update.message)
+    update = build_update([_without_details(rank) for rank in ranks])
     size = sum(file.size for file in update.outputs)
     return changed(
         update,
-        message=message,
-        image_digest=mask_image_digest(run.spec, update.image_digest),
+        is_redacted=update != complete,
+        image_digest=mask_image_digest(spec, update.image_digest),
         outputs=(StoredFile(path="", sha256="", size=size),) if update.outputs else (),
         logs=(),
-        failures=tuple(
-            changed(
-                failure,
-                message=text(failure.message),
-                signature=keyed(failure.signature),
-                diagnosis=failure.diagnosis and changed(failure.diagnosis, evidence=""),
-            )
-            for failure in update.failures
-        ),
+        failures=tuple(changed(each, signature=keyed(each.signature)) for each in update.failures),
     )
 
 
-def _with_home_status(redacted: str, message: str) -> str:
-    """Keep the fixed texts that tell whether the files of a workspace are safe."""
-    if message == IDLE_WARNING:
-        return message
-    if message.startswith(NOT_SAVED):
-        return NOT_SAVED + WITHHELD
-    if HOME_SAVED in message and redacted != message:
-        return f"{redacted}; {HOME_SAVED}"
-    return redacted
+def _without_details(run: RegionRun) -> RegionRun:
+    return changed(
+        run.with_attempts(failures=tuple(map(_redacted_failure, run.attempts.failures))),
+        message=run.redacted_message,
+        conditions=tuple(changed(each, detail="") for each in run.conditions),
+        progress=run.progress and changed(run.progress, detail=""),
+    )
+
+
+def _redacted_failure(failure: Failure) -> Failure:
+    if (diagnosis := failure.diagnosis) is not None:
+        message = changed(diagnosis, evidence=diagnosis.evidence and WITHHELD).message
+        return changed(failure, message=message, diagnosis=changed(diagnosis, evidence=""))
+    # The message of a lost placement is only the summary of its cause.
+    return failure if failure.outcome is Outcome.LOST else changed(failure, message=WITHHELD)
 
 
 def mask_image_digest(spec: TaskSpec, digest: str) -> str:

@@ -8,7 +8,7 @@ Timestamps are UTC milliseconds, and 0 means "not yet". Run times are millisecon
 boot clock. These classes are stored, so renaming a field changes the stored format.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from intertie.base.values import Value, changed, field
 from intertie.model.agent_session import CheckpointOffer
@@ -17,8 +17,16 @@ from intertie.model.names import order_of_id
 from intertie.model.pilots import is_pilot
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
+from intertie.model.report_limits import bounded_conditions
+from intertie.model.run_conditions import (
+    NODE_KINDS,
+    ConditionKind,
+    RunCondition,
+    StagingProgress,
+    with_conditions,
+)
 from intertie.model.spec import TaskSpec
-from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, Party, RunState
 from intertie.model.task import CheckpointOrigin, CheckpointRef, Snapshot, StoredFile, Wait
 from intertie.model.token import Epoch, Token
 from intertie.model.variants import with_variant
@@ -30,7 +38,9 @@ class StopIntent(Value, frozen=True, kw_only=True):
 
     outcome: Outcome
     reason: str
-    cause: str
+    """It reaches the federation. Text that may quote the task belongs into `detail`."""
+    cause: Party
+    detail: str = ""
     notice_ms: int = -1
     """Time between SIGTERM and SIGKILL, or -1 for the region's default."""
     caused_by_rank: int = -1
@@ -231,8 +241,13 @@ class RegionRun(Value, frozen=True, kw_only=True):
     rank: int = 0
     revision: int = 0
     state: RunState = RunState.QUEUED
-    cause: str = ""
+    cause: Party | None = None
     message: str = ""
+    """Why the rank has ended, or is back in the queue."""
+    redacted_message: str = ""
+    """`message` without the parts that may quote the task."""
+    conditions: tuple[RunCondition, ...] = ()
+    progress: StagingProgress | None = None
     stop: StopIntent | None = None
     wait: Wait | None = None
     """Set while the node is unreachable, or while the run waits in the queue."""
@@ -353,6 +368,19 @@ class RegionRun(Value, frozen=True, kw_only=True):
     def revised(self, **changes: object) -> "RegionRun":
         """Return the next revision, with the given fields changed."""
         return changed(self, revision=self.revision + 1, **changes)
+
+    def with_condition(
+        self, kind: ConditionKind, is_true: bool, now_ms: int, detail: str = "", port: int = 0
+    ) -> "RegionRun":
+        """Return a copy at the same revision, with one condition set or cleared."""
+        new = bounded_conditions([RunCondition(kind=kind, detail=detail)]) if is_true else ()
+        conditions = with_conditions(self.conditions, {kind}, new, now_ms, port=port)
+        return changed(self, conditions=conditions)
+
+    def with_node_conditions(self, reported: Sequence[RunCondition], now_ms: int) -> "RegionRun":
+        """Return a copy at the same revision, with the kinds that its node owns replaced."""
+        new = bounded_conditions(reported)
+        return changed(self, conditions=with_conditions(self.conditions, NODE_KINDS, new, now_ms))
 
     def with_placement(self, **changes: object) -> "RegionRun":
         """Return a copy at the same revision, with fields of `placement` changed."""

@@ -9,7 +9,6 @@ from collections import Counter
 from dataclasses import dataclass
 
 from intertie.base.values import Value, changed
-from intertie.model.federation_session import STORAGE_REFUSAL
 from intertie.model.units import format_size
 from regional.domain.effects import EffectBuffer
 from regional.domain.rows import RETAINED, SHARD
@@ -88,7 +87,7 @@ class ProjectStorage:
         return (
             f"project {project} keeps {format_size(used)} of outputs, checkpoints and logs there, "
             f"and `retention.max_project_bytes` is {format_size(self.max_bytes)}; "
-            f"{STORAGE_REFUSAL}"
+            "`intertie task delete` frees space"
         )
 
     def _change(self, part: Retained, sign: int) -> None:

@@ -163,4 +163,4 @@ def _audit_fact(run: RegionRun) -> dict[str, str]:
     fact = {"task": run.task, "token": str(run.token), "state": run.state.value}
     if run.stop is not None:
         return fact | {"cause": run.stop.cause, "reason": run.stop.reason}
-    return fact if run.is_live else fact | {"cause": run.cause, "reason": run.message}
+    return fact if run.is_live else fact | {"cause": run.cause or "", "reason": run.message}

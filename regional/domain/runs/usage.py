@@ -242,6 +242,7 @@ def placement_body(
 def run_end_body(run: RegionRun, region: str) -> Body:
     """Return the record of a run's end, with its useful and lost time."""
     assert run.result.outcome is not None, "the run has not ended"
+    assert run.cause is not None, "an ended run has a cause"
     assert 0 <= run.billing.lost_ms <= run.run_ms, "lost time is a part of run time"
     time = RunTime(
         useful_ms=run.run_ms - run.billing.lost_ms,

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from intertie.model.egress import RankEndpoint, has_overlay
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from intertie.rules.scheduling.order import PRIORITY_NAMES
 from intertie.rules.scheduling.settings import PreemptionRule
 from regional.domain.admission.lending import Lender
@@ -122,7 +122,7 @@ class PlanApplier:
         request = StopIntent(
             outcome=Outcome.PREEMPTED,
             reason=f"preempted, because {reason}; this uses no attempt",
-            cause="owner" if is_owner else "region",
+            cause=Party.OWNER if is_owner else Party.REGION,
             # A lending policy promises guests its notice whenever the owner takes resources back.
             notice_ms=lending.notice if is_owner and lending.revision else -1,
         )

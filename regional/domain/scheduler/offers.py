@@ -110,7 +110,7 @@ class Offers:
         if not decision.allowed:
             return self._answer(request, -1, refusal=f"residency: {decision.reason}")
         if refusal := self.storage_refusal(request.queue.project):
-            return self._answer(request, -1, refusal)
+            return changed(self._answer(request, -1, refusal), is_storage_full=True)
         if is_resyncing:
             return self._answer(request, 0, refusal="its store was restored a moment ago")
         capacity = self.pool.capacity()

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.pool import ResourceRequest
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.run import RunStopper, StopIntent
@@ -78,11 +78,11 @@ class UnschedulableRuns:
         timed_out = now_ns - self._since_ns.setdefault(group, now_ns) >= self._timeout_ns
         if is_old or not capacity.fits(group.resources):
             reason = _OLD_GENERATION if is_old else pilots.detail or _NO_NODE
-            request = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause="region")
+            request = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.REGION)
             return request if timed_out else None
         if not timed_out and now_ns - self.pool.started_ns < self._timeout_ns:
             return None
         suitable = {node.id for node in capacity.fitting_nodes(group.resources)}
         excluded = ", ".join(sorted(suitable.intersection(group.excluded)))
         reason = f"too few suitable nodes remain; excluded after failures: {excluded}"
-        return StopIntent(outcome=Outcome.REJECTED, reason=reason, cause="region")
+        return StopIntent(outcome=Outcome.REJECTED, reason=reason, cause=Party.REGION)

@@ -26,6 +26,7 @@ from intertie.model.jurisdiction import covers, path_error
 from intertie.model.names import TaskName
 from intertie.model.pilots import PILOT_PREFIX, PilotStatus, is_pilot
 from intertie.model.requires import requirement_error
+from intertie.model.run_conditions import NODE_KINDS
 from intertie.model.states import RunState
 from intertie.model.tags import SANDBOX_TAGS
 from intertie.model.task import StoredFile
@@ -180,6 +181,9 @@ def _check_update(update: AgentRunUpdate) -> None:
         raise _protocol_error("run_update.image_digest: must be sha256:DIGEST")
     if update.diagnosis is not None and not update.diagnosis.is_valid:
         raise _protocol_error("run_update.diagnosis: a text is too long or a number out of range")
+    kinds = {condition.kind for condition in update.conditions}
+    if len(kinds) < len(update.conditions) or not kinds <= NODE_KINDS:
+        raise _protocol_error("run_update.conditions: a kind is repeated, or is not a node's")
     # Outputs and logs go to the federation in one message, which has a size limit.
     if problem := output_list_error([f.path + f.symlink + f.hardlink for f in update.outputs]):
         raise _protocol_error(f"run_update.outputs: {problem}")

@@ -10,7 +10,7 @@ from intertie.model.states import RunState, WaitReason
 from intertie.model.task import Wait
 from intertie.model.telemetry import NodeTelemetry
 from intertie.rules.capability.performance import device_performance
-from intertie.wire.failures import ATTESTATION, failure_to_pb
+from intertie.wire.failures import ATTESTATION, RUN_CONDITION, STAGING_PROGRESS, failure_to_pb
 from intertie.wire.mapping import mapper
 from intertie.wire.pool import capability_to_pb, checkpoint_to_pb, token_to_pb
 from intertie.wire.tasks import stored_file_to_pb
@@ -90,6 +90,8 @@ def run_to_pb(core: RegionCore, run: RegionRun) -> pb.PoolRun:
         outputs=[stored_file_to_pb(file) for file in run.result.outputs],
         failures=[failure_to_pb(failure) for failure in run.attempts.failures],
         rank=run.rank,
+        conditions=[RUN_CONDITION.to_pb(condition) for condition in run.conditions],
+        progress=STAGING_PROGRESS.to_pb(run.progress) if run.progress else None,
     )
     if run.attempts.attestation is not None:
         ATTESTATION.fill(run.attempts.attestation, message.attestation)

@@ -239,7 +239,7 @@ async def test_failing_plugin_does_not_hide_other_vendors_and_indexes_stay_uniqu
         make(host, request)
     host.tool("npu-smi", {"info": "| npu-smi 99.1   Version: 99.1 |\n| NPU ID | Name | Health |"})
     found = await discover_devices()
-    status = {each.plugin: each.status for each in found}
+    status = {each.plugin: each.description for each in found}
     assert status["nvidia"] == "ABSENT: libnvidia-ml.so.1 is not installed"
     assert status["ascend"].startswith("FAILED: this version of npu-smi is not supported")
     assert "99.1" in status["ascend"]

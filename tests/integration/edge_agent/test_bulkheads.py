@@ -12,6 +12,7 @@ import pytest
 from edge_agent.domain.events import Stage, StagingFailed
 from edge_agent.staging.stager import Stager
 from intertie.model.agent_session import StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.inputs import BLOB
 from intertie.model.spec import DataItem
 from intertie.model.states import RunState
@@ -56,7 +57,7 @@ async def test_a_bug_in_any_step_fails_only_its_run(site: Site, agent: Agent) ->
             patch.setattr(target, bug)
             site.region.send("n1", command)
             end = await site.region.ended(command)
-        assert end.evidence["internal"].endswith(f"'{step}': ZeroDivisionError"), target
+        assert end.evidence[Evidence.INTERNAL].endswith(f"'{step}': ZeroDivisionError"), target
         name = "intertie_agent_internal_errors_total"
         assert agent.live.metrics.registry.get_sample_value(name, {"step": step})
         if step in ("outputs", "logs", "diagnosis"):
@@ -64,7 +65,7 @@ async def test_a_bug_in_any_step_fails_only_its_run(site: Site, agent: Agent) ->
     site.region.send("n1", other)
     await site.region.reported(other, RunState.RUNNING)
     site.region.stop_run("n1", other)
-    assert "internal" not in (await site.region.ended(other)).evidence
+    assert Evidence.INTERNAL not in (await site.region.ended(other)).evidence
 
 
 async def test_any_error_text_can_be_stored_and_sent(
@@ -76,7 +77,7 @@ async def test_any_error_text_can_be_stored_and_sent(
     monkeypatch.setattr(Stager, "stage", fail)
     command = await staged_command(site, "true")
     site.region.send("n1", command)
-    text = (await site.region.ended(command)).evidence["staging"]
+    text = (await site.region.ended(command)).evidence[Evidence.STAGING]
     assert text.startswith("caf\\udce9\\x00xxx")
     assert text.endswith("x...")
 
@@ -138,7 +139,7 @@ async def test_a_run_that_crashes_the_agent_twice_is_failed(site: Site) -> None:
     for _ in range(2):
         assert await asyncio.to_thread(agent.child.wait, WAIT_TIMEOUT_S) == -signal.SIGKILL
         agent.spawn(wrapper)
-    assert "crashed 2 times" in (await site.region.ended(crashing)).evidence["internal"]
+    assert "crashed 2 times" in (await site.region.ended(crashing)).evidence[Evidence.INTERNAL]
     await site.region.attached("n1")
     site.region.stop_run("n1", waiting)
-    assert "internal" not in (await site.region.ended(waiting)).evidence
+    assert Evidence.INTERNAL not in (await site.region.ended(waiting)).evidence

@@ -13,6 +13,7 @@ from unittest.mock import patch
 import obstore
 import pytest
 
+from intertie.formats.run_status import format_status
 from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import MAX_BYTES, decode_manifest
@@ -99,7 +100,7 @@ async def test_a_full_disk_in_the_region_is_reported_until_the_snapshot_is_saved
 ) -> None:
     def reported_error() -> str:
         updates = [each for each in site.region.received if isinstance(each, AgentRunUpdate)]
-        return updates[-1].evidence.get("snapshot_error", "") if updates else ""
+        return format_status(updates[-1].conditions, None) if updates else ""
 
     command = site.python(
         WRITE + "time.sleep(600)", checkpoint_interval_ms=100, checkpoint_settle_ms=500

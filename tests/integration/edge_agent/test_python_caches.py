@@ -87,7 +87,7 @@ async def test_progress_names_the_package(node: BuildNode) -> None:
     files["pyproject.toml"] += '\nproject = {name = "app", version = "1"}'
     files["backend.py"] += "import time; time.sleep(2)"
     await node.build(EDITABLE, files)
-    assert any(text.startswith("run.python: building app, ") for text in node.progress)
+    assert any(text.startswith("run.python: installing: building app, ") for text in node.progress)
 
 
 PLANT_LINKS = """

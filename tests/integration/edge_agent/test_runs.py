@@ -4,6 +4,7 @@ from hashlib import sha256
 
 import pytest
 
+from intertie.model.evidence import Evidence
 from intertie.model.states import Outcome, RunState
 from intertie.rules.failure.signature import digest_of_tail
 from tests.support.edge_agent_harness import Agent, Site
@@ -46,14 +47,14 @@ async def test_failure_log_tail_is_reported_only_as_digest(site: Site, agent: Ag
     command = site.command("echo progress; echo no such key: secret >&2; exit 7", shell=True)
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert dict(end.evidence) == {"tail": digest_of_tail(b"no such key: secret")}
+    assert dict(end.evidence) == {Evidence.TAIL: digest_of_tail(b"no such key: secret")}
 
 
 async def test_missing_executable_reports_enoent(site: Site, agent: Agent) -> None:
     command = site.command("no-such-program")
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert end.evidence["errno"] == "ENOENT"
+    assert end.evidence[Evidence.ERRNO] == "ENOENT"
     assert end.exit_code is None
 
 
@@ -62,14 +63,14 @@ async def test_invalid_executable_reports_enoexec(site: Site, agent: Agent) -> N
     command = site.command("./junk", **site.files(("junk", digest, 13, 0o755)))
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert end.evidence["errno"] == "ENOEXEC"
+    assert end.evidence[Evidence.ERRNO] == "ENOEXEC"
 
 
 async def test_task_is_stopped_at_timeout(site: Site, agent: Agent) -> None:
     command = site.command("sleep", "60", timeout_ms=300)
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert "timeout" in end.evidence
+    assert Evidence.TIMEOUT in end.evidence
     assert 300 <= end.boot_ms < 10_000
 
 
@@ -80,7 +81,7 @@ async def test_task_ignoring_sigterm_is_killed(site: Site, agent: Agent) -> None
     site.region.stop_run("n1", command, notice_ms=300)
     end = await site.region.ended(command)
     assert end.signal == 9
-    assert end.evidence["stopped"] == "the test says so"
+    assert end.evidence[Evidence.STOPPED] == "the test says so"
 
 
 async def test_stop_writes_notice_first(site: Site, agent: Agent) -> None:
@@ -101,7 +102,7 @@ async def test_stop_of_unknown_run_reports_it_lost(site: Site, agent: Agent) -> 
     command = site.command("/bin/true")
     site.region.stop_run("n1", command)
     end = await site.region.ended(command)
-    assert "lost" in end.evidence
+    assert Evidence.LOST in end.evidence
     assert end.boot_ms == 0
 
 
@@ -117,7 +118,7 @@ async def test_thousand_children_are_killed_with_task(site: Site, agent: Agent) 
     site.region.send("n1", command)
     end = await site.region.ended(command, within_s=60)
     assert end.exit_code == 0
-    assert int(end.evidence["leftovers"]) >= 900
+    assert int(end.evidence[Evidence.LEFTOVERS]) >= 900
     assert not task_pids(command.task)
 
 
@@ -152,7 +153,7 @@ async def test_task_exceeding_disk_limit_is_stopped(
     command = site.python(code, disk=8 * MIB)
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert "disk" in end.evidence
+    assert Evidence.DISK in end.evidence
 
 
 async def test_log_is_bounded_and_keeps_offsets(site: Site) -> None:
@@ -190,7 +191,7 @@ async def test_memory_limit_violation_reports_oom(site: Site, agent: Agent) -> N
     command = site.python(code, memory=48 * MIB)
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert "oom" in end.evidence
+    assert Evidence.OOM in end.evidence
 
 
 async def test_outputs_are_uploaded_and_missing_one_is_reported(site: Site, agent: Agent) -> None:
@@ -200,7 +201,7 @@ async def test_outputs_are_uploaded_and_missing_one_is_reported(site: Site, agen
     end = await site.region.ended(command)
     assert [file.path for file in end.outputs] == ["a.txt", "d/b.txt"]
     assert await site.region.blobs.get(end.outputs[1].sha256, 100) == b"two\n"
-    assert "c.txt" in end.evidence["output"]
+    assert "c.txt" in end.evidence[Evidence.OUTPUT]
 
 
 @pytest.mark.parametrize(("runs", "size"), [(1, 64 * MIB), (4, 8 * MIB)], ids=["chunks", "runs"])
@@ -234,7 +235,7 @@ async def test_sparse_outputs_above_disk_limit_fail_task(site: Site, agent: Agen
     site.region.send("n1", command)
     end = await site.region.ended(command)
     assert end.outputs == ()
-    assert "resources.disk" in end.evidence["output"]
+    assert "resources.disk" in end.evidence[Evidence.OUTPUT]
 
 
 async def test_output_symlink_is_not_followed(site: Site, agent: Agent) -> None:
@@ -242,7 +243,7 @@ async def test_output_symlink_is_not_followed(site: Site, agent: Agent) -> None:
     site.region.send("n1", command)
     end = await site.region.ended(command)
     assert end.outputs == ()
-    assert "output" in end.evidence
+    assert Evidence.OUTPUT in end.evidence
 
 
 async def test_failed_task_does_not_report_missing_output(site: Site, agent: Agent) -> None:
@@ -250,7 +251,7 @@ async def test_failed_task_does_not_report_missing_output(site: Site, agent: Age
     site.region.send("n1", command)
     end = await site.region.ended(command)
     assert end.exit_code == 2
-    assert "output" not in end.evidence
+    assert Evidence.OUTPUT not in end.evidence
 
 
 async def test_task_environment_excludes_agent_variables(
@@ -296,14 +297,14 @@ async def test_oversized_argument_reports_e2big(site: Site, agent: Agent) -> Non
     command = site.command("/bin/echo", "x" * 200_000)
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert end.evidence["errno"] == "E2BIG"
+    assert end.evidence[Evidence.ERRNO] == "E2BIG"
 
 
 async def test_oversized_environment_reports_e2big(site: Site, agent: Agent) -> None:
     command = site.command("/bin/true", env={f"V{n}": "x" * 100_000 for n in range(20)})
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert end.evidence["errno"] == "E2BIG"
+    assert end.evidence[Evidence.ERRNO] == "E2BIG"
 
 
 async def test_user_ids_limit_the_runs_and_own_rules_explain_a_failure(site: Site) -> None:
@@ -320,7 +321,7 @@ async def test_user_ids_limit_the_runs_and_own_rules_explain_a_failure(site: Sit
     site.region.send("n1", first)
     await site.wait_output("n1", first, b"no coolant")
     site.region.send("n1", second)
-    assert "all slots" in (await site.region.ended(second)).evidence["staging"]
+    assert "all slots" in (await site.region.ended(second)).evidence[Evidence.STAGING]
     (site.agents[0].directory(first) / "work" / "go").touch()
     diagnosis = (await site.region.ended(first)).diagnosis
     assert diagnosis is not None

@@ -23,6 +23,7 @@ from edge_agent.sandbox.runtime import Sandbox, program
 from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentRunUpdate, StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.spec import PythonSpec
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
@@ -152,10 +153,10 @@ async def test_task_is_confined(node: Node) -> None:
     hoarder = (
         "for fd in 3 4 5 6 7 8 9; do eval exec $fd'>f'; rm f; head -c 6M /dev/zero >&$fd; done"
     )
-    assert "disk" in (await node.end(f"{hoarder}; sleep 99", disk=8 << 20)).evidence
+    assert Evidence.DISK in (await node.end(f"{hoarder}; sleep 99", disk=8 << 20)).evidence
     for hiding_place in HIDING_PLACES:
         end = await node.end(hiding_place, disk=8 << 20)
-        assert "allowed by resources.disk" in end.evidence["disk"], hiding_place
+        assert "allowed by resources.disk" in end.evidence[Evidence.DISK], hiding_place
     await node.run("mkdir -m 0 locked; sleep 0.3; test -d locked", disk=8 << 20)
     await eventually(lambda: not any((node.agent.state / "runs").iterdir()), what="the purge")
 
@@ -172,7 +173,7 @@ async def test_a_build_cannot_hide_data_from_its_limit(node: Node) -> None:
         execution = changed(command.execution, python=PythonSpec(requirements=(".",)))
         node.site.region.send("n1", changed(command, execution=execution))
         end = await node.site.region.ended(command)
-        assert "the 16.0MiB that resources.disk allows" in end.evidence["staging_user"]
+        assert "the 16.0MiB that resources.disk allows" in end.evidence[Evidence.STAGING_USER]
         assert not any((node.agent.state / "trees").iterdir())
 
 
@@ -215,7 +216,7 @@ async def test_image_is_writable_for_one_run_and_is_not_root_on_the_host(
     assert written.stat().st_uid == uid != 0
     assert not Path(image.rootfs, "bin/new").exists()
     Path(directories.scratch, "go").touch()
-    assert "disk" in (await node.site.region.ended(command)).evidence
+    assert Evidence.DISK in (await node.site.region.ended(command)).evidence
     await eventually(lambda: not Path(directories.root).exists(), what="the purge")
 
 

@@ -1,5 +1,6 @@
 """Staging of files and checkpoints, and the failures that prevent a start."""
 
+from intertie.model.evidence import Evidence
 from intertie.model.inputs import BLOB
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import DataItem, FileRef
@@ -72,7 +73,7 @@ async def test_missing_blob_ends_run_with_evidence(site: Site, agent: Agent) -> 
     command = site.command("/bin/true", **site.files(("a", "ab" * 32, 5, 0o644)))
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert "ab" * 32 in end.evidence["staging"]
+    assert "ab" * 32 in end.evidence[Evidence.STAGING]
     assert end.boot_ms == 0
 
 
@@ -81,7 +82,7 @@ async def test_path_traversal_is_rejected(site: Site, agent: Agent) -> None:
     command = site.command("/bin/true", **site.files(("../../x", digest, 1, 0o644)))
     site.region.send("n1", command)
     end = await site.region.ended(command)
-    assert "files[0].path" in end.evidence["staging_user"]
+    assert "files[0].path" in end.evidence[Evidence.STAGING_USER]
 
 
 async def test_unusable_path_does_not_count_against_the_node(site: Site, agent: Agent) -> None:
@@ -90,7 +91,7 @@ async def test_unusable_path_does_not_count_against_the_node(site: Site, agent: 
     uri = f"{BLOB}{await site.region.blobs.put(bundle)}/"
     command = site.command("true", data=(DataItem(name="d", uri=uri, size=len(bundle)),), **files)
     site.region.send("n1", command)
-    assert "is unusable" in (await site.region.ended(command)).evidence["staging_user"]
+    assert "is unusable" in (await site.region.ended(command)).evidence[Evidence.STAGING_USER]
 
 
 async def test_checkpoint_is_restored_before_start(site: Site, agent: Agent) -> None:
@@ -125,7 +126,7 @@ async def test_run_can_be_stopped_during_staging(site: Site, agent: Agent) -> No
     await site.region.reported(command, RunState.STAGING)
     site.region.stop_run("n1", command, outcome=Outcome.CANCELLED)
     end = await site.region.ended(command)
-    assert "stopped" in end.evidence
+    assert Evidence.STOPPED in end.evidence
     assert RunState.RUNNING not in site.region.record(command).states
 
 
@@ -134,7 +135,7 @@ async def test_residency_violation_is_rejected(site: Site, agent: Agent) -> None
     site.region.send("n1", command)
     end = await site.region.ended(command)
     assert end.outcome is Outcome.REJECTED
-    assert "FR" in end.evidence["residency"]
+    assert "FR" in end.evidence[Evidence.RESIDENCY]
     assert RunState.RUNNING not in site.region.record(command).states
 
 
@@ -160,5 +161,5 @@ async def test_a_run_does_not_start_without_its_checkpoint(site: Site, agent: Ag
     )
     site.region.send("n1", command)
     ended = await site.region.ended(command)
-    assert "snapshot 7 could not be restored" in ended.evidence["checkpoint"]
+    assert "snapshot 7 could not be restored" in ended.evidence[Evidence.CHECKPOINT]
     assert not ended.started_ms

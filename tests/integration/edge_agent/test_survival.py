@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from intertie.model.agent_session import StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.states import Outcome, RunState
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.processes import alive, task_pids
@@ -96,7 +97,7 @@ async def test_supervisor_crash_kills_runs_and_reports_them_lost(site: Site, age
     first = site.region.hellos[-1].supervisor_incarnation
     os.kill(agent.supervisor(), signal.SIGKILL)
     end = await site.region.ended(command)
-    assert "lost" in end.evidence
+    assert Evidence.LOST in end.evidence
     assert end.exit_code is None
     assert end.boot_ms > 0
     assert not any(alive(pid) for pid in pids)
@@ -118,7 +119,7 @@ async def test_agent_and_supervisor_crash_reports_runs_lost(site: Site) -> None:
     await eventually(lambda: not alive(pid))
     agent.spawn()
     end = await site.region.ended(command)
-    assert "lost" in end.evidence
+    assert Evidence.LOST in end.evidence
 
 
 async def test_updates_are_delivered_after_region_outage(site: Site, agent: Agent) -> None:
@@ -182,7 +183,7 @@ async def test_lease_expiry_stops_move_run_but_not_stay_run(site: Site, agent: A
     assert alive(staying)
     await site.region.up()
     end = await site.region.ended(move)
-    assert "deadline" in end.evidence
+    assert Evidence.DEADLINE in end.evidence
     assert alive(staying)
     site.region.stop_run("n1", stay, notice_ms=100)
     await site.region.ended(stay)
@@ -197,7 +198,7 @@ async def test_lease_expiry_stops_move_run_while_agent_is_frozen(site: Site) -> 
     os.kill(agent.child.pid, signal.SIGSTOP)
     await eventually(lambda: not alive(pid), what="the supervisor stops the move run")
     os.kill(agent.child.pid, signal.SIGCONT)
-    assert "deadline" in (await site.region.ended(command)).evidence
+    assert Evidence.DEADLINE in (await site.region.ended(command)).evidence
 
 
 async def test_move_run_waits_for_heartbeat_ack(site: Site) -> None:
@@ -220,7 +221,7 @@ async def test_newer_token_supersedes_older_run(site: Site, agent: Agent) -> Non
     new = site.command("echo new", task=old.task, shell=True, sub=2)
     site.region.send("n1", new)
     end = await site.region.ended(old)
-    assert "superseded" in end.evidence
+    assert Evidence.SUPERSEDED in end.evidence
     assert not alive(pid)
     assert await site.output(new) == b"new\n"
     again = site.command("/bin/true", task=old.task, n=2)
@@ -235,7 +236,7 @@ async def test_older_token_is_rejected_after_purge(site: Site, agent: Agent) -> 
     await eventually(lambda: not list((agent.state / "runs").iterdir()))
     old = site.command("/bin/true", task=new.task, sub=4)
     site.region.send("n1", old)
-    assert "superseded" in (await site.region.ended(old)).evidence
+    assert Evidence.SUPERSEDED in (await site.region.ended(old)).evidence
 
 
 async def test_duplicate_node_id_gets_no_work(site: Site, agent: Agent) -> None:
@@ -262,7 +263,7 @@ async def test_stop_survives_agent_restart(site: Site) -> None:
     agent.spawn()
     end = await site.region.ended(command)
     assert end.signal == 9
-    assert "stopped" in end.evidence
+    assert Evidence.STOPPED in end.evidence
 
 
 def _is_end(message: object, command: StartRun) -> bool:

@@ -21,6 +21,7 @@ from intertie.base.clock import SystemClock
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.formats.run_status import CONDITION_TEXTS, STEP_TEXTS
 from intertie.identity.spiffe import federation_dns_name
 from intertie.model.spec import OutputSpec, Residency, RunSpec
 from intertie.model.states import Outcome, RunState
@@ -230,14 +231,16 @@ async def test_plain_http_is_refused_beyond_loopback(harness: FederationHarness)
 def test_every_message_is_translated(language: str) -> None:
     methods = [("**.py", "python"), ("**.html", "jinja2.ext:babel_extract")]
     options = {"**.html": {"silent": "false", "extensions": "jinja2.ext.do"}}
+    root = DIRECTORY.parent.parent
     found = [
         message
-        for directory in DIRECTORY.parent.parent.glob("*/console")
+        for directory in (*root.glob("*/console"), root / "client/intertie/formats")
         for message in extract_from_dir(
             directory, methods, options, {"_": None, "translatable": None}
         )
     ]
     with (DIRECTORY / "locales" / f"{language.replace('-', '_')}.po").open("rb") as source:
         catalogue = read_po(source)
-    assert {each[2] for each in found} == {each.id for each in catalogue if each.id and each.string}
+    used = {*(each[2] for each in found), *CONDITION_TEXTS.values(), *STEP_TEXTS.values()}
+    assert used == {each.id for each in catalogue if each.id and each.string}
     assert not list(catalogue.check()), "placeholders differ"

@@ -30,7 +30,7 @@ from intertie.billing.metering.log.witness import SIZE_TYPE, build_request
 from intertie.billing.metering.observation import with_tolerance
 from intertie.billing.metering.records import MeteredRunKey, Span
 from intertie.errors import Reason
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import FederationHarness, make_create, refusal_of
 from tests.support.metering import nodes_of
@@ -539,7 +539,7 @@ async def test_region_cannot_make_a_statement_too_large_to_fetch(
     span, time = Span(0, 1_000, 1_000), RunTime(useful_ms=1_000, lost_ms=0, reclaimed_ms=0)
     log.add(
         records.run_end(
-            key, span, outcome=Outcome.SUCCEEDED, time=time, cause="task", complete=True
+            key, span, outcome=Outcome.SUCCEEDED, time=time, cause=Party.TASK, complete=True
         )
     )
     await push(scheduler, log)

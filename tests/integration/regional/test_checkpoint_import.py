@@ -110,7 +110,10 @@ async def test_an_import_survives_outages_a_restart_and_a_full_disk_and_resumes(
     await harness.wait_connected()
     source.messages = 60
     task = assign(harness, spec, source.snapshot(7, FILES))
-    await reports(harness, task, "%), interrupted: west is unreachable")
+    await reports(harness, task, "interrupted: west is unreachable")
+    await eventually(
+        lambda: any(u.progress and u.progress.total_bytes for u in updates(harness, task))
+    )
     await eventually(lambda: source.messages == 0, what="the outage")
     assert all(source.sent[digest(f)] <= len(f) for f in FILES)
     await region.stop()

@@ -36,6 +36,7 @@ from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
 from intertie.base.interfaces import Now
 from intertie.model.agent_session import AgentHello, AgentRun, AgentWelcome, FromAgent, Heartbeat
+from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus, is_pilot
 from intertie.model.pool import NodeCapability
 from serverlib.runtime.runtime import Core, LoadedRow
@@ -266,7 +267,7 @@ class AgentService:
 
     def _finish_staging(self, stage: Stage) -> None:
         if self.host.rng.random() < self.staging_failure_rate:
-            evidence = "staging" if stage.command.checkpoint is None else "checkpoint"
+            evidence = Evidence.STAGING if stage.command.checkpoint is None else Evidence.CHECKPOINT
             message = "a blob is missing in the region"
             self.host.push(StagingFailed(key=stage.key, message=message, evidence=evidence))
             return

@@ -33,6 +33,7 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
+from intertie.model.evidence import Evidence
 from intertie.model.pool import NodeCapability
 from intertie.model.states import RunState
 from intertie.model.task import StoredFile
@@ -157,7 +158,7 @@ class FakeAgent(Peer[FromRegionToAgent]):
         *,
         exit_code: int | None = 0,
         signal: int = 0,
-        evidence: dict[str, str] | None = None,
+        evidence: dict[Evidence, str] | None = None,
         ran_ms: int = 1_000,
         outputs: tuple[StoredFile, ...] = (),
         logs: tuple[StoredFile, ...] = (),
@@ -305,11 +306,13 @@ class FakeAgent(Peer[FromRegionToAgent]):
                     task=command.task,
                     token=command.token,
                     state=RunState.ENDED,
-                    evidence={"lost": "this node does not have it"},
+                    evidence={Evidence.LOST: "this node does not have it"},
                 )
             )
         elif run.end is None:
-            self.end(command.task, exit_code=None, signal=15, evidence={"stopped": command.reason})
+            self.end(
+                command.task, exit_code=None, signal=15, evidence={Evidence.STOPPED: command.reason}
+            )
 
     def _update(self, run: FakeAgentRun) -> AgentRunUpdate:
         return AgentRunUpdate(

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from federation.domain.routing.verdicts import describe_assumptions
 from intertie.base.values import changed
 from intertie.cli.options import Format
 from intertie.cli.tasks.plan_view import plan_table, show_plan
@@ -58,8 +59,8 @@ def test_unknown_start_shows_duration_after_start() -> None:
 def test_probabilities_are_percent_in_tables_and_fractions_in_json(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assumption = "success 0.1 (no history in this region)"
     factors = (Weight("success", 0.1, True), Weight("lost", 0.001001, True), Weight("weight", 1.6))
+    (assumption,) = describe_assumptions(factors)
     plan = Plan(
         verdicts=(Verdict(region="eu", feasible=True, weights=factors, assumed=(assumption,)),)
     )
@@ -75,7 +76,7 @@ def test_probabilities_are_percent_in_tables_and_fractions_in_json(
 
 def test_plan_explains_its_terms(capsys: pytest.CaptureFixture[str]) -> None:
     factors = (Weight("nearness", 0.05, True), Weight("gravity", 0.75, True), Weight("weight", 1))
-    assumed = ("nearness 0.05", "gravity 0.75", "duration 10 min")
+    assumed = (*describe_assumptions(factors), "duration 10 min")
     verdicts = tuple(
         Verdict(region=region, feasible=True, weights=factors, assumed=assumed)
         for region in ("eu", "us")

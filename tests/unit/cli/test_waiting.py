@@ -4,6 +4,7 @@ import pytest
 
 from intertie.cli.options import Format
 from intertie.cli.printing import Column, View
+from intertie.cli.tasks.staging_progress import StagingDisplay
 from intertie.cli.tasks.views import state_reason
 from intertie.cli.tasks.waiting import (
     StatePrinter,
@@ -12,11 +13,14 @@ from intertie.cli.tasks.waiting import (
     interrupted_message,
     state_line,
 )
+from intertie.formats.run_status import CONDITION_TEXTS, STEP_TEXTS
 from intertie.formats.text import format_age, format_coarse_duration, format_size, format_time
+from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import FailureClass, RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
 from intertie.model.token import Epoch, Token
+from tests.support.clock import FakeClock
 
 S = TaskState
 
@@ -82,11 +86,54 @@ def test_state_change_is_printed_once(capsys: pytest.CaptureFixture[str]) -> Non
     assert capsys.readouterr().err == ""
 
 
+def _staging(done: int, step: ProgressStep = ProgressStep.DOWNLOADING) -> Task:
+    progress = StagingProgress(step, "data[0]", done, 100)
+    return make_task(S.ASSIGNED, runs=(make_run(state=RunState.STAGING, progress=progress),))
+
+
 def test_staging_prints_each_step_but_not_each_size(capsys: pytest.CaptureFixture[str]) -> None:
+    printer, clock = StatePrinter(), FakeClock()
+    printer.staging = StagingDisplay(clock)
+    for done in (10, 20, 30):
+        printer(_staging(done))
+        clock.advance(10)
+    printer(_staging(5, ProgressStep.UNPACKING))
+    assert capsys.readouterr().err.splitlines()[1:] == [
+        "t: data[0]: downloading, 10B of 100B (10%)",
+        "t: data[0]: downloading, 30B of 100B (30%)",
+        "t: data[0]: unpacking, 5B of 100B (5%)",
+    ]
+
+
+def test_a_terminal_gets_a_bar_that_other_output_replaces(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "120")
     printer = StatePrinter()
-    for message in ("building (16B)", "building (15.1MiB)", "downloading (1.0GiB)"):
-        printer(make_task(S.ASSIGNED, runs=(make_run(state=RunState.STAGING, message=message),)))
-    assert capsys.readouterr().err == "t: building (16B)\nt: downloading (1.0GiB)\n"
+    for task in (_staging(10), _staging(50), make_task(runs=(make_run(state=RunState.RUNNING),))):
+        printer(task)
+    _, half, last = capsys.readouterr().err.split("\r\x1b[K")
+    assert f"t: [{'#' * 15}{'-' * 15}] 50B of 100B (50%)" in half
+    assert last.startswith("t: running")
+
+
+def test_a_condition_is_printed_once_and_escaped(capsys: pytest.CaptureFixture[str]) -> None:
+    printer = StatePrinter()
+    failing = RunCondition(kind=ConditionKind.CHECKPOINT_FAILING, detail="\x1b[2J\n%(x)s", rank=1)
+    for conditions in ((), (failing,), (failing,)):
+        printer(make_task(runs=(make_run(state=RunState.RUNNING, conditions=conditions),)))
+    _, line = capsys.readouterr().err.splitlines()
+    assert line.endswith(r"(rank 1: the checkpoint is not being saved: \x1b[2J\n%(x)s)")
+
+
+def test_every_kind_and_step_has_a_sentence() -> None:
+    assert (set(CONDITION_TEXTS), set(STEP_TEXTS)) == (set(ConditionKind), set(ProgressStep))
+
+
+def test_a_reason_cannot_make_a_cancellation_look_like_success() -> None:
+    task = make_task(S.CANCELLED, cancel_reason="the task that it connects to has succeeded")
+    assert exit_code(task) != 0
 
 
 def test_state_line_includes_location_and_reason() -> None:

@@ -29,6 +29,7 @@ from edge_agent.domain.events import (
 )
 from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AckUsage, AgentRunUpdate, StartRun, UsageSample
+from intertie.model.evidence import Evidence
 from intertie.model.spec import FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
@@ -84,7 +85,7 @@ class World:
         if process is None:
             self.agent.handle(StopTargetMissing(key))
         elif process.end is None:
-            self._end(key, evidence={"stopped": "asked"}, exit_code=None, signal=15)
+            self._end(key, evidence={Evidence.STOPPED: "asked"}, exit_code=None, signal=15)
 
     def _end(self, key: RunKey, **changes: Any) -> None:
         end = ProcessEnd(at_ns=self.agent.clock.now().boot_ns, **changes)
@@ -160,7 +161,7 @@ class World:
         if self.supervisor_is_up:
             return
         for key in [k for k, p in self.processes.items() if p.end is None]:
-            self._end(key, evidence={"lost": "1"}, exit_code=None, lost=True)
+            self._end(key, evidence={Evidence.LOST: "1"}, exit_code=None, lost=True)
         self.supervisor_is_up = True
         self.agent.handle(SupervisorDown())
         self.agent.connect_supervisor(*self.processes.values())

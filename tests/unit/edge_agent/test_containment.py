@@ -18,6 +18,7 @@ from edge_agent.sandbox.image import ImageError, find_user
 from edge_agent.staging.crashes import CrashRecords, RepeatedCrashError
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, ProtocolError
 from intertie.base.clock import SystemClock
+from intertie.model.evidence import Evidence
 from intertie.model.token import Epoch, Token
 from intertie.tree.reader import RefusedError, TreeReader
 from tests.support.edge_agent import TASK
@@ -138,4 +139,4 @@ def test_a_bad_account_of_an_image_is_explained(tmp_path: Path, line: str, messa
 @pytest.mark.parametrize("field", ["argv", "env", "env[USER]", "cwd"])
 def test_a_value_that_the_supervisor_refuses_is_the_tasks_error(field: str) -> None:
     rejected = to_start_rejected(KEY, ProtocolError(INVALID_ARGUMENT, "no NUL", field))
-    assert list(rejected.evidence) == ["staging_user"]
+    assert list(rejected.evidence) == [Evidence.STAGING_USER]

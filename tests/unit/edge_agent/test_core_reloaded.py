@@ -1,6 +1,16 @@
 """A reloaded core must allow for processes that the discarded core started."""
 
-from edge_agent.domain.events import RunKey, SnapshotTaken, StartProcess, StopProcess, TakeSnapshot
+from edge_agent.domain.events import (
+    IdleChanged,
+    RunKey,
+    SnapshotBlocked,
+    SnapshotTaken,
+    StartProcess,
+    StopProcess,
+    TakeSnapshot,
+)
+from intertie.model.evidence import Evidence
+from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.states import Outcome, RunState
 from serverlib.runtime.effects import Tick
 from tests.support.edge_agent import CoreHarness
@@ -38,4 +48,18 @@ def test_run_assigned_to_earlier_supervisor_does_not_start(agent: CoreHarness) -
         isinstance(effect, StartProcess) for effect in agent.connect_supervisor(incarnation="k2")
     )
     agent.attach()
-    assert agent.updates(command)[-1].evidence == {"lost": "1"}
+    assert agent.updates(command)[-1].evidence == {Evidence.LOST: "1"}
+
+
+def test_conditions_survive_a_restart_and_are_cleared_one_by_one(agent: CoreHarness) -> None:
+    command = agent.start(checkpoint_interval_ms=1_000)
+    key = RunKey(command.task, command.token)
+    agent.connect_supervisor(agent.process(command, running=True))
+    agent.handle(SnapshotBlocked(key=key, reason="disk full"))
+    agent.handle(IdleChanged(key=key, is_idle=True))
+    agent.restart()
+    agent.connect_supervisor(agent.process(command, running=True))
+    agent.attach()
+    agent.handle(IdleChanged(key=key, is_idle=False))
+    failing = RunCondition(kind=ConditionKind.CHECKPOINT_FAILING, detail="disk full")
+    assert agent.updates(command)[-1].conditions == (failing,)

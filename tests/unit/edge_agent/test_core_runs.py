@@ -32,6 +32,7 @@ from intertie.model.agent_session import (
     StartRun,
     UsageSample,
 )
+from intertie.model.evidence import Evidence
 from intertie.model.spec import FileRef
 from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
 from intertie.model.task import StoredFile
@@ -76,14 +77,14 @@ def test_files_are_staged_before_start(agent: CoreHarness) -> None:
 def test_failed_staging_ends_run_with_final_sample(agent: CoreHarness) -> None:
     command = agent.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     agent.handle(StagingFailed(key=key_of(command), message="no such blob"))
-    assert agent.end(command).evidence == {"staging": "no such blob"}
+    assert agent.end(command).evidence == {Evidence.STAGING: "no such blob"}
     assert [(s.boot_ms, s.final) for s in agent.samples(command)] == [(0, True)]
 
 
 def test_stop_during_staging_cancels_it_and_ends_run(agent: CoreHarness) -> None:
     command = agent.start(files=(FileRef(path="a", sha256="a" * 64, size=1),))
     assert CancelStaging(key_of(command)) in agent.stop(command)
-    assert agent.end(command).evidence == {"stopped": "asked"}
+    assert agent.end(command).evidence == {Evidence.STOPPED: "asked"}
     assert agent.handle(Staged(key=key_of(command), resumed_step=0)) == []
 
 
@@ -105,14 +106,14 @@ def test_stop_ends_run_whose_start_is_rejected(agent: CoreHarness) -> None:
     command = agent.start()
     agent.stop(command)
     agent.handle(StartRejected(key=key_of(command), retry=True))
-    assert agent.end(command).evidence == {"stopped": "asked"}
+    assert agent.end(command).evidence == {Evidence.STOPPED: "asked"}
 
 
 def test_stop_without_process_ends_run(agent: CoreHarness) -> None:
     command = agent.start()
     agent.stop(command)
     agent.handle(StopTargetMissing(key_of(command)))
-    assert agent.end(command).evidence == {"stopped": "asked"}
+    assert agent.end(command).evidence == {Evidence.STOPPED: "asked"}
 
 
 def test_second_stop_shortens_notice(agent: CoreHarness) -> None:
@@ -127,14 +128,16 @@ def test_only_temporary_start_rejection_is_retried(agent: CoreHarness) -> None:
     command = agent.start()
     agent.handle(StartRejected(key=key_of(command), retry=True))
     assert any(isinstance(e, StartProcess) for e in agent.tick(1.1))
-    agent.handle(StartRejected(key=key_of(command), retry=False, evidence={"errno": "E2BIG"}))
-    assert agent.end(command).evidence == {"errno": "E2BIG"}
+    agent.handle(
+        StartRejected(key=key_of(command), retry=False, evidence={Evidence.ERRNO: "E2BIG"})
+    )
+    assert agent.end(command).evidence == {Evidence.ERRNO: "E2BIG"}
 
 
 def test_older_token_is_rejected_while_newer_run_exists(agent: CoreHarness) -> None:
     agent.start(sub=3)
     old = agent.start(sub=2)
-    assert "superseded" in agent.end(old).evidence
+    assert Evidence.SUPERSEDED in agent.end(old).evidence
     assert len([e for e in agent.effects if isinstance(e, StartProcess)]) == 1
 
 
@@ -144,8 +147,8 @@ def test_newer_token_stops_older_run(agent: CoreHarness) -> None:
     new = agent.start(sub=2)
     stop = next(e for e in agent.effects if isinstance(e, StopProcess))
     assert (stop.key, stop.notice_ms) == (key_of(old), 0)
-    agent.report_exit(process, exit_code=None, signal=9, evidence={"superseded": "1"})
-    assert "superseded" in agent.end(old).evidence
+    agent.report_exit(process, exit_code=None, signal=9, evidence={Evidence.SUPERSEDED: "1"})
+    assert Evidence.SUPERSEDED in agent.end(old).evidence
     assert any(isinstance(e, StartProcess) and e.key == key_of(new) for e in agent.effects)
 
 
@@ -153,7 +156,7 @@ def test_residency_violation_is_rejected_with_rule(agent: CoreHarness) -> None:
     command = agent.start(not_within=("DE/DE-HE",))
     end = agent.end(command)
     assert end.outcome is Outcome.REJECTED
-    assert "DE/DE-HE" in end.evidence["residency"]
+    assert "DE/DE-HE" in end.evidence[Evidence.RESIDENCY]
     assert agent.effects == []
 
 
@@ -166,7 +169,7 @@ def test_full_node_rejects_runs_until_slot_is_released() -> None:
     agent = CoreHarness(slots=1).ready()
     first = agent.start()
     other = agent.start(task=first.task[:-1] + "4", sub=9)
-    assert "slots" in agent.end(other).evidence["staging"]
+    assert "slots" in agent.end(other).evidence[Evidence.STAGING]
     agent.report_exit(agent.report_running(first))
     agent.ack_all(first)
     third = agent.start(task=first.task[:-1] + "5", sub=8)
@@ -192,12 +195,12 @@ def test_missing_output_fails_successful_run(agent: CoreHarness) -> None:
     command = agent.start(outputs=("out.txt",))
     agent.report_exit(agent.report_running(command))
     agent.handle(Collected(key=key_of(command), output_error="not written"))
-    assert agent.end(command).evidence == {"output": "not written"}
+    assert agent.end(command).evidence == {Evidence.OUTPUT: "not written"}
 
 
-@pytest.mark.parametrize(("code", "evidence"), [(3, {"tail": "ab12"}), (0, {})])
+@pytest.mark.parametrize(("code", "evidence"), [(3, {Evidence.TAIL: "ab12"}), (0, {})])
 def test_log_tail_digest_is_reported_only_for_failures(
-    agent: CoreHarness, code: int, evidence: dict[str, str]
+    agent: CoreHarness, code: int, evidence: dict[Evidence, str]
 ) -> None:
     command = agent.start(outputs=("out.txt",))
     agent.report_exit(agent.report_running(command), exit_code=code)
@@ -217,7 +220,7 @@ def test_final_checkpoint_is_offered_before_end(agent: CoreHarness) -> None:
     process = agent.report_running(command)
     agent.clock.advance(10)
     written_ns = agent.clock.now().boot_ns - 1_000_000_000
-    agent.report_exit(process, exit_code=143, evidence={"stopped": "1"}, has_outputs=True)
+    agent.report_exit(process, exit_code=143, evidence={Evidence.STOPPED: "1"}, has_outputs=True)
     collect = agent.effects[-1]
     assert isinstance(collect, Collect)
     assert collect.snapshot.above_step == 0
@@ -251,7 +254,7 @@ def test_stop_of_unknown_run_reports_it_lost(
 ) -> None:
     command = agent.command()
     agent.stop(command)
-    assert "lost" in agent.end(command).evidence
+    assert Evidence.LOST in agent.end(command).evidence
     assert isinstance(agent.sent[-2], UsageSample)
     assert agent.rows == {}
 
@@ -261,7 +264,7 @@ def test_start_that_arrives_after_its_stop_is_rejected(agent: CoreHarness) -> No
     command = agent.command()
     agent.stop(command)
     agent.receive(command)
-    assert "lost" in agent.end(command).evidence
+    assert Evidence.LOST in agent.end(command).evidence
     assert agent.rows == {}
 
 
@@ -278,7 +281,7 @@ def test_unkillable_run_is_reported_while_stopping(agent: CoreHarness) -> None:
     agent.report_running(command)
     agent.stop(command)
     agent.handle(ProcessUpdated(agent.process(command, running=True, unkillable=True)))
-    assert agent.updates(command)[-1].evidence == {"unkillable": "1"}
+    assert agent.updates(command)[-1].evidence == {Evidence.UNKILLABLE: "1"}
 
 
 def test_reboot_clears_unkillable_evidence(agent: CoreHarness) -> None:
@@ -287,10 +290,12 @@ def test_reboot_clears_unkillable_evidence(agent: CoreHarness) -> None:
     agent.clock.reboot()
     agent.restart()
     agent.connect_supervisor(process)
-    agent.report_exit(process, exit_code=None, lost=True, evidence={"lost": "1", "unkillable": "1"})
+    agent.report_exit(
+        process, exit_code=None, lost=True, evidence={Evidence.LOST: "1", Evidence.UNKILLABLE: "1"}
+    )
     end = agent.core.store.runs[process.key].end
     assert end is not None
-    assert end.evidence == {"lost": "1"}
+    assert end.evidence == {Evidence.LOST: "1"}
 
 
 def test_unkillable_run_is_reported_once_per_session(agent: CoreHarness) -> None:
@@ -369,7 +374,7 @@ def test_run_missing_from_new_supervisor_is_lost(agent: CoreHarness) -> None:
     agent.connect_supervisor(incarnation="k2")
     agent.handle(Collected(key=key_of(command)))
     end = agent.end(command)
-    assert "lost" in end.evidence
+    assert Evidence.LOST in end.evidence
     assert end.boot_ms == 3_000
 
 
@@ -379,7 +384,7 @@ def test_lost_run_is_metered_until_supervisor_disconnected(agent: CoreHarness) -
     agent.clock.advance(5)
     agent.handle(SupervisorDown())
     agent.clock.advance(60)
-    lost = ProcessEnd(at_ns=agent.clock.now().boot_ns, evidence={"lost": "1"}, lost=True)
+    lost = ProcessEnd(at_ns=agent.clock.now().boot_ns, evidence={Evidence.LOST: "1"}, lost=True)
     agent.connect_supervisor(agent.process(command, started_ns=process.started_ns, end=lost))
     agent.handle(Collected(key=key_of(command)))
     assert agent.end(command).boot_ms == 5_000
@@ -390,13 +395,13 @@ def test_run_lost_in_reboot_is_metered_by_its_samples(agent: CoreHarness) -> Non
     process = agent.report_running(command)
     agent.clock.reboot(30)
     agent.restart()
-    lost = ProcessEnd(at_ns=agent.clock.now().boot_ns, evidence={"lost": "1"}, lost=True)
+    lost = ProcessEnd(at_ns=agent.clock.now().boot_ns, evidence={Evidence.LOST: "1"}, lost=True)
     agent.connect_supervisor(agent.process(command, started_ns=process.started_ns, end=lost))
     agent.attach()
     agent.handle(Collected(key=key_of(command)))
     end = agent.end(command)
     assert end.boot_ms == 0
-    assert "lost" in end.evidence
+    assert Evidence.LOST in end.evidence
 
 
 def test_orphan_found_after_hello_is_stopped_and_purged(agent: CoreHarness) -> None:

@@ -9,6 +9,7 @@ from edge_agent.diagnosis.failures import sandbox_limit, storage_error
 from edge_agent.domain.progress import ActivitySample, ProcessActivity, describe_stall, has_progress
 from intertie.base.values import changed
 from intertie.model.devices import DeviceEvent, DeviceSample, Severity
+from intertie.model.evidence import Evidence
 from intertie.model.failure import EvidenceSource
 from intertie.model.states import FailureClass
 from intertie.rules.failure.diagnosis import Observations, diagnose
@@ -33,9 +34,9 @@ IDLE = DeviceSample(uuid="b", utilization_percent=0, memory_bandwidth_percent=0)
         ("KeyError: 1", {"device_events": (XID_13, XID_79)}, (F.HARDWARE, S.DEVICE)),
         ("", {"device_events": (XID_13,)}, (F.USER, S.DEVICE)),
         (ECC, {}, (F.HARDWARE, S.LOG)),
-        (ECC, {"evidence": {"oom": "kernel"}}, (F.OOM_HOST, S.KERNEL)),
+        (ECC, {"evidence": {Evidence.OOM: "kernel"}}, (F.OOM_HOST, S.KERNEL)),
         (ECC, {"exit_code": None, "signal": 9}, (F.UNKNOWN, S.EXIT)),
-        ("", {"evidence": {"device_memory": "it used 2GiB"}}, (F.OOM_DEVICE, S.WATCHDOG)),
+        ("", {"evidence": {Evidence.DEVICE_MEMORY: "it used 2GiB"}}, (F.OOM_DEVICE, S.WATCHDOG)),
         ("Signal 9 (SIGKILL) received by PID 7", {}, (F.UNKNOWN, S.LOG)),
         ("Input/output error", {"storage_error": "I/O error, dev sda"}, (F.IO, S.KERNEL)),
         ("KeyError: 1", {"storage_error": "I/O error, dev sda"}, (F.USER, S.LOG)),

@@ -5,6 +5,7 @@ import pytest
 from edge_agent.domain.events import PreemptRuns, StopProcess
 from edge_agent.domain.shutdown import REGION_TIMEOUT_MS, DrainProgress, DrainStep, next_step
 from intertie.base.values import changed
+from intertie.model.evidence import Evidence
 from intertie.model.spec import FileRef
 from tests.support.edge_agent import CoreHarness
 
@@ -39,8 +40,8 @@ def test_run_is_signalled_once_and_is_preempted_unless_it_finished_first(
     process = agent.report_running(command)
     effects = agent.handle(PREEMPT) + agent.handle(PREEMPT)
     assert [each.notice_ms for each in effects if isinstance(each, StopProcess)] == [5_000]
-    agent.report_exit(process, evidence={"stopped": "1"} if was_stopped else {})
-    assert ("preempted" in agent.end(command).evidence) == was_stopped
+    agent.report_exit(process, evidence={Evidence.STOPPED: "1"} if was_stopped else {})
+    assert (Evidence.PREEMPTED in agent.end(command).evidence) == was_stopped
 
 
 def test_staging_run_is_reported_as_preempted_after_the_reboot(agent: CoreHarness) -> None:
@@ -50,4 +51,4 @@ def test_staging_run_is_reported_as_preempted_after_the_reboot(agent: CoreHarnes
     agent.restart()
     agent.connect_supervisor(incarnation="k2")
     agent.attach()
-    assert "preempted" in agent.end(command).evidence
+    assert Evidence.PREEMPTED in agent.end(command).evidence

@@ -2,6 +2,7 @@
 
 from edge_agent.domain.bulkhead import replacement_for
 from edge_agent.domain.events import RegionMessage
+from intertie.model.evidence import Evidence
 from intertie.model.states import RunState
 from tests.support.edge_agent import CoreHarness
 
@@ -10,7 +11,7 @@ def test_run_is_reported_as_failed_and_does_not_start_later() -> None:
     node = CoreHarness().ready()
     command = node.command()
     node.handle(replacement_for(RegionMessage(session=node.session, message=command)))
-    assert "internal" in node.end(command).evidence
+    assert Evidence.INTERNAL in node.end(command).evidence
     node.receive(command)
     assert not node.core.store.runs
 

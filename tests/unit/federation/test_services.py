@@ -28,7 +28,7 @@ from intertie.model.spec import (
     ServiceSpec,
     TaskSpec,
 )
-from intertie.model.states import FailureClass, Outcome, RunState, TaskState
+from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState
 from intertie.model.task import Task
 from serverlib.runtime.effects import Fail
 from tests.support.federation import CoreHarness, make_node_class, make_spec, messages, one, present
@@ -244,7 +244,7 @@ def test_crashed_replica_is_replaced_in_its_region(world: World) -> None:
 def test_reclaimed_and_lost_replicas_are_replaced_elsewhere(world: World) -> None:
     world.deploy(service_spec(), 6)
     (first,) = world.tasks()
-    world.harness.update(first, RunState.STOPPING, first.region, cause="owner")
+    world.harness.update(first, RunState.STOPPING, first.region, cause=Party.OWNER)
     world.run(2)
     (second,) = set(world.ready) - {first.region}
     world.harness.end(first, Outcome.RECLAIMED, region=first.region)

@@ -3,6 +3,7 @@
 import pytest
 
 from intertie.model.pool import LendingTerms
+from intertie.model.run_conditions import ConditionKind
 from intertie.model.spec import Kind, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.workspaces import Workspace
@@ -23,7 +24,9 @@ def test_every_end_is_a_stop_and_an_unconfirmed_save_is_reported(outcome: Outcom
     harness.end(task, outcome, failure=failure, started_ms=1)
     harness.cancel(task)
     assert harness.state(task) is TaskState.HELD
-    assert "without a final save" in Workspace(harness.task(task)).unsaved
+    unsaved = Workspace(harness.task(task)).unsaved
+    assert unsaved is not None
+    assert unsaved.kind is ConditionKind.HOME_NOT_SAVED
     harness.retry(task)
     assert harness.place()
     harness.check_invariants()
@@ -53,3 +56,11 @@ def test_it_is_routed_only_where_exec_is_allowed(forbids_exec: bool) -> None:
     harness.connect(classes=NODES, lending=terms)
     harness.submit(SPEC)
     assert bool(harness.place()) is not forbids_exec
+
+
+def test_the_reason_of_a_stop_cannot_suppress_the_warning_about_expiry() -> None:
+    harness = CoreHarness()
+    task = harness.submit(SPEC)
+    harness.cancel(task, reason="done; it expires soon unless it is started")
+    harness.advance(60)
+    assert harness.events(task)[-1].reason == "WORKSPACE_EXPIRING"

@@ -20,7 +20,7 @@ from intertie.billing.metering.intervals import (
 )
 from intertie.billing.metering.record_ids import parse_rid
 from intertie.model.meters import METERS
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.states import FailureClass, Outcome, Party
 from tests.support.metering import LogBuilder
 
 HOUR = 3_600_000
@@ -39,7 +39,7 @@ def bodies(builder: LogBuilder) -> dict[str, records.Body]:
             span,
             outcome=Outcome.FAILED,
             time=RunTime(600, 400, 0),
-            cause="task",
+            cause=Party.TASK,
             complete=True,
             failure_class=FailureClass.OOM_HOST,
             checkpoint="step-7",
@@ -74,7 +74,7 @@ def test_digest_ignores_sequencing_fields(bodies: dict[str, records.Body]) -> No
     end = bodies["run_end"]
     sealed = end | SEAL | {"first_seq": 3, "last_seq": 9}
     assert records.body_digest(sealed) == records.body_digest(end)
-    other = end | {"cause": "region"}
+    other = end | {"cause": Party.REGION}
     assert records.body_digest(other) != records.body_digest(end)
 
 
@@ -257,19 +257,19 @@ def test_intervals_are_independent_of_sampling_rate(start: int, steps: list[int]
 @pytest.mark.parametrize(
     ("outcome", "cause", "expected"),
     [
-        (Outcome.SUCCEEDED, "task", RunTime(100, 0, 0)),
-        (Outcome.CANCELLED, "submitter", RunTime(100, 0, 0)),
-        (Outcome.CANCELLED, "federation", RunTime(70, 30, 0)),
-        (Outcome.FAILED, "task", RunTime(70, 30, 0)),
-        (Outcome.LOST, "region", RunTime(70, 30, 0)),
-        (Outcome.RECLAIMED, "owner", RunTime(70, 30, 30)),
-        (Outcome.EVICTED, "region", RunTime(70, 30, 30)),
-        (Outcome.LOST, "owner", RunTime(70, 30, 30)),
-        (Outcome.PREEMPTED, "federation", RunTime(70, 30, 0)),
+        (Outcome.SUCCEEDED, Party.TASK, RunTime(100, 0, 0)),
+        (Outcome.CANCELLED, Party.SUBMITTER, RunTime(100, 0, 0)),
+        (Outcome.CANCELLED, Party.FEDERATION, RunTime(70, 30, 0)),
+        (Outcome.FAILED, Party.TASK, RunTime(70, 30, 0)),
+        (Outcome.LOST, Party.REGION, RunTime(70, 30, 0)),
+        (Outcome.RECLAIMED, Party.OWNER, RunTime(70, 30, 30)),
+        (Outcome.EVICTED, Party.REGION, RunTime(70, 30, 30)),
+        (Outcome.LOST, Party.OWNER, RunTime(70, 30, 30)),
+        (Outcome.PREEMPTED, Party.FEDERATION, RunTime(70, 30, 0)),
     ],
 )
 def test_run_time_is_split_by_outcome_and_cause(
-    outcome: Outcome, cause: str, expected: RunTime
+    outcome: Outcome, cause: Party, expected: RunTime
 ) -> None:
     assert split_run_time(100, 30, outcome, cause) == expected
 

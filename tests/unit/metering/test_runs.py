@@ -12,7 +12,7 @@ from intertie.billing.metering.audit.auditor import Auditor
 from intertie.billing.metering.audit.runs import Runs
 from intertie.billing.metering.errors import ErrorCode
 from intertie.billing.metering.intervals import RunTime
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from tests.support.metering import LogBuilder
 
 NOON = 1_796_036_400_000
@@ -26,7 +26,7 @@ def end(builder: LogBuilder, ran_ms: int, *, complete: bool = True, **changes: A
         records.Span(NOON, end_ms, ran_ms),
         outcome=Outcome.SUCCEEDED,
         time=RunTime(ran_ms, 0, 0),
-        cause="task",
+        cause=Party.TASK,
         complete=complete,
     )
 

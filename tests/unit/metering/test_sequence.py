@@ -12,7 +12,7 @@ from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.note import Note
 from intertie.errors import IntertieError, Reason
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from tests.support.metering import LogBuilder
 
 
@@ -22,7 +22,7 @@ def run_end(builder: LogBuilder, **changes: Any) -> records.Body:
         records.Span(0, 1000, 1000),
         outcome=Outcome.SUCCEEDED,
         time=RunTime(1000, 0, 0),
-        cause="task",
+        cause=Party.TASK,
         complete=True,
     )
 

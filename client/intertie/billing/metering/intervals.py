@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from intertie.model.days import day_of
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 
 INTERVAL_MS = 60_000
 
@@ -55,22 +55,24 @@ class RunTime:
 _BY_OWNER_OR_OPERATOR = frozenset({Outcome.RECLAIMED, Outcome.EVICTED})
 
 
-def split_run_time(run_ms: int, after_checkpoint_ms: int, outcome: Outcome, cause: str) -> RunTime:
+def split_run_time(
+    run_ms: int, after_checkpoint_ms: int, outcome: Outcome, cause: Party
+) -> RunTime:
     """Split the duration of a run into useful, lost and reclaimed time (docs/billing/metering.md).
 
     Args:
         run_ms: Duration of the run, measured with the boot clock.
         after_checkpoint_ms: Run time since the last committed checkpoint, or `run_ms` without one.
         outcome: Outcome of the run.
-        cause: The party that ended it: owner, region, federation, task or submitter.
+        cause: The party that ended it.
     """
     assert 0 <= after_checkpoint_ms <= run_ms, "the checkpoint must be within the run"
     is_useful = outcome is Outcome.SUCCEEDED or (
-        outcome is Outcome.CANCELLED and cause == "submitter"
+        outcome is Outcome.CANCELLED and cause is Party.SUBMITTER
     )
     lost = 0 if is_useful else after_checkpoint_ms
-    is_taken_back = outcome in _BY_OWNER_OR_OPERATOR and cause != "submitter"
-    reclaimed = lost if cause == "owner" or is_taken_back else 0
+    is_taken_back = outcome in _BY_OWNER_OR_OPERATOR and cause is not Party.SUBMITTER
+    reclaimed = lost if cause is Party.OWNER or is_taken_back else 0
     assert reclaimed <= lost <= run_ms, "expected reclaimed <= lost <= total"
     return RunTime(run_ms - lost, lost, reclaimed)
 

@@ -13,7 +13,7 @@ from typing import Any
 from intertie.billing.metering import canonical, schema
 from intertie.billing.metering.intervals import RunTime
 from intertie.billing.metering.record_ids import run_rid, usage_rid
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.states import FailureClass, Outcome, Party
 
 Body = dict[str, Any]
 """A pending body: a canonical object without the fields of `schema.SEALED`."""
@@ -86,7 +86,7 @@ def run_end(
     *,
     outcome: Outcome,
     time: RunTime,
-    cause: str,
+    cause: Party,
     complete: bool,
     failure_class: FailureClass | None = None,
     checkpoint: str = "",
@@ -103,7 +103,7 @@ def run_end(
         "useful_ms": time.useful_ms,
         "reclaimed_ms": time.reclaimed_ms,
         "lost_ms": time.lost_ms,
-        "cause": cause,
+        "cause": str(cause),
         "complete": complete,
     }
     extra = (credit or {}) | {

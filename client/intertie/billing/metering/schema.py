@@ -14,7 +14,7 @@ from typing import Any
 from intertie.billing.metering.errors import ErrorCode, MeteringError
 from intertie.billing.metering.record_ids import ID, MONTH, TOKEN
 from intertie.model.meters import METERS
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.states import FailureClass, Outcome, Party
 
 TYPE = "intertie.usage/v1"
 SEALED = ("seq", "recorded_ms", "salt")
@@ -22,7 +22,7 @@ SEALED = ("seq", "recorded_ms", "salt")
 SPAN = ("first_seq", "last_seq")
 """Fields that the sequencer adds to a run_end: the position of the run's usage in the log."""
 
-CAUSES = ("owner", "region", "federation", "task", "submitter")
+CAUSES = tuple(party.value for party in Party)
 
 
 def _one_of(choices: Iterable[object]) -> re.Pattern[str]:

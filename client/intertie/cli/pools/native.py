@@ -23,8 +23,10 @@ from intertie.cli.pools.views import RUNS
 from intertie.cli.printing import print_lines, print_notice
 from intertie.cli.tasks.request_ids import RequestId, new_request_id, retry_hint
 from intertie.cli.tasks.specs import Changes, TaskFile, read_task
+from intertie.cli.tasks.staging_progress import StagingDisplay
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.errors import Exit
+from intertie.formats.run_status import format_status
 from intertie.model.states import Outcome
 from intertie.sdk.resources import PoolRun
 
@@ -42,16 +44,21 @@ class _RunStatePrinter:
     """Prints each state change of a run to stderr, once."""
 
     quiet: bool
+    staging: StagingDisplay
     last_state: tuple[object, ...] = ()
 
     def __call__(self, run: PoolRun) -> None:
-        state_key = (run.state, run.token, run.node)
-        if self.quiet or state_key == self.last_state:
+        if self.quiet:
+            return
+        self.staging.update(run.task, run.task.rpartition("/")[2], run.progress)
+        state_key = (run.state, run.token, run.node, run.conditions)
+        if state_key == self.last_state:
             return
         self.last_state = state_key
         ended = run.outcome.value if run.outcome is not None else run.state.value
         where = f" on {run.node}" if run.node and run.outcome is None else ""
-        why = f" ({run.message})" if run.message else ""
+        reason = run.message or format_status(run.conditions, None)
+        why = f" ({reason})" if reason else ""
         print_notice(f"{run.task.rpartition('/')[2]}: {ended}{where}{why}")
 
 
@@ -105,9 +112,9 @@ def submit_native(
                 return created
             if not quiet:
                 print_notice(f"submitted {created.task}")
-            return await client.wait_run(
-                created.task, timeout_s=timeout, on_run=_RunStatePrinter(quiet)
-            )
+            with StagingDisplay() as staging:
+                printer = _RunStatePrinter(quiet, staging)
+                return await client.wait_run(created.task, timeout_s=timeout, on_run=printer)
 
     last = run(call(), lambda: _interrupted_message(names))
     if quiet:

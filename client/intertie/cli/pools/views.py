@@ -5,6 +5,7 @@ from typing import TypeVar
 
 from intertie.cli.pools.health import health_summary
 from intertie.cli.printing import Column, View
+from intertie.formats.run_status import format_status
 from intertie.formats.text import (
     format_age,
     format_cores,
@@ -217,10 +218,10 @@ NODES: View[Node] = View(
 
 
 def _run_reason(run: PoolRun) -> str:
-    if run.wait is not None:
-        wait = run.wait
-        return "; ".join(filter(None, (wait.detail, with_due_time(wait.next, wait.next_ms))))
-    return run.message
+    parts = [run.message]
+    if (wait := run.wait) is not None:
+        parts = [wait.detail, with_due_time(wait.next, wait.next_ms)]
+    return "; ".join(filter(None, (format_status(run.conditions, run.progress), *parts)))
 
 
 RUNS: View[PoolRun] = View(

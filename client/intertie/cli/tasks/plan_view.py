@@ -185,7 +185,7 @@ def _headline(plan: Plan) -> str:
     feasible_count = sum(verdict.feasible for verdict in plan.verdicts)
     summary = f"{feasible_count} of {len(plan.verdicts)} regions can run it"
     if plan.wait is not None:
-        return f"It {plan.wait.detail.replace('waits', 'would wait', 1)}. {summary}."
+        return f"If submitted now, it {plan.wait.detail}. {summary}."
     if preempts := sum(v.preempts for v in plan.verdicts if v.region == plan.chosen):
         return f"It would run in {plan.chosen} after preempting {_runs(preempts)}. {summary}."
     if plan.chosen:
@@ -264,8 +264,7 @@ def _assumed(verdicts: Sequence[Verdict]) -> list[str]:
     feasible = [verdict for verdict in verdicts if verdict.feasible]
     for verdict in feasible:
         if verdict.assumed:
-            texts = tuple(_in_plain_words(text, verdict.weights) for text in verdict.assumed)
-            by_text.setdefault(texts, []).append(verdict.region)
+            by_text.setdefault(verdict.assumed, []).append(verdict.region)
     return [
         f"assumed{'' if len(regions) == len(feasible) else ' for ' + ', '.join(regions)}: "
         + "; ".join(texts)
@@ -287,21 +286,6 @@ def _staging_note(verdicts: Sequence[Verdict]) -> list[str]:
         for ms, names in sorted(regions.items())
     )
     return [f"not in the quote: staging is billed after {allowances}"]
-
-
-def _in_plain_words(assumption: str, weights: Sequence[Weight]) -> str:
-    """Rewrite an assumption that is only a factor's name and value, such as `gravity 0.9`."""
-    factor = next((w for w in weights if assumption.startswith(f"{w.name} ")), None)
-    if factor is None:
-        return assumption
-    match factor.name:
-        case "success":
-            return f"{_value(factor)} of runs succeed (no history in this region)"
-        case "gravity":
-            return f"copying the inputs takes {format_percent(1 - factor.value)} of the time"
-        case "nearness":
-            return "the round trip is close to the latency limit (not measured)"
-    return assumption
 
 
 def _show_state(plan: Plan) -> None:
@@ -338,7 +322,7 @@ def _done(verdict: Verdict) -> str:
     """Format the expected time to success. `~` marks an assumed duration."""
     if not verdict.feasible or not verdict.success_ms:
         return "-"
-    is_assumed = any("duration" in text for text in verdict.assumed)
+    is_assumed = verdict.is_duration_assumed
     wait_ms = 0 if verdict.units_now > 0 else verdict.expected_wait_ms
     ahead = (
         f"{'~' if is_assumed else ''}{format_coarse_duration(verdict.success_ms + (wait_ms or 0))}"

@@ -28,6 +28,7 @@ from intertie.cli.tasks.resolve import Selector, TaskIds, label_filter, resolve_
 from intertie.cli.tasks.views import EVENTS, MEMBERS, RUNS, TASK, TASKS, event_line
 from intertie.cli.tasks.waiting import combined_exit_code, interrupted_message, wait_for
 from intertie.errors import IntertieError, Reason, invalid
+from intertie.formats.run_status import format_status
 from intertie.model.states import TaskState
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.calls.watch import is_settled
@@ -301,8 +302,11 @@ def explain(
 
     async def call() -> Plan:
         async with open_client(ctx, project) as client:
-            name = str((await resolve_newest(client, task_id)).name)
-            return await client.explain_task(name, decision=decision)
+            task = await resolve_newest(client, task_id)
+            plan = await client.explain_task(str(task.name), decision=decision)
+        live = task.live_run
+        status = format_status(live.conditions, live.progress) if live else ""
+        return changed(plan, progress="; ".join(filter(None, (status, plan.progress))))
 
     show_plan(run(call()), output)
 

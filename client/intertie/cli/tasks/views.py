@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from intertie.cli.printing import Column, View
+from intertie.formats.run_status import format_condition, format_status
 from intertie.formats.text import (
     format_age,
     format_duration,
@@ -14,14 +15,13 @@ from intertie.formats.text import (
 )
 from intertie.model.arrays import format_summary, parameters_of
 from intertie.model.dependencies import upstreams_of
-from intertie.model.states import RunState, TaskState
+from intertie.model.states import TaskState
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.model.variants import variant_name
 from intertie.sdk.protojson import json_of
 from intertie.sdk.resources import TaskOutput
 
 _ACTIVE_STATES = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
-_STATES_WITH_MESSAGE = frozenset({RunState.STAGING, RunState.RUNNING})
 
 
 def state_reason(task: Task) -> str:
@@ -34,12 +34,24 @@ def _own_reason(task: Task) -> str:
     if task.wait is not None:
         return f"{task.wait.reason}: {task.wait.detail}" if task.wait.detail else task.wait.reason
     if task.state in _ACTIVE_STATES:
-        return task.run.message if task.run and task.run.state in _STATES_WITH_MESSAGE else ""
+        return ""
     if task.state is TaskState.CANCELLED:
         return task.cancel_reason
     if task.failure_class is not None:
         return f"{task.failure_class}: {task.message}" if task.message else task.failure_class
     return task.message
+
+
+def _status(task: Task) -> str:
+    """Return the conditions and the progress of the live run, and then the reason."""
+    run = task.live_run
+    status = format_status(run.conditions, run.progress) if run else ""
+    return "; ".join(filter(None, (status, state_reason(task))))
+
+
+def _conditions(task: Task) -> str:
+    conditions = task.run.conditions if task.run else ()
+    return "\n".join(f"{format_condition(c)} (since {format_time(c.since_ms)})" for c in conditions)
 
 
 def _next(task: Task) -> str:
@@ -113,7 +125,7 @@ TASKS: View[Task] = View(
         ),
         Column("AGE", lambda task: format_age(task.created_ms)),
         Column("EXIT", lambda task: format_number(task.exit_code), wide=True),
-        Column("REASON", state_reason, brief=True),
+        Column("REASON", _status, brief=True),
         Column("NODE", _node, wide=True),
         Column("ATTEMPTS", lambda task: str(task.attempts), wide=True),
         Column("CHECKPOINT", _checkpoint, wide=True),
@@ -137,6 +149,8 @@ TASK: View[Task] = View(
         Column("display name", lambda task: task.display_name),
         Column("state", lambda task: task.state),
         Column("reason", state_reason),
+        Column("conditions", _conditions),
+        Column("progress", lambda task: format_status((), task.run.progress) if task.run else ""),
         Column("next", _next),
         Column("region", lambda task: task.region),
         Column("node", _node),
@@ -209,7 +223,12 @@ RUNS: View[Run] = View(
 
 def _run_reason(run: Run) -> str:
     parts = [run.failure_class.value if run.failure_class else "", run.cause, run.message]
-    return ": ".join(part for part in parts if part)
+    reason = ": ".join(part for part in parts if part)
+    return "; ".join(filter(None, (reason, format_status(run.conditions, run.progress))))
+
+
+def _event_message(event: TaskEvent) -> str:
+    return "; ".join(filter(None, (event.message, format_status(event.conditions, event.progress))))
 
 
 EVENTS: View[TaskEvent] = View(
@@ -223,7 +242,7 @@ EVENTS: View[TaskEvent] = View(
             "RUN STATE", lambda event: event.run_state.value if event.run_state else "", wide=True
         ),
         Column("REASON", lambda event: event.reason),
-        Column("MESSAGE", lambda event: " ".join(event.message.splitlines())),
+        Column("MESSAGE", lambda event: " ".join(_event_message(event).splitlines())),
         Column("ACTOR", lambda event: event.actor, wide=True),
     ),
     lambda event: event.after.value,
@@ -256,6 +275,6 @@ def event_line(event: TaskEvent) -> str:
     """Format an event as one line for `task watch`."""
     run = f" run {event.run}" if event.run else ""
     inner = f" ({event.run_state.lower()})" if event.run_state else ""
-    rest = " ".join(part for part in (event.reason, event.message) if part)
+    rest = " ".join(part for part in (event.reason, _event_message(event)) if part)
     task = event.task.rpartition("/")[2]
     return f"{format_time(event.at_ms)}  {task}  {event.after}{run}{inner}  {rest}".rstrip()

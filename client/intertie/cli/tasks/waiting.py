@@ -1,17 +1,17 @@
 """Wait for tasks, print their state changes and map their final states to exit codes."""
 
 import asyncio
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from intertie.base.background import cancel_and_wait
-from intertie.base.clock import SystemClock
+from intertie.base.values import changed
 from intertie.cli.printing import print_notice
 from intertie.cli.tasks.log_tail import show_stderr_tail
+from intertie.cli.tasks.staging_progress import StagingDisplay
 from intertie.cli.tasks.views import state_reason
 from intertie.errors import Exit, IntertieError
-from intertie.model.gateway import WITHHELD
+from intertie.formats.run_status import format_status
 from intertie.model.links import ended_with_target
 from intertie.model.states import FailureClass, RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task
@@ -27,8 +27,6 @@ _CODES: Mapping[TaskState, int] = {
 _SIGNALLED = 128
 _MAX_EXCERPTS = 3
 _PROGRESS_INTERVAL_S = 2
-_STAGING_INTERVAL_NS = 15 * 10**9
-_SIZE = re.compile(r"[0-9.]+(?:[KMGT]i)?B")
 _RUN_PHASES: Mapping[RunState, str] = {
     RunState.ASSIGNED: "sent to",
     RunState.QUEUED: "queued in",
@@ -76,16 +74,16 @@ class StatePrinter:
         self._quiet = quiet
         self._print_final = print_final
         self._last_state: dict[str, tuple[object, ...]] = {}
-        self._clock = SystemClock()
-        self._started_ns = self._clock.now().boot_ns
-        self.arrays: dict[str, Task] = {}
+        self.staging = StagingDisplay()
+        self.polled: dict[str, Task] = {}
+        """Arrays, and tasks whose checkpoint is being fetched. Their progress causes no events."""
 
     def __call__(self, task: Task) -> None:
-        """Print the task's state if it has changed."""
-        if task.members is not None:
-            if task.version < self.arrays.get(task.id, task).version:
+        """Print the task's state if it has changed, and the progress of its staging."""
+        if task.id in self.polled or _needs_polling(task):
+            if task.version < self.polled.get(task.id, task).version:
                 return
-            self.arrays[task.id] = task
+            self.polled[task.id] = task
         if self._quiet or (task.is_final and not self._print_final):
             return
         run = task.run
@@ -95,16 +93,18 @@ class StatePrinter:
             run.n if run else 0,
             run.state if run else None,
             run and run.node_names,
-            run and run.state is RunState.STAGING and self._staging_step(run),
+            run and [changed(condition, detail="") for condition in run.conditions],
         )
         if self._last_state.get(task.id) != state_key:
             self._last_state[task.id] = state_key
             print_notice(state_line(task))
+        self.staging.update(task.id, task.display_name or task.id, run.progress if run else None)
 
-    def _staging_step(self, run: Run) -> tuple[str, int]:
-        """Return a key that changes with each step, but only at intervals with its byte counts."""
-        elapsed_ns = self._clock.now().boot_ns - self._started_ns
-        return _SIZE.sub("", run.message), elapsed_ns // _STAGING_INTERVAL_NS
+
+def _needs_polling(task: Task) -> bool:
+    run = task.run
+    is_fetching = run is not None and run.state is RunState.QUEUED and run.progress is not None
+    return not task.is_final and (task.members is not None or is_fetching)
 
 
 def state_line(task: Task) -> str:
@@ -117,8 +117,6 @@ def state_line(task: Task) -> str:
 
 
 def _run_progress(task: Task, run: Run) -> str:
-    if run.state is RunState.STAGING and run.message:
-        return run.message
     text = f"{_RUN_PHASES[run.state]} {run.region}"
     if len(run.nodes) > 1:
         text += f" on {len(run.nodes)} nodes"
@@ -129,6 +127,7 @@ def _run_progress(task: Task, run: Run) -> str:
     # Without a wait of its own, the run is in a normal step, and the reason only repeats that.
     is_routine = run.wait is None and task.wait is not None and task.wait.reason in _ROUTINE_WAITS
     reason = "" if is_routine else state_reason(task)
+    reason = "; ".join(filter(None, (format_status(run.conditions, None), reason)))
     return f"{text} ({reason})" if reason else text
 
 
@@ -144,13 +143,16 @@ async def wait_for(
     printer = StatePrinter(quiet=quiet, print_final=print_final)
     progress = asyncio.create_task(_report_progress(client, printer))
     try:
-        by_name = await client.wait_all(names, timeout_s=timeout_s, on_task=printer)
+        with printer.staging:
+            by_name = await client.wait_all(names, timeout_s=timeout_s, on_task=printer)
     finally:
         await cancel_and_wait(progress)
     tasks = [by_name[name] for name in names]
-    for i in [i for i, task in enumerate(tasks) if WITHHELD in task.message][:_MAX_EXCERPTS]:
+    redacted = [i for i, task in enumerate(tasks) if task.run and task.run.is_redacted]
+    for i in redacted[:_MAX_EXCERPTS]:
+        printed = state_line(tasks[i])
         tasks[i] = await client.with_details(tasks[i], payload=False)
-        if print_final and not quiet and WITHHELD not in tasks[i].message:
+        if print_final and not quiet and state_line(tasks[i]) != printed:
             print_notice(state_line(tasks[i]))
     if print_final and not quiet:
         failed = [task for task in tasks if has_failed(task) and task.run]
@@ -164,12 +166,12 @@ async def wait_for(
 
 
 async def _report_progress(client: Client, printer: StatePrinter) -> None:
-    """Poll the counts of arrays, because a watch reports only changes of their state."""
+    """Poll the progress that a watch does not report."""
     while True:
         await asyncio.sleep(_PROGRESS_INTERVAL_S)
-        for array in [array for array in printer.arrays.values() if not array.is_final]:
+        for task in list(filter(_needs_polling, printer.polled.values())):
             with suppress(IntertieError):  # The watch reports any lasting error.
-                printer(await client.get_task(str(array.name)))
+                printer(await client.get_task(str(task.name)))
 
 
 async def _show_failed_members(client: Client, array: Task) -> None:

@@ -75,9 +75,7 @@ def _check_outputs(outputs: Sequence[OutputSpec], violations: Violations) -> Ite
                 "relative to the output directory",
             )
     for i, conflict in path_conflicts([output.path for output in outputs if output.path]):
-        violations.contradiction(
-            f"outputs[{i}].path", conflict.replace("which is a file", "also an output")
-        )
+        violations.contradiction(f"outputs[{i}].path", conflict)
 
 
 def _check_entry_point(run: RunSpec, violations: Violations) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 
 from intertie.base.values import Value, changed, field
 from intertie.model.devices import DeviceEvent, Severity
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.states import FailureClass
 from intertie.rules.failure.remedies import remedy
@@ -18,10 +19,10 @@ _SIGBUS = 7
 _CRASH_SIGNALS = frozenset({4, 6, _SIGBUS, 8, 11, 31})
 """SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGSEGV and SIGSYS, which the program itself causes."""
 KILLED_IN_SHELL = 128 + 9
-LIMITS: Mapping[str, tuple[FailureClass, str]] = {
-    "oom": (FailureClass.OOM_HOST, "it needed more memory than it requested"),
-    "disk": (FailureClass.IO, "it filled its disk quota"),
-    "device_memory": (FailureClass.OOM_DEVICE, ""),
+LIMITS: Mapping[Evidence, tuple[FailureClass, str]] = {
+    Evidence.OOM: (FailureClass.OOM_HOST, "it needed more memory than it requested"),
+    Evidence.DISK: (FailureClass.IO, "it filled its disk quota"),
+    Evidence.DEVICE_MEMORY: (FailureClass.OOM_DEVICE, ""),
 }
 """The class and summary for each limit. An empty summary stands for the text of the evidence."""
 
@@ -42,7 +43,7 @@ class Observations(Value, frozen=True, kw_only=True):
     signal: int = 0
     at_ms: int = 0
     in_gang: bool = False
-    evidence: Mapping[str, str] = field(default_factory=dict)
+    evidence: Mapping[Evidence, str] = field(default_factory=dict)
     device_events: tuple[DeviceEvent, ...] = ()
     storage_error: str = ""
     log: Diagnosis | None = None
@@ -68,7 +69,7 @@ def _from_node(seen: Observations) -> Diagnosis | None:
                 confidence=1.0,
                 source=source,
                 summary=summary or text,
-                evidence=text if name == "disk" else "",
+                evidence=text if name is Evidence.DISK else "",
             )
     # The kernel does not say whose request failed, so the run itself must show an I/O error too.
     saw_io_error = seen.log is not None and seen.log.failure_class is FailureClass.IO

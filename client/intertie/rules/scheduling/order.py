@@ -26,7 +26,7 @@ from intertie.base.values import Value, changed
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority, TaskSpec
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from intertie.model.task import Run, Task
 from intertie.model.units import HOUR_MS
 from intertie.model.validate import resource_requests
@@ -119,7 +119,9 @@ def attained_ms(task: Task) -> int:
 
 def count_preemptions(task: Task) -> int:
     """Return how many runs of a task were preempted for other guests."""
-    return sum(run.outcome is Outcome.PREEMPTED and run.cause != "owner" for run in task.runs)
+    return sum(
+        run.outcome is Outcome.PREEMPTED and run.cause is not Party.OWNER for run in task.runs
+    )
 
 
 def with_spec(info: QueueInfo, spec: TaskSpec) -> QueueInfo:

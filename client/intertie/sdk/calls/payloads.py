@@ -18,7 +18,8 @@ from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RunUpdate
-from intertie.model.gateway import PAYLOAD_COPIES, WITHHELD, Scope
+from intertie.model.gateway import PAYLOAD_COPIES, Scope
+from intertie.model.report_limits import bounded_conditions, bounded_progress
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.task import Run, Task
 from intertie.model.validate import with_defaults
@@ -214,18 +215,25 @@ async def with_details(connection: Connection, task: Task, *, payload: bool) -> 
     problems: set[str] = set()
 
     async def complete(run: Run) -> Run:
-        texts = [run.message, *(failure.message for failure in run.failures)]
-        if WITHHELD not in "".join(texts) and not (payload and (run.outputs or run.image_digest)):
+        if not run.is_redacted and not (payload and (run.outputs or run.image_digest)):
             return run
         try:
             report = await read_report(connection, task, run)
         except IntertieError as exc:
             problems.add(exc.message)
             return run
+        # The run may have advanced, or the federation may have ended it by itself.
+        if run.is_redacted and (report.state, report.outcome) == (run.state, run.outcome):
+            run = changed(
+                run,
+                message=report.message,
+                conditions=bounded_conditions(report.conditions),
+                progress=bounded_progress(report.progress),
+            )
         messages = iter(failure.message for failure in report.failures)
         return changed(
             run,
-            message=report.message if WITHHELD in run.message else run.message,
+            is_redacted=False,
             failures=tuple(changed(f, message=next(messages, f.message)) for f in run.failures),
             outputs=report.outputs,
             logs=report.logs,
@@ -242,7 +250,7 @@ async def with_details(connection: Connection, task: Task, *, payload: bool) -> 
         _log.warning("cannot show all details: %s", problem)
     message = task.message
     for before, after in zip(task.runs[::-1], runs[::-1], strict=True):
-        if WITHHELD in before.message:
+        if before.is_redacted and before.message:  # The message of a task quotes that of a run.
             message = message.replace(before.message, after.message)
     return changed(task, spec=spec, runs=tuple(runs), message=message)
 

@@ -12,6 +12,7 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.formats.run_status import format_condition
 from intertie.model.spec import Kind, TaskSpec
 from intertie.model.task import Task
 from intertie.model.workspaces import Workspace, WorkspaceChanges, WorkspaceState
@@ -139,7 +140,8 @@ class WorkspaceCalls(ServiceClient):
         if workspace.state is WorkspaceState.RUNNING and workspace.unsaved and not force:
             raise error(
                 Reason.WRONG_STATE,
-                f"Stopping {workspace.name} could lose files: {workspace.unsaved}.",
+                f"Stopping {workspace.name} could lose files: "
+                f"{format_condition(workspace.unsaved)}.",
                 remedy=f"Copy them elsewhere, then run: intertie workspace stop {name} --force",
             )
         return Workspace(await self._tasks.cancel_task(str(workspace.task.name), "it was stopped"))

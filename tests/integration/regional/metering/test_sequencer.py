@@ -13,7 +13,7 @@ from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.records import Body, MeteredRunKey, Span
 from intertie.billing.metering.sequence import LogState
 from intertie.model.shards import METERING_LOG_SHARD
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from regional.domain.rows import PENDING, SHARD
 from regional.metering.sequencer import Sequencer
 from regional.metering.store import REJECTED, LogStore
@@ -178,7 +178,7 @@ async def test_spans_survive_a_restart_until_the_run_ends(log: Log) -> None:
         Span(1_000, 2_000, 1_000),
         outcome=Outcome.SUCCEEDED,
         time=RunTime(1_000, 0, 0),
-        cause="task",
+        cause=Party.TASK,
         complete=True,
     )
     await again.add_pending(_usage(1, interval=3), end)

@@ -23,7 +23,7 @@ from intertie.model.federation_session import (
     RunUpdate,
 )
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
-from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
+from intertie.model.states import OnDisconnect, Outcome, Party, RegionState, RunState, TaskState
 from intertie.model.token import Token
 from tests.support.federation import CoreHarness, all_of, messages, present
 
@@ -74,7 +74,7 @@ def test_resync_applies_reported_run_to_pending_task(
     harness: CoreHarness, outcome: Outcome | None, state: TaskState
 ) -> None:
     sent = _assigned_since(harness)
-    run = _run(sent, outcome, cause="submitter")
+    run = _run(sent, outcome, cause=Party.SUBMITTER)
     harness.connect()
     harness.receive(run.update)
     harness.receive(ResyncPage(runs=(run, run)))

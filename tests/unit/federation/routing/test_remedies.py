@@ -8,7 +8,7 @@ from federation.domain.events import ChangeRegion, PlanTask, PolicyChanged
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.what_if import WhatIf
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.federation_session import STORAGE_REFUSAL, OfferRequest
+from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import (
@@ -179,6 +179,6 @@ def test_remedy_for_a_storage_limit_is_to_delete_tasks(harness: CoreHarness) -> 
     waiting = harness.submit(make_spec())
     harness.advance(0.001)
     for region, request in messages(harness.effects, OfferRequest):
-        harness.offer(request, region, units=0, units_now=0, refusal=STORAGE_REFUSAL)
+        harness.offer(request, region, units=0, units_now=0, refusal="full", is_storage_full=True)
     plan = harness.core.explainer.explain(harness.core.tasks.live[waiting.id], harness.clock.now())
     assert plan.remedy.startswith("Delete finished tasks")

@@ -17,7 +17,7 @@ from intertie.model.grid import GridData, GridPoint
 from intertie.model.meters import EGRESS_METER
 from intertie.model.money import Money
 from intertie.model.spec import Kind
-from intertie.model.states import Outcome, RunState, WaitReason
+from intertie.model.states import Outcome, Party, RunState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Wait
 from intertie.model.token import Token
 from tests.support.federation import CoreHarness, all_of, make_node_class, messages
@@ -89,7 +89,7 @@ class TwoRegions:
 
     def evict(self) -> Task:
         assert self.run(30)
-        self.harness.end(self.tasks[0], Outcome.EVICTED, region="east", cause="submitter")
+        self.harness.end(self.tasks[0], Outcome.EVICTED, region="east", cause=Party.SUBMITTER)
         return self.tasks[0]
 
     def place(self, region: str) -> None:

@@ -2,6 +2,7 @@
 
 from intertie.errors import Reason
 from intertie.model.federation_session import CancelRun, OfferRelease, OfferRequest
+from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Task
 from serverlib.runtime.effects import Erase, Fail, Reply, Reserve, Write
@@ -91,8 +92,10 @@ def test_cancelling_task_reports_its_wait(harness: CoreHarness) -> None:
     task = harness.run_task()
     harness.cancel(task)
     assert present(harness.wait_of(task)).detail == "stopping run 1 at eu"
-    harness.update(task, RunState.STOPPING, message="n1 is unreachable")
-    assert present(harness.wait_of(task)).detail == "n1 is unreachable"
+    unconfirmed = RunCondition(kind=ConditionKind.STOP_UNCONFIRMED)
+    harness.update(task, RunState.STOPPING, node="n1", conditions=(unconfirmed,))
+    assert present(harness.wait_of(task)).detail == "the end of run 1 on n1 is not confirmed"
+    assert harness.events(task)[-1].conditions == (unconfirmed,)
     harness.disconnect()
     assert "gets the cancellation when it reconnects" in present(harness.wait_of(task)).detail
 

@@ -11,7 +11,7 @@ from intertie.errors import CallerError
 from intertie.model.federation_session import CancelRun
 from intertie.model.links import ended_with_target
 from intertie.model.spec import Gang, Link, Placement, Residency, TaskSpec
-from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
+from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState, WaitReason
 from intertie.model.task import Task
 from intertie.model.validate import validate
 from tests.support.federation import (
@@ -226,8 +226,8 @@ def test_a_node_without_links_or_with_a_shared_loopback_gets_no_worker(
 
 
 def test_a_tenant_earns_no_credit_by_stopping_its_hub() -> None:
-    assert split_run_time(10, 10, Outcome.EVICTED, "submitter").reclaimed_ms == 0
-    assert split_run_time(10, 10, Outcome.EVICTED, "federation").reclaimed_ms == 10
+    assert split_run_time(10, 10, Outcome.EVICTED, Party.SUBMITTER).reclaimed_ms == 0
+    assert split_run_time(10, 10, Outcome.EVICTED, Party.FEDERATION).reclaimed_ms == 10
 
 
 def test_links_that_can_never_work_are_refused(fleet: ThreeRegions) -> None:

@@ -15,7 +15,7 @@ from intertie.model.decision import Decision
 from intertie.model.federation_session import CancelRun, OfferRequest
 from intertie.model.project import ProjectSettings
 from intertie.model.spec import Estimate, Kind, Priority, Resources, TaskSpec, Tolerance
-from intertie.model.states import Outcome, RunState, TaskState, WaitReason
+from intertie.model.states import Outcome, Party, RunState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from serverlib.runtime.effects import Fail, Write
 from tests.support.federation import CoreHarness, all_of, make_spec, messages, one, present
@@ -171,7 +171,7 @@ def test_first_task_queues_in_a_region_and_moves_when_another_is_free() -> None:
         regions.run(0.1)
     [(region, request)] = requests
     assert (region, request.task, request.if_queued) == (origin, str(first.name), True)
-    harness.update(first, RunState.ENDED, origin, outcome=Outcome.EVICTED, cause="federation")
+    harness.update(first, RunState.ENDED, origin, outcome=Outcome.EVICTED, cause=Party.FEDERATION)
     regions.run(2)
 
     moved = harness.task(first)
@@ -193,7 +193,7 @@ def test_the_wait_in_a_safe_region_counts_towards_accepting_a_risky_one() -> Non
 
     regions.run(240)
     assert messages(harness.effects, CancelRun)
-    harness.update(task, RunState.ENDED, "eu", outcome=Outcome.EVICTED, cause="federation")
+    harness.update(task, RunState.ENDED, "eu", outcome=Outcome.EVICTED, cause=Party.FEDERATION)
     regions.run(10)
 
     assert (harness.state(task), harness.task(task).region) == (TaskState.RUNNING, "us")

@@ -5,6 +5,7 @@ import pytest
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import (
     AssignAck,
     Assignment,
@@ -15,7 +16,7 @@ from intertie.model.federation_session import (
     RunUpdate,
 )
 from intertie.model.spec import Residency, TaskSpec
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch
 from regional.domain.effects import ToFederation, ToNode
 from regional.domain.events import (
@@ -99,7 +100,9 @@ def test_newer_epoch_is_rejected_until_the_older_run_has_ended(
     assert [ack.accepted for ack in sent(out, AssignAck)] == [False]
     assert not sent(out, StartRun)
     assert (stop.token, stop.outcome) == (start.token, Outcome.SUPERSEDED)
-    out = connected.report_ended(node, start, exit_code=None, signal=15, evidence={"stopped": "1"})
+    out = connected.report_ended(
+        node, start, exit_code=None, signal=15, evidence={Evidence.STOPPED: "1"}
+    )
     ended = [u for u in sent(out, RunUpdate) if u.token == start.token]
     assert ended[0].outcome is Outcome.SUPERSEDED
     _, out = connected.assign(spec, task, epoch=Epoch(1, 3))
@@ -158,7 +161,7 @@ def test_cancel_ends_a_queued_run_at_once(region: Region, spec: TaskSpec) -> Non
     task, _ = region.assign(spec)
     out = region.from_federation(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
     (update,) = sent(out, RunUpdate)
-    assert (update.outcome, update.cause) == (Outcome.CANCELLED, "submitter")
+    assert (update.outcome, update.cause) == (Outcome.CANCELLED, Party.SUBMITTER)
     (end,) = region.records("run_end")
     assert end["complete"] is True
     assert end["node"] == "none"
@@ -178,7 +181,7 @@ def test_first_stop_request_decides_the_outcome(connected: Region, spec: TaskSpe
     connected.from_federation(
         CancelRun(task=task, epoch=Epoch(1, 1), reason="newer", superseded=True)
     )
-    connected.report_ended("n1", start, exit_code=None, signal=15, evidence={"stopped": "1"})
+    connected.report_ended("n1", start, exit_code=None, signal=15, evidence={Evidence.STOPPED: "1"})
     assert connected.run(task).result.outcome is Outcome.CANCELLED
 
 

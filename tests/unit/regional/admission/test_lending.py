@@ -14,6 +14,7 @@ from intertie.cli.pools.lending import LENDING as LENDING_VIEW
 from intertie.errors import Reason
 from intertie.formats.lending_file import load_lending
 from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import AssignAck, CancelRun, Offer, OfferRequest, RunUpdate
 from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, Reclaim, ReclaimState
 from intertie.model.pool import NodeCapability, ResourceRequest, Summary
@@ -259,7 +260,7 @@ def report_upload(pool: Region, start: StartRun) -> None:
     """Report that a run's processes are dead, and that its files are being uploaded."""
     pool.sample("n1", start, 1, final=True)
     update = AgentRunUpdate(
-        task=start.task, token=start.token, state=RunState.STOPPING, evidence={"exited": "1"}
+        task=start.task, token=start.token, state=RunState.STOPPING, evidence={Evidence.EXITED: "1"}
     )
     pool.from_node("n1", update)
 

@@ -5,6 +5,7 @@ import pytest
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.circuit_breaker import CircuitBreakerChanged
+from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus
 from intertie.model.spec import CheckpointSpec, Gang, TaskSpec
 from intertie.model.states import Outcome, RunState
@@ -14,7 +15,7 @@ from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, sent, task_name
 
 SHUTDOWN = PilotStatus(leaving="it is shutting down", notice_ms=70_000)
-STOPPED = {"stopped": "1"}
+STOPPED = {Evidence.STOPPED: "1"}
 
 
 def _start(region: Region, spec: TaskSpec) -> StartRun:
@@ -119,7 +120,7 @@ def test_native_run_returns_to_the_queue_with_all_its_retries(
     retries = connected.run(start.task).attempts.retries_left
     if is_announced:
         connected.from_node("n1", SHUTDOWN)
-    connected.report_ended("n1", start, evidence={**STOPPED, "preempted": "1"})
+    connected.report_ended("n1", start, evidence={**STOPPED, Evidence.PREEMPTED: "1"})
     run = connected.run(start.task)
     state = RunState.QUEUED if is_announced else RunState.STAGING
     assert (run.state, run.attempts.retries_left) == (state, retries)

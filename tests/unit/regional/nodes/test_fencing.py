@@ -6,14 +6,16 @@ See docs/internals/guarantees.md, C3.
 import pytest
 
 from intertie.base.values import changed
+from intertie.formats.run_status import format_status
 from intertie.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import CancelRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, gpu_spec, gpus, move_spec, sent
 
-KILL_FAILED = {"unkillable": "1", "lost": "1"}
+KILL_FAILED = {Evidence.UNKILLABLE: "1", Evidence.LOST: "1"}
 LEASE_EXPIRY_MS = 8_000
 
 
@@ -61,7 +63,7 @@ def test_lease_is_withheld_until_the_abandoned_run_has_ended(
     out = region.heartbeat("n1")
     assert not sent(out, AgentLease, "n1"), "the stop command may have been lost"
     assert [stop.token for stop in sent(out, StopRun, "n1")] == [start.token]
-    region.report_ended("n1", start, signal=15, exit_code=None, evidence={"stopped": "1"})
+    region.report_ended("n1", start, signal=15, exit_code=None, evidence={Evidence.STOPPED: "1"})
     assert len(sent(region.heartbeat("n1"), AgentLease, "n1")) == 1
 
 
@@ -72,7 +74,7 @@ def test_unkillable_run_does_not_block_the_lease(unreachable: tuple[Region, Star
         task=start.task,
         token=start.token,
         state=RunState.STOPPING,
-        evidence={"unkillable": "1"},
+        evidence={Evidence.UNKILLABLE: "1"},
     )
     region.from_node("n1", stuck)
     assert len(sent(region.heartbeat("n1"), AgentLease, "n1")) == 1
@@ -86,11 +88,13 @@ def test_slowly_killed_run_frees_its_resources(connected: Region, spec: TaskSpec
         task=start.task,
         token=start.token,
         state=RunState.RUNNING,
-        evidence={"unkillable": "1"},
+        evidence={Evidence.UNKILLABLE: "1"},
     )
     connected.from_node("n1", stopping)
     assert connected.run(start.task).placement.unkillable
-    connected.report_ended("n1", start, exit_code=None, signal=9, evidence={"unkillable": "1"})
+    connected.report_ended(
+        "n1", start, exit_code=None, signal=9, evidence={Evidence.UNKILLABLE: "1"}
+    )
     assert _unfenced(connected) == []
     assert _free(connected) == 4_000
 
@@ -120,9 +124,9 @@ def test_unkillable_stay_run_is_not_rescheduled_until_dead(
         assert sent(out, AckRun) == [], "the node must keep its record"
     run = connected.run(task)
     assert run.is_live
-    assert "until it is confirmed dead" in run.message
+    assert "until it is confirmed dead" in format_status(run.conditions, None)
     out = connected.report_ended(
-        "n1", start, exit_code=None, signal=9, evidence={"unkillable": "1"}
+        "n1", start, exit_code=None, signal=9, evidence={Evidence.UNKILLABLE: "1"}
     )
     assert sent(out, AckRun)
     assert not connected.run(task).is_live
@@ -170,7 +174,7 @@ def test_node_that_has_purged_an_unkillable_run_does_not_release_it(connected: R
     (start,) = sent(connected.assign(move_spec())[1], StartRun)
     connected.report_running("n1", start)
     connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
-    unknown = {"lost": "the node has no such run"}
+    unknown = {Evidence.LOST: "the node has no such run"}
     connected.report_ended("n1", start, exit_code=None, evidence=unknown)
     assert len(_unfenced(connected)) == 1
 
@@ -211,7 +215,7 @@ def test_unlisted_unfenced_placement_is_probed(unreachable: tuple[Region, StartR
     (stop,) = sent(region.attach("n1"), StopRun, "n1")
     assert (stop.task, stop.token) == (start.task, start.token)
     assert _free(region) < 4_000
-    region.report_ended("n1", start, exit_code=None, evidence={"lost": "1"})
+    region.report_ended("n1", start, exit_code=None, evidence={Evidence.LOST: "1"})
     assert _free(region) == 4_000
 
 

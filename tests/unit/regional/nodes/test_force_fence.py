@@ -7,6 +7,7 @@ import pytest
 from intertie.base.codec import decoder, encode
 from intertie.errors import Reason
 from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
@@ -83,7 +84,7 @@ def test_old_placement_stays_unfenced_until_the_node_reports_its_end(
     out = region.attach("n1", runs=[start])
     assert sent(out, StopRun, "n1"), "the fenced placement is stopped"
     assert region.core.pool.allocation("n1").unfenced
-    region.report_ended("n1", start, signal=15, exit_code=None, evidence={"stopped": "1"})
+    region.report_ended("n1", start, signal=15, exit_code=None, evidence={Evidence.STOPPED: "1"})
     assert not region.core.pool.allocation("n1").unfenced
     assert region.run(task).result.outcome is Outcome.LOST
 

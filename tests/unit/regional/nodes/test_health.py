@@ -8,6 +8,7 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.model.agent_session import Heartbeat, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.federation_session import RunUpdate
 from intertie.model.health import (
@@ -37,7 +38,7 @@ from tests.support.regional import (
     task_name,
 )
 
-BROKEN = {"staging": "the driver is gone"}
+BROKEN = {Evidence.STAGING: "the driver is gone"}
 MINUTE_MS, DAY_MS = 60_000, 86_400_000
 _NUMBERS = itertools.count(1_000)
 

@@ -7,9 +7,10 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import CancelRun, LeaseGrant, RunUpdate
 from intertie.model.spec import TaskSpec
-from intertie.model.states import Outcome, Reachability, RunState
+from intertie.model.states import Outcome, Party, Reachability, RunState
 from regional.domain.effects import RejectNode
 from regional.domain.events import RenewalSent
 from regional.domain.nodes.leases import LeaseDuration
@@ -218,7 +219,7 @@ def test_run_missing_from_the_same_supervisor_is_probed(connected: Region, spec:
     assert stop.token == start.token
     assert connected.run(task).state is RunState.RUNNING
     lost = AgentRunUpdate(
-        task=task, token=start.token, state=RunState.ENDED, evidence={"lost": "not here"}
+        task=task, token=start.token, state=RunState.ENDED, evidence={Evidence.LOST: "not here"}
     )
     (retry,) = sent(connected.from_node("n1", lost), StartRun)
     assert retry.token == start.token.next()
@@ -337,7 +338,7 @@ def test_messages_from_a_replaced_agent_session_are_ignored(
 
 
 def _killed_at_the_deadline(region: Region, start: StartRun) -> None:
-    region.report_ended("n1", start, exit_code=None, signal=9, evidence={"deadline": "1"})
+    region.report_ended("n1", start, exit_code=None, signal=9, evidence={Evidence.DEADLINE: "1"})
 
 
 def test_lease_expiry_is_attributed_to_the_region_if_the_federation_was_up(
@@ -368,10 +369,10 @@ def test_lease_expiry_during_a_federation_outage_is_attributed_to_the_federation
         state=RunState.ENDED,
         ended_ms=ended_ms,
         signal=9,
-        evidence={"deadline": "1"},
+        evidence={Evidence.DEADLINE: "1"},
     )
     connected.from_node("n1", late)
-    assert [connected.run(task).cause for task, _ in tasks] == ["federation", "federation"]
+    assert [connected.run(task).cause for task, _ in tasks] == ["federation", Party.FEDERATION]
 
 
 def test_residency_violation_on_the_node_ends_the_run_as_rejected(
@@ -379,7 +380,7 @@ def test_residency_violation_on_the_node_ends_the_run_as_rejected(
 ) -> None:
     task, out = connected.assign(spec)
     (start,) = sent(out, StartRun)
-    why = {"residency": "US is not in DE", "staging": "US is not in DE"}
+    why = {"residency": "US is not in DE", Evidence.STAGING: "US is not in DE"}
     (update,) = sent(connected.report_ended("n1", start, exit_code=None, evidence=why), RunUpdate)
     assert (update.outcome, update.failure_class) == (Outcome.REJECTED, None)
     assert connected.run(task).state is RunState.ENDED

@@ -4,6 +4,7 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentWelcome, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.spec import CheckpointSpec, Estimate, RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
@@ -84,7 +85,7 @@ def test_leaving_pilot_is_removed_once_its_runs_are_preempted(
     (stop,) = sent(region.from_node(PILOT, LEAVING), StopRun)
     assert stop.notice_ms == LEAVING.notice_ms
     assert not sent(region.assign(SPEC)[1], StartRun)
-    assert _is_rejected(region.report_ended(PILOT, start, evidence={"stopped": "1"}))
+    assert _is_rejected(region.report_ended(PILOT, start, evidence={Evidence.STOPPED: "1"}))
     assert region.run(start.task).result.outcome is Outcome.PREEMPTED
     assert not region.core.pool.nodes
     assert _is_rejected(region.attach(PILOT, pilot=PilotStatus()))
@@ -97,7 +98,7 @@ def test_leaving_pilot_is_removed_once_its_runs_are_preempted(
 def test_exit_0_after_sigterm_is_no_success_even_if_it_is_reported_first(
     region: Region, start: StartRun
 ) -> None:
-    region.report_ended(PILOT, start, evidence={"stopped": "1", "preempted": "1"})
+    region.report_ended(PILOT, start, evidence={Evidence.STOPPED: "1", Evidence.PREEMPTED: "1"})
     assert region.run(start.task).result.outcome is Outcome.PREEMPTED
 
 
@@ -114,7 +115,7 @@ def test_preempted_native_run_returns_to_the_queue(region: Region) -> None:
     (start,) = sent(region.handle(native), StartRun)
     retries = region.run(start.task).attempts.retries_left
     region.from_node(PILOT, LEAVING)
-    region.report_ended(PILOT, start, evidence={"stopped": "1"})
+    region.report_ended(PILOT, start, evidence={Evidence.STOPPED: "1"})
     run = region.run(start.task)
     assert (run.state, run.attempts.retries_left) == (RunState.QUEUED, retries)
 

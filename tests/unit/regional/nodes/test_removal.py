@@ -8,6 +8,7 @@ import pytest
 from intertie.base.codec import decoder, encode
 from intertie.errors import Reason
 from intertie.model.agent_session import AckRun, AgentLease, AgentWelcome, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState
@@ -22,7 +23,7 @@ from tests.support.regional import (
     sent,
 )
 
-KILL_FAILED = {"unkillable": "1", "lost": "1"}
+KILL_FAILED = {Evidence.UNKILLABLE: "1", Evidence.LOST: "1"}
 LONG_MS = 80_000
 
 
@@ -115,7 +116,7 @@ def test_returning_node_is_probed_for_an_unlisted_run(
     out = region.attach("n1", capability=capability)
     assert [stop.token for stop in sent(out, StopRun, "n1")] == [start.token]
     assert sent(out, StartRun) == []
-    out = region.report_ended("n1", start, exit_code=None, evidence={"lost": "1"})
+    out = region.report_ended("n1", start, exit_code=None, evidence={Evidence.LOST: "1"})
     assert len(sent(out, StartRun, "n1")) == 1
 
 
@@ -209,5 +210,5 @@ def test_lease_is_withheld_while_an_abandoned_run_could_start(
     remove(connected)
     connected.attach("n1", runs=[start], state=RunState.STARTING)
     assert not sent(connected.heartbeat("n1"), AgentLease)
-    connected.report_ended("n1", start, exit_code=None, evidence={"superseded": "1"})
+    connected.report_ended("n1", start, exit_code=None, evidence={Evidence.SUPERSEDED: "1"})
     assert sent(connected.heartbeat("n1"), AgentLease)

@@ -7,6 +7,7 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AckUsage, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
@@ -303,10 +304,11 @@ def test_placement_reported_after_the_hello_is_adopted(region: Region, spec: Tas
 
 
 @pytest.mark.parametrize(
-    ("evidence", "expected"), [({}, [Outcome.CANCELLED]), ({"unkillable": "1", "lost": "1"}, [])]
+    ("evidence", "expected"),
+    [({}, [Outcome.CANCELLED]), ({Evidence.UNKILLABLE: "1", Evidence.LOST: "1"}, [])],
 )
 def test_lost_placement_is_cancelled_only_after_it_is_killed(
-    connected: Region, spec: TaskSpec, evidence: dict[str, str], expected: list[Outcome]
+    connected: Region, spec: TaskSpec, evidence: dict[Evidence, str], expected: list[Outcome]
 ) -> None:
     connected.detach()
     task, _ = connected.assign(spec)

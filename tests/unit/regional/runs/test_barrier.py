@@ -4,7 +4,9 @@ import pytest
 
 from edge_agent.domain.events import RunKey, Staged, StagingFailed, StartProcess
 from intertie.model.agent_session import LaunchRun, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import RunUpdate
+from intertie.model.run_conditions import ConditionKind
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import RunState
 from tests.support.edge_agent import CoreHarness
@@ -58,7 +60,9 @@ class StagingGang:
 def test_ranks_start_together_and_pay_alike(region: Region, delay_s: int, billed_s: int) -> None:
     gang = StagingGang(region)
     assert gang.starts["n1"].addresses[gang.starts["n2"].rank] == "n2.example"
-    assert "on n2 to finish staging" in sent(gang.stage("n1"), RunUpdate)[-1].message
+    update = sent(gang.stage("n1"), RunUpdate)[-1]
+    (delay,) = update.conditions
+    assert (delay.kind, delay.rank) == (ConditionKind.DELAYS_GANG, update.nodes.index("n2"))
     wait(region, delay_s, NODES)
     assert not gang.started()
     gang.stage("n2")
@@ -97,6 +101,8 @@ def test_ranks_wait_for_a_staged_peer_that_is_disconnected(region: Region) -> No
 def test_no_rank_starts_if_one_cannot_stage(region: Region) -> None:
     gang = StagingGang(region)
     gang.stage("n1")
-    gang.agents["n2"].handle(StagingFailed(key=gang.key, message="no", evidence="staging_user"))
+    gang.agents["n2"].handle(
+        StagingFailed(key=gang.key, message="no", evidence=Evidence.STAGING_USER)
+    )
     end = sent(gang.exchange(), RunUpdate)[-1]
     assert (end.state, end.run_ms, gang.started()) == (RunState.ENDED, 0, [])

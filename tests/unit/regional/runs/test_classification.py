@@ -3,17 +3,18 @@
 import pytest
 
 from intertie.model.agent_session import AgentRunUpdate
-from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.model.evidence import Evidence
+from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.token import Epoch, Token
 from regional.domain.runs.classify import classify
 from regional.domain.runs.run import StopIntent
 
 F, U = FailureClass, Outcome
-STOP = StopIntent(outcome=Outcome.EVICTED, reason="power", cause="owner")
+STOP = StopIntent(outcome=Outcome.EVICTED, reason="power", cause=Party.OWNER)
 
 
 def _update(
-    exit_code: int | None = None, signal: int = 0, evidence: dict[str, str] | None = None
+    exit_code: int | None = None, signal: int = 0, evidence: dict[Evidence, str] | None = None
 ) -> AgentRunUpdate:
     return AgentRunUpdate(
         task="t",
@@ -28,34 +29,64 @@ def _update(
 @pytest.mark.parametrize(
     ("update", "outcome", "failure", "cause"),
     [
-        (_update(0), U.SUCCEEDED, None, "task"),
-        (_update(3), U.FAILED, F.USER, "task"),
-        (_update(signal=11), U.FAILED, F.USER, "task"),
-        (_update(signal=9), U.FAILED, F.UNKNOWN, "task"),
-        (_update(signal=9, evidence={"oom": "1"}), U.FAILED, F.OOM_HOST, "task"),
-        (_update(signal=9, evidence={"timeout": "1"}), U.TIMED_OUT, F.TIME_LIMIT, "task"),
-        (_update(signal=9, evidence={"deadline": "1"}), U.LOST, None, "region"),
-        (_update(signal=9, evidence={"disk": "1"}), U.FAILED, F.IO, "task"),
-        (_update(evidence={"lost": "supervisor"}), U.LOST, None, "region"),
-        (_update(evidence={"superseded": "1"}), U.SUPERSEDED, None, "federation"),
-        (_update(evidence={"errno": "ENOENT"}), U.FAILED, F.USER, "task"),
-        (_update(evidence={"errno": "EPERM"}), U.FAILED, F.USER, "task"),
-        (_update(evidence={"staging": "no such blob"}), U.FAILED, F.ENVIRONMENT, "region"),
-        (_update(evidence={"staging_user": "no such bucket"}), U.FAILED, F.USER, "task"),
-        (_update(evidence={"internal": "a bug"}, exit_code=0), U.FAILED, F.INTERNAL, "task"),
-        (_update(evidence={"staging_transient": "S3 is down"}), U.FAILED, F.ENVIRONMENT, "task"),
+        (_update(0), U.SUCCEEDED, None, Party.TASK),
+        (_update(3), U.FAILED, F.USER, Party.TASK),
+        (_update(signal=11), U.FAILED, F.USER, Party.TASK),
+        (_update(signal=9), U.FAILED, F.UNKNOWN, Party.TASK),
+        (_update(signal=9, evidence={Evidence.OOM: "1"}), U.FAILED, F.OOM_HOST, Party.TASK),
         (
-            _update(evidence={"residency": "US is not in DE", "staging": "US is not in DE"}),
-            *(U.REJECTED, None, "region"),
+            _update(signal=9, evidence={Evidence.TIMEOUT: "1"}),
+            U.TIMED_OUT,
+            F.TIME_LIMIT,
+            Party.TASK,
         ),
-        (_update(0, evidence={"output": "model.npz is missing"}), U.FAILED, F.USER, "task"),
+        (_update(signal=9, evidence={Evidence.DEADLINE: "1"}), U.LOST, None, Party.REGION),
+        (_update(signal=9, evidence={Evidence.DISK: "1"}), U.FAILED, F.IO, Party.TASK),
+        (_update(evidence={Evidence.LOST: "supervisor"}), U.LOST, None, Party.REGION),
+        (_update(evidence={Evidence.SUPERSEDED: "1"}), U.SUPERSEDED, None, Party.FEDERATION),
+        (_update(evidence={Evidence.ERRNO: "ENOENT"}), U.FAILED, F.USER, Party.TASK),
+        (_update(evidence={Evidence.ERRNO: "EPERM"}), U.FAILED, F.USER, Party.TASK),
         (
-            _update(signal=9, evidence={"unkillable": "1", "lost": "1"}),
-            *(U.FAILED, F.HARDWARE, "region"),
+            _update(evidence={Evidence.STAGING: "no such blob"}),
+            U.FAILED,
+            F.ENVIRONMENT,
+            Party.REGION,
+        ),
+        (_update(evidence={Evidence.STAGING_USER: "no such bucket"}), U.FAILED, F.USER, Party.TASK),
+        (
+            _update(evidence={Evidence.INTERNAL: "a bug"}, exit_code=0),
+            U.FAILED,
+            F.INTERNAL,
+            Party.TASK,
         ),
         (
-            _update(signal=9, evidence={"unkillable": "1", "timeout": "1"}),
-            *(U.TIMED_OUT, F.TIME_LIMIT, "task"),
+            _update(evidence={Evidence.STAGING_TRANSIENT: "S3 is down"}),
+            U.FAILED,
+            F.ENVIRONMENT,
+            Party.TASK,
+        ),
+        (
+            _update(
+                evidence={
+                    Evidence.RESIDENCY: "US is not in DE",
+                    Evidence.STAGING: "US is not in DE",
+                }
+            ),
+            *(U.REJECTED, None, Party.REGION),
+        ),
+        (
+            _update(0, evidence={Evidence.OUTPUT: "model.npz is missing"}),
+            U.FAILED,
+            F.USER,
+            Party.TASK,
+        ),
+        (
+            _update(signal=9, evidence={Evidence.UNKILLABLE: "1", Evidence.LOST: "1"}),
+            *(U.FAILED, F.HARDWARE, Party.REGION),
+        ),
+        (
+            _update(signal=9, evidence={Evidence.UNKILLABLE: "1", Evidence.TIMEOUT: "1"}),
+            *(U.TIMED_OUT, F.TIME_LIMIT, Party.TASK),
         ),
     ],
 )
@@ -67,30 +98,34 @@ def test_evidence_determines_outcome_class_and_cause(
 
 
 def test_lease_expiry_during_an_outage_is_attributed_to_the_federation() -> None:
-    result = classify(_update(signal=9, evidence={"deadline": "1"}), None, federation_was_down=True)
-    assert (result.outcome, result.cause) == (Outcome.LOST, "federation")
+    result = classify(
+        _update(signal=9, evidence={Evidence.DEADLINE: "1"}), None, federation_was_down=True
+    )
+    assert (result.outcome, result.cause) == (Outcome.LOST, Party.FEDERATION)
 
 
 def test_stop_request_takes_precedence_over_other_evidence() -> None:
     result = classify(
-        _update(signal=9, evidence={"oom": "1", "stopped": "power"}),
+        _update(signal=9, evidence={Evidence.OOM: "1", Evidence.STOPPED: "power"}),
         STOP,
         federation_was_down=False,
     )
-    assert (result.outcome, result.cause, result.message) == (Outcome.EVICTED, "owner", "power")
+    assert (result.outcome, result.cause, result.message) == (Outcome.EVICTED, Party.OWNER, "power")
 
 
 def test_clean_exit_during_a_stop_is_a_success() -> None:
     assert classify(_update(0), STOP, federation_was_down=False).outcome is Outcome.SUCCEEDED
     assert (
-        classify(_update(0, evidence={"stopped": "1"}), STOP, federation_was_down=False).outcome
+        classify(
+            _update(0, evidence={Evidence.STOPPED: "1"}), STOP, federation_was_down=False
+        ).outcome
         is Outcome.EVICTED
     )
 
 
 def test_failed_kill_is_a_hardware_failure_despite_a_stop_request() -> None:
     result = classify(
-        _update(signal=9, evidence={"unkillable": "1", "lost": "1"}),
+        _update(signal=9, evidence={Evidence.UNKILLABLE: "1", Evidence.LOST: "1"}),
         STOP,
         federation_was_down=False,
     )
@@ -100,5 +135,7 @@ def test_failed_kill_is_a_hardware_failure_despite_a_stop_request() -> None:
 def test_missing_executable_has_a_clear_message() -> None:
     assert (
         "does not exist"
-        in classify(_update(evidence={"errno": "ENOENT"}), None, federation_was_down=False).message
+        in classify(
+            _update(evidence={Evidence.ERRNO: "ENOENT"}), None, federation_was_down=False
+        ).message
     )

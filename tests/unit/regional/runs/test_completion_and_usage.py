@@ -18,10 +18,11 @@ from intertie.model.agent_session import (
     StartRun,
     StopRun,
 )
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.spec import TaskSpec
-from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.task import CheckpointOrigin, CheckpointRef, Snapshot
 from intertie.model.token import Epoch, Token
 from regional.domain.effects import UsagePending
@@ -148,10 +149,10 @@ def test_eviction_counts_lost_time_as_reclaimed(
     )
     region.handle(event)
     region.report_ended(
-        "n1", start, exit_code=None, signal=15, boot_ms=6_000, evidence={"stopped": "x"}
+        "n1", start, exit_code=None, signal=15, boot_ms=6_000, evidence={Evidence.STOPPED: "x"}
     )
     run = region.run(task)
-    assert (run.result.outcome, run.cause) == (Outcome.EVICTED, "owner")
+    assert (run.result.outcome, run.cause) == (Outcome.EVICTED, Party.OWNER)
     assert (run.billing.lost_ms, run.billing.reclaimed_ms) == (2_000, 2_000)
 
 
@@ -159,7 +160,7 @@ def test_a_cancel_by_the_submitter_loses_nothing(running: tuple[Region, str, Sta
     region, task, start = running
     region.from_federation(CancelRun(task=task, epoch=Epoch(1, 1), reason="enough"))
     region.report_ended(
-        "n1", start, exit_code=None, signal=15, boot_ms=6_000, evidence={"stopped": "x"}
+        "n1", start, exit_code=None, signal=15, boot_ms=6_000, evidence={Evidence.STOPPED: "x"}
     )
     run = region.run(task)
     assert (run.result.outcome, run.billing.lost_ms) == (Outcome.CANCELLED, 0)
@@ -182,7 +183,7 @@ def test_time_of_a_lost_placement_counts_as_lost(connected: Region) -> None:
     connected.checkpoint("n1", start, step=3, at_ms=1_500)
     out = connected.attach("n2")
     deadline = connected.report_ended(
-        "n1", start, exit_code=None, signal=9, boot_ms=4_000, evidence={"deadline": "1"}
+        "n1", start, exit_code=None, signal=9, boot_ms=4_000, evidence={Evidence.DEADLINE: "1"}
     )
     (retry,) = sent(deadline, StartRun)
     assert present(retry.checkpoint).step == 3
@@ -288,7 +289,9 @@ def test_earlier_placements_count_against_the_cap(connected: Region) -> None:
     (start,) = sent(out, StartRun)
     connected.report_running("n1", start)
     connected.sample("n1", start, 1, ms=2_000)
-    out = connected.report_ended("n1", start, exit_code=None, signal=9, evidence={"lost": "1"})
+    out = connected.report_ended(
+        "n1", start, exit_code=None, signal=9, evidence={Evidence.LOST: "1"}
+    )
     (retry,) = sent(out, StartRun)
     connected.report_running("n1", retry)
     connected.sample("n1", retry, 1, ms=29_000)
@@ -328,7 +331,9 @@ def test_an_evicted_guest_returns_to_the_federation(running: tuple[Region, str, 
     )
     (stop,) = sent(out, StopRun)
     assert stop.outcome is Outcome.EVICTED
-    out = region.report_ended("n1", start, exit_code=None, signal=15, evidence={"stopped": "x"})
+    out = region.report_ended(
+        "n1", start, exit_code=None, signal=15, evidence={Evidence.STOPPED: "x"}
+    )
     assert sent(out, StartRun) == []
     assert sent(out, RunUpdate)[0].outcome is Outcome.EVICTED
 
@@ -444,7 +449,7 @@ def test_adjustment_of_an_informational_meter_leaves_the_run_unchanged(
 
 def test_failure_classes_reach_the_federation(running: tuple[Region, str, StartRun]) -> None:
     region, _, start = running
-    out = region.report_ended("n1", start, exit_code=None, signal=9, evidence={"oom": "1"})
+    out = region.report_ended("n1", start, exit_code=None, signal=9, evidence={Evidence.OOM: "1"})
     (update,) = sent(out, RunUpdate)
     assert update.failure_class is FailureClass.OOM_HOST
 
@@ -463,13 +468,13 @@ def test_storage_and_egress_are_measured_and_capped_by_the_grant(connected: Regi
 
 @pytest.mark.parametrize(
     "evidence",
-    [{"oom": "node"}, start_evidence(StartFailure("hook", "EIO", "error executing hook"))],
+    [{Evidence.OOM: "node"}, start_evidence(StartFailure("hook", "EIO", "error executing hook"))],
 )
 def test_a_fault_of_the_node_that_a_tenant_can_cause_is_neither_blamed_nor_credited(
-    connected: Region, evidence: dict[str, str]
+    connected: Region, evidence: dict[Evidence, str]
 ) -> None:
     (start,) = sent(connected.assign(move_spec(), retries=0)[1], StartRun)
-    run_ms = 4_000 if "oom" in evidence else 0
+    run_ms = 4_000 if Evidence.OOM in evidence else 0
     if run_ms:
         connected.report_running("n1", start)
         connected.sample("n1", start, 1, ms=run_ms, final=True)

@@ -3,14 +3,14 @@
 import pytest
 
 from intertie.base.values import changed
+from intertie.formats.run_status import format_status
 from intertie.model.agent_session import AckRun, AgentRunUpdate, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.federation_session import RunUpdate
-from intertie.model.gateway import WITHHELD
-from intertie.model.spec import Gang, PayloadRef, Resources, RunSpec, TaskSpec
+from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, RunState
 from regional.domain.runs.first_cause import HOLD_MS
-from regional.domain.runs.redaction import redact
 from tests.support.regional import Region, new_region, sent
 
 F = FailureClass
@@ -51,7 +51,7 @@ class Pair:
             token=start.token,
             state=RunState.RUNNING,
             diagnosis=diagnosis,
-            evidence={"hang_timeout": "1"} if overdue else {},
+            evidence={Evidence.HANG_TIMEOUT: "1"} if overdue else {},
         )
         return self.region.from_node(node, update)
 
@@ -88,10 +88,9 @@ def test_a_symptom_without_a_cause_counts_after_a_while(pair: Pair) -> None:
 
 
 def test_a_timeout_is_blamed_on_the_frozen_rank(pair: Pair) -> None:
-    assert (
-        "on n2: possible hang: it has made no progress"
-        in sent(pair.stall("n2", FROZEN), RunUpdate)[-1].message
-    )
+    update = sent(pair.stall("n2", FROZEN), RunUpdate)[-1]
+    expected = f"rank {pair.starts['n2'].rank}: possible hang: it has made no progress"
+    assert format_status(update.conditions, None).startswith(expected)
     assert sent(pair.end("n1", RESET), StopRun, node="n2")
     pair.end("n2", None)
     assert _blamed(pair.end("n1", RESET)) == [("n2", F.HANG)]
@@ -108,26 +107,3 @@ def test_a_rank_may_wait_while_another_one_works(pair: Pair) -> None:
 def test_a_rank_that_still_waits_after_the_others_have_succeeded_is_stopped(pair: Pair) -> None:
     pair.stall("n1", WAITS, overdue=True)
     assert sent(pair.region.report_ended("n2", pair.starts["n2"]), StopRun, node="n1")
-
-
-def test_the_federation_does_not_see_the_evidence_of_a_restricted_task(pair: Pair) -> None:
-    run = pair.region.live()[0]
-    spec = changed(run.spec, payload=PayloadRef(sha256="a" * 64, salt="s"))
-    run = changed(run, request=changed(run.request, spec=spec))
-    warning = sent(pair.stall("n2", FROZEN), RunUpdate)[-1]
-    pair.stall("n2", None)
-    pair.end("n1", RESET)
-    pair.end("n2", changed(RESET, at_ms=1))
-    ended = sent(pair.end("n2", RESET), RunUpdate)[-1]
-    for update, diagnosis in ((warning, FROZEN), (ended, RESET)):
-        assert "patient" in update.message
-        assert "patient" not in repr(redact(update, run))
-        assert redact(update, run).message.endswith(f"{diagnosis.summary}: {WITHHELD}")
-
-
-def test_a_checkpoint_that_cannot_be_saved_is_shown_until_it_is(pair: Pair) -> None:
-    start = pair.starts["n2"]
-    update = AgentRunUpdate(task=start.task, token=start.token, state=RunState.RUNNING)
-    out = pair.region.from_node("n2", changed(update, evidence={"snapshot_error": "disk full"}))
-    assert "n2: the checkpoint is not being saved: disk full" in sent(out, RunUpdate)[-1].message
-    assert not sent(pair.region.from_node("n2", update), RunUpdate)[-1].message

@@ -6,6 +6,7 @@ from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.skus import credits_of
 from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import CancelRun, GrantRenewal, GrantRequest
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import Money
@@ -58,7 +59,7 @@ def after(region: Region, seconds: int) -> list[object]:
     ],
 )
 def test_a_task_that_breaks_its_node_gets_at_most_half_back(
-    connected: Region, evidence: dict[str, str], saved_ms: int, credit_ms: int
+    connected: Region, evidence: dict[Evidence, str], saved_ms: int, credit_ms: int
 ) -> None:
     (start,) = sent(connected.assign(move_spec(), retries=0)[1], StartRun)
     connected.report_running("n1", start)
@@ -89,7 +90,7 @@ def test_the_other_ranks_get_no_more_credit_than_the_one_that_failed(
     for node, start in starts.items():
         connected.report_running(node, start)
         connected.sample(node, start, 1, ms=2_000, final=True)
-    for node, evidence in (("n1", {"oom": "node"}), ("n2", {"stopped": "1"})):
+    for node, evidence in (("n1", {Evidence.OOM: "node"}), ("n2", {Evidence.STOPPED: "1"})):
         connected.report_ended(node, starts[node], exit_code=None, boot_ms=2_000, evidence=evidence)
     assert len(connected.records("run_end")) == 2
     assert credited_ms(connected) == 0

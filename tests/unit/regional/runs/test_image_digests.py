@@ -1,6 +1,7 @@
 """All ranks and placements of a run use the digest that its first node resolved."""
 
 from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import RunUpdate
 from intertie.model.images import inherited_digest
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec, Variant, When
@@ -46,10 +47,12 @@ def test_ranks_do_not_wait_if_the_user_gave_a_digest(region: Region) -> None:
 
 def test_a_waiting_rank_ends_when_rank_0_cannot_resolve_the_image(region: Region) -> None:
     [(node, first)] = starts(assign_gang(region, "app:1"))
-    out = region.report_ended(node, first, exit_code=None, evidence={"staging_user": "no image"})
+    out = region.report_ended(
+        node, first, exit_code=None, evidence={Evidence.STAGING_USER: "no image"}
+    )
     other = "n2" if node == "n1" else "n1"
     assert sent(out, StopRun, node=other)
-    out = region.report_ended(other, first, exit_code=None, evidence={"lost": "no such run"})
+    out = region.report_ended(other, first, exit_code=None, evidence={Evidence.LOST: "no such run"})
     end = sent(out, RunUpdate)[-1]
     assert (end.state, end.failure_class) == (RunState.ENDED, FailureClass.USER)
 

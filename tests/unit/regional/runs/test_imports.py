@@ -2,7 +2,9 @@
 
 import pytest
 
+from intertie.formats.run_status import format_amount
 from intertie.model.agent_session import StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import Gang, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
@@ -45,8 +47,10 @@ def test_a_run_is_placed_only_after_the_import_even_if_the_region_restarts(nodes
     progress = ImportProgressed(
         key=KEY, done_bytes=30 * MIB, total_bytes=120 * MIB, bytes_per_s=MIB
     )
-    wait = present(sent(region.handle(progress), RunUpdate)[-1].wait)
-    assert wait.detail.endswith("from west: 30.0MiB of 120.0MiB (25%), 1.0MiB/s, 1m30s left")
+    update = sent(region.handle(progress), RunUpdate)[-1]
+    assert present(update.wait).detail.endswith("from west")
+    amount = format_amount(present(update.progress))
+    assert amount == "30.0MiB of 120.0MiB (25%), 1.0MiB/s, 1m30s left"
     out = region.handle(ImportEnded(key=KEY, snapshot=REF.snapshots[0]))
     assert [start.checkpoint for start in sent(out, StartRun)] == [REF] * nodes
 
@@ -69,8 +73,10 @@ def test_only_time_without_progress_ends_an_import() -> None:
 def test_a_node_that_cannot_restore_returns_the_run_without_blame() -> None:
     region, out = assigned(2, in_s3=True)
     starts = {node: sent(out, StartRun, node)[0] for node in ("n1", "n2")}
-    region.report_ended("n2", starts["n2"], exit_code=None, evidence={"checkpoint": "damaged"})
-    out = region.report_ended("n1", starts["n1"], exit_code=None, evidence={"stopped": "1"})
+    region.report_ended(
+        "n2", starts["n2"], exit_code=None, evidence={Evidence.CHECKPOINT: "damaged"}
+    )
+    out = region.report_ended("n1", starts["n1"], exit_code=None, evidence={Evidence.STOPPED: "1"})
     update = sent(out, RunUpdate)[-1]
     assert (update.outcome, update.failure_class) == (Outcome.EVICTED, FailureClass.CHECKPOINT)
     assert (update.checkpoint, update.failures, update.excluded) == (REF, (), ())

@@ -2,6 +2,7 @@
 
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
+from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import Accelerators, Gang, Resources, TaskSpec
@@ -38,7 +39,7 @@ def _fail(region: Region, starts: dict[str, StartRun], kind: FailureClass) -> li
     out = region.report_ended(node, start, exit_code=1, diagnosis=diagnosis)
     for node, start in others:
         out += region.report_ended(
-            node, start, exit_code=None, signal=15, evidence={"stopped": "x"}
+            node, start, exit_code=None, signal=15, evidence={Evidence.STOPPED: "x"}
         )
     return out
 

@@ -14,6 +14,7 @@ from intertie.model.agent_session import (
     StopRun,
 )
 from intertie.model.egress import RankEndpoint
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import CancelRun, RunUpdate
 from intertie.model.pool import Location
 from intertie.model.queueing import QueueInfo
@@ -182,7 +183,9 @@ def test_failed_rank_stops_the_others_and_determines_the_result(pool: Region) ->
     assert {effect.node for effect in out if hasattr(effect, "node")} >= set(starts)
     assert {stop.notice_ms for stop in sent(out, StopRun)} == {pool.core.timing.notice_ms}
     for node, start in starts.items():
-        out = pool.report_ended(node, start, exit_code=None, signal=15, evidence={"stopped": "1"})
+        out = pool.report_ended(
+            node, start, exit_code=None, signal=15, evidence={Evidence.STOPPED: "1"}
+        )
     end = last_update(out)
     assert (end.outcome, end.failure_class) == (Outcome.FAILED, FailureClass.USER)
     assert end.exit_code == 7
@@ -203,7 +206,9 @@ def test_lost_node_stops_the_other_ranks_before_the_gang_restarts(pool: Region) 
             pool.heartbeat(node)
         out = pool.renew()
     assert present(pool.core.runs.latest(task)).state in (RunState.QUEUED, RunState.STOPPING)
-    out = pool.report_ended(left, start, exit_code=None, signal=15, evidence={"stopped": "1"})
+    out = pool.report_ended(
+        left, start, exit_code=None, signal=15, evidence={Evidence.STOPPED: "1"}
+    )
     retries = started(out)
     assert set(retries) == {"n1", "n2", "n3"} - {lost_node}
     assert all(new.token > start.token for new in retries.values())

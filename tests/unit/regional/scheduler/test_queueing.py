@@ -9,6 +9,7 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun, StopRun
+from intertie.model.evidence import Evidence
 from intertie.model.federation_session import CancelRun, Offer, OfferRequest, RunUpdate
 from intertie.model.lending import Lending, ProjectCap, Quantity
 from intertie.model.queueing import QueueInfo
@@ -23,7 +24,7 @@ from intertie.model.spec import (
     TaskSpec,
     Tolerance,
 )
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch
 from intertie.model.validate import resource_requests
 from intertie.rules.scheduling.order import OrderMode, OrderPolicy
@@ -78,7 +79,9 @@ def start(pool: Region, spec: TaskSpec, **more: Any) -> StartRun:
 
 def stopped(pool: Region, command: StartRun) -> list[object]:
     node = pool.run(command.task).node
-    return pool.report_ended(node, command, exit_code=None, signal=15, evidence={"stopped": "1"})
+    return pool.report_ended(
+        node, command, exit_code=None, signal=15, evidence={Evidence.STOPPED: "1"}
+    )
 
 
 def tasks(out: Sequence[object], of_type: type[StartRun] | type[StopRun]) -> list[str]:
@@ -168,7 +171,7 @@ def test_owner_preempts_any_guest_but_interruptible_ones_first(pool: Region) -> 
         )
         assert tasks(pool.handle(native), StopRun) == [victim.task]
         assert tasks(stopped(pool, victim), StartRun) == [native.task]
-        assert pool.run(victim.task).cause == "owner"
+        assert pool.run(victim.task).cause is Party.OWNER
 
 
 def test_less_served_run_preempts_after_the_quantum_and_keeps_its_turn(pool: Region) -> None:

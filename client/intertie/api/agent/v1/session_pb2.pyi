@@ -2,6 +2,7 @@ from intertie.api.federation.v1 import debug_service_pb2 as _debug_service_pb2
 from intertie.api.federation.v1 import failure_pb2 as _failure_pb2
 from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import pool_pb2 as _pool_pb2
+from intertie.api.federation.v1 import run_conditions_pb2 as _run_conditions_pb2
 from intertie.api.federation.v1 import states_pb2 as _states_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from intertie.api.federation.v1 import telemetry_pb2 as _telemetry_pb2
@@ -140,7 +141,7 @@ class Heartbeat(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., has_cached: bool = ...) -> None: ...
 
 class AgentRunUpdate(_message.Message):
-    __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "image_digest", "diagnosis", "unmatched_outputs")
+    __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "image_digest", "diagnosis", "unmatched_outputs", "conditions", "progress")
     class EvidenceEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -167,6 +168,8 @@ class AgentRunUpdate(_message.Message):
     IMAGE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     DIAGNOSIS_FIELD_NUMBER: _ClassVar[int]
     UNMATCHED_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     state: _states_pb2.RunState
@@ -186,7 +189,9 @@ class AgentRunUpdate(_message.Message):
     image_digest: str
     diagnosis: _failure_pb2.Diagnosis
     unmatched_outputs: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., pid: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., evidence: _Optional[_Mapping[str, str]] = ..., message: _Optional[str] = ..., resumed_step: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., image_digest: _Optional[str] = ..., diagnosis: _Optional[_Union[_failure_pb2.Diagnosis, _Mapping]] = ..., unmatched_outputs: _Optional[_Iterable[int]] = ...) -> None: ...
+    conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
+    progress: _run_conditions_pb2.StagingProgress
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., pid: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., evidence: _Optional[_Mapping[str, str]] = ..., message: _Optional[str] = ..., resumed_step: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., image_digest: _Optional[str] = ..., diagnosis: _Optional[_Union[_failure_pb2.Diagnosis, _Mapping]] = ..., unmatched_outputs: _Optional[_Iterable[int]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ...) -> None: ...
 
 class UsageSample(_message.Message):
     __slots__ = ("task", "token", "interval", "start_ms", "end_ms", "boot_ms", "cpu_used_ms", "memory_peak_bytes", "final", "disk_bytes", "egress_total_bytes", "energy_mj")

@@ -2,6 +2,7 @@ import datetime
 
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from intertie.api.federation.v1 import forecast_pb2 as _forecast_pb2
+from intertie.api.federation.v1 import run_conditions_pb2 as _run_conditions_pb2
 from intertie.api.federation.v1 import service_routes_pb2 as _service_routes_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from google.protobuf.internal import containers as _containers
@@ -132,20 +133,22 @@ class ServiceRegion(_message.Message):
     def __init__(self, region: _Optional[str] = ..., peers: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., trust_pem: _Optional[str] = ..., reachable: bool = ..., desired: _Optional[int] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., forecast: _Optional[_Union[_forecast_pb2.Forecast, _Mapping]] = ..., traffic: _Optional[_Union[_service_routes_pb2.ServiceTraffic, _Mapping]] = ..., usage: _Optional[_Iterable[_Union[_service_routes_pb2.KeyUsage, _Mapping]]] = ..., public_certificate: bool = ..., public: bool = ..., websockets: _Optional[int] = ...) -> None: ...
 
 class Replica(_message.Message):
-    __slots__ = ("task", "revision", "region", "state", "age_ms", "message")
+    __slots__ = ("task", "revision", "region", "state", "age_ms", "message", "progress")
     TASK_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     task: str
     revision: int
     region: str
     state: ReplicaState
     age_ms: int
     message: str
-    def __init__(self, task: _Optional[str] = ..., revision: _Optional[int] = ..., region: _Optional[str] = ..., state: _Optional[_Union[ReplicaState, str]] = ..., age_ms: _Optional[int] = ..., message: _Optional[str] = ...) -> None: ...
+    progress: _run_conditions_pb2.StagingProgress
+    def __init__(self, task: _Optional[str] = ..., revision: _Optional[int] = ..., region: _Optional[str] = ..., state: _Optional[_Union[ReplicaState, str]] = ..., age_ms: _Optional[int] = ..., message: _Optional[str] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ...) -> None: ...
 
 class GetServiceRequest(_message.Message):
     __slots__ = ("name",)

@@ -3,6 +3,7 @@ from intertie.api.federation.v1 import failure_pb2 as _failure_pb2
 from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import gateway_pb2 as _gateway_pb2
 from intertie.api.federation.v1 import pool_pb2 as _pool_pb2
+from intertie.api.federation.v1 import run_conditions_pb2 as _run_conditions_pb2
 from intertie.api.federation.v1 import service_routes_pb2 as _service_routes_pb2
 from intertie.api.federation.v1 import states_pb2 as _states_pb2
 from intertie.api.federation.v1 import task_pb2 as _task_pb2
@@ -143,7 +144,7 @@ class LeaseRenew(_message.Message):
     def __init__(self, seq: _Optional[int] = ...) -> None: ...
 
 class Offer(_message.Message):
-    __slots__ = ("id", "units", "units_now", "expected_wait_ms", "hold_ms", "incarnation", "variant", "refusal", "position", "preempts", "saturated", "staging_allowance_ms", "notice_ms", "max_project_bytes", "pilot_grace_ms")
+    __slots__ = ("id", "units", "units_now", "expected_wait_ms", "hold_ms", "incarnation", "variant", "refusal", "position", "preempts", "saturated", "staging_allowance_ms", "notice_ms", "max_project_bytes", "pilot_grace_ms", "is_storage_full")
     ID_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     UNITS_NOW_FIELD_NUMBER: _ClassVar[int]
@@ -159,6 +160,7 @@ class Offer(_message.Message):
     NOTICE_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_PROJECT_BYTES_FIELD_NUMBER: _ClassVar[int]
     PILOT_GRACE_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_STORAGE_FULL_FIELD_NUMBER: _ClassVar[int]
     id: str
     units: int
     units_now: int
@@ -174,7 +176,8 @@ class Offer(_message.Message):
     notice_ms: int
     max_project_bytes: int
     pilot_grace_ms: int
-    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., max_project_bytes: _Optional[int] = ..., pilot_grace_ms: _Optional[int] = ...) -> None: ...
+    is_storage_full: bool
+    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., max_project_bytes: _Optional[int] = ..., pilot_grace_ms: _Optional[int] = ..., is_storage_full: bool = ...) -> None: ...
 
 class AssignAck(_message.Message):
     __slots__ = ("task", "epoch", "accepted", "reason", "message")
@@ -191,7 +194,7 @@ class AssignAck(_message.Message):
     def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., accepted: bool = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class RunUpdate(_message.Message):
-    __slots__ = ("task", "token", "revision", "state", "outcome", "node", "placements", "started_ms", "ended_ms", "exit_code", "signal", "failure_class", "cause", "message", "useful_ms", "lost_ms", "reclaimed_ms", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "failures", "attestation", "wait", "nodes", "run_ms", "image_digest", "placement_reasons", "proof_salt")
+    __slots__ = ("task", "token", "revision", "state", "outcome", "node", "placements", "started_ms", "ended_ms", "exit_code", "signal", "failure_class", "cause", "message", "useful_ms", "lost_ms", "reclaimed_ms", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "failures", "attestation", "wait", "nodes", "run_ms", "image_digest", "placement_reasons", "proof_salt", "conditions", "progress", "is_redacted")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -222,6 +225,9 @@ class RunUpdate(_message.Message):
     IMAGE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     PLACEMENT_REASONS_FIELD_NUMBER: _ClassVar[int]
     PROOF_SALT_FIELD_NUMBER: _ClassVar[int]
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    IS_REDACTED_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     revision: int
@@ -234,7 +240,7 @@ class RunUpdate(_message.Message):
     exit_code: int
     signal: int
     failure_class: _states_pb2.FailureClass
-    cause: str
+    cause: _states_pb2.Party
     message: str
     useful_ms: int
     lost_ms: int
@@ -252,7 +258,10 @@ class RunUpdate(_message.Message):
     image_digest: str
     placement_reasons: _containers.RepeatedScalarFieldContainer[str]
     proof_salt: str
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[str] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., proof_salt: _Optional[str] = ...) -> None: ...
+    conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
+    progress: _run_conditions_pb2.StagingProgress
+    is_redacted: bool
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., proof_salt: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ...) -> None: ...
 
 class InventoryEntry(_message.Message):
     __slots__ = ("task", "token", "state", "revision")

@@ -96,6 +96,7 @@ class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     WAIT_REASON_ARRAY_LIMIT: _ClassVar[WaitReason]
     WAIT_REASON_OFF_PEAK: _ClassVar[WaitReason]
     WAIT_REASON_CHECKPOINT: _ClassVar[WaitReason]
+    WAIT_REASON_STORAGE: _ClassVar[WaitReason]
 
 class OnDisconnect(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -103,6 +104,15 @@ class OnDisconnect(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ON_DISCONNECT_STAY: _ClassVar[OnDisconnect]
     ON_DISCONNECT_MOVE: _ClassVar[OnDisconnect]
     ON_DISCONNECT_DUPLICATE: _ClassVar[OnDisconnect]
+
+class Party(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    PARTY_UNSPECIFIED: _ClassVar[Party]
+    PARTY_OWNER: _ClassVar[Party]
+    PARTY_REGION: _ClassVar[Party]
+    PARTY_FEDERATION: _ClassVar[Party]
+    PARTY_TASK: _ClassVar[Party]
+    PARTY_SUBMITTER: _ClassVar[Party]
 TASK_STATE_UNSPECIFIED: TaskState
 TASK_STATE_PENDING: TaskState
 TASK_STATE_ASSIGNED: TaskState
@@ -175,7 +185,14 @@ WAIT_REASON_DEPENDENCY: WaitReason
 WAIT_REASON_ARRAY_LIMIT: WaitReason
 WAIT_REASON_OFF_PEAK: WaitReason
 WAIT_REASON_CHECKPOINT: WaitReason
+WAIT_REASON_STORAGE: WaitReason
 ON_DISCONNECT_UNSPECIFIED: OnDisconnect
 ON_DISCONNECT_STAY: OnDisconnect
 ON_DISCONNECT_MOVE: OnDisconnect
 ON_DISCONNECT_DUPLICATE: OnDisconnect
+PARTY_UNSPECIFIED: Party
+PARTY_OWNER: Party
+PARTY_REGION: Party
+PARTY_FEDERATION: Party
+PARTY_TASK: Party
+PARTY_SUBMITTER: Party

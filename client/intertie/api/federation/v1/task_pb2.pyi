@@ -5,10 +5,12 @@ from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from google.type import money_pb2 as _money_pb2
 from intertie.api.federation.v1 import failure_pb2 as _failure_pb2
 from intertie.api.federation.v1 import files_pb2 as _files_pb2
+from intertie.api.federation.v1 import run_conditions_pb2 as _run_conditions_pb2
 from intertie.api.federation.v1 import states_pb2 as _states_pb2
 from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from intertie.api.federation.v1 import token_pb2 as _token_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
@@ -16,8 +18,21 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class CheckReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CHECK_REASON_UNSPECIFIED: _ClassVar[CheckReason]
+    CHECK_REASON_ASSUMED_DOWN: _ClassVar[CheckReason]
+    CHECK_REASON_ESTIMATED: _ClassVar[CheckReason]
+    CHECK_REASON_LINK: _ClassVar[CheckReason]
+    CHECK_REASON_LINK_UNMEASURED: _ClassVar[CheckReason]
+CHECK_REASON_UNSPECIFIED: CheckReason
+CHECK_REASON_ASSUMED_DOWN: CheckReason
+CHECK_REASON_ESTIMATED: CheckReason
+CHECK_REASON_LINK: CheckReason
+CHECK_REASON_LINK_UNMEASURED: CheckReason
+
 class Task(_message.Message):
-    __slots__ = ("name", "etag", "spec", "spec_ref", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "members", "waits_for", "producers", "queue_time", "pinned_region", "price_epoch", "copies", "user")
+    __slots__ = ("name", "etag", "spec", "spec_ref", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "members", "waits_for", "producers", "queue_time", "pinned_region", "price_epoch", "copies", "user", "ends_with_target", "failed_upstream")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ETAG_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
@@ -55,6 +70,8 @@ class Task(_message.Message):
     PRICE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     COPIES_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
+    ENDS_WITH_TARGET_FIELD_NUMBER: _ClassVar[int]
+    FAILED_UPSTREAM_FIELD_NUMBER: _ClassVar[int]
     name: str
     etag: str
     spec: _task_spec_pb2.TaskSpec
@@ -92,7 +109,9 @@ class Task(_message.Message):
     price_epoch: int
     copies: _containers.RepeatedCompositeFieldContainer[_files_pb2.CheckpointCopy]
     user: str
-    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., spec_ref: _Optional[str] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., free_attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., pinned_region: _Optional[str] = ..., price_epoch: _Optional[int] = ..., copies: _Optional[_Iterable[_Union[_files_pb2.CheckpointCopy, _Mapping]]] = ..., user: _Optional[str] = ...) -> None: ...
+    ends_with_target: bool
+    failed_upstream: str
+    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., spec_ref: _Optional[str] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., free_attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., pinned_region: _Optional[str] = ..., price_epoch: _Optional[int] = ..., copies: _Optional[_Iterable[_Union[_files_pb2.CheckpointCopy, _Mapping]]] = ..., user: _Optional[str] = ..., ends_with_target: bool = ..., failed_upstream: _Optional[str] = ...) -> None: ...
 
 class ArrayStatus(_message.Message):
     __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests")
@@ -160,7 +179,7 @@ class Wait(_message.Message):
     def __init__(self, reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., detail: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., position: _Optional[int] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("n", "token", "region", "state", "outcome", "node", "jurisdiction", "variant", "placements", "assign_time", "start_time", "end_time", "exit_code", "signal", "failure_class", "cause", "message", "useful", "lost", "reclaimed", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "grant_sha256", "decision", "failures", "attestation", "wait", "nodes", "image_digest", "placement_reasons", "holders", "move_to", "move_reason", "max_share")
+    __slots__ = ("n", "token", "region", "state", "outcome", "node", "jurisdiction", "variant", "placements", "assign_time", "start_time", "end_time", "exit_code", "signal", "failure_class", "cause", "message", "useful", "lost", "reclaimed", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "grant_sha256", "decision", "failures", "attestation", "wait", "nodes", "image_digest", "placement_reasons", "holders", "move_to", "move_reason", "max_share", "conditions", "progress", "is_redacted")
     N_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -198,6 +217,9 @@ class Run(_message.Message):
     MOVE_TO_FIELD_NUMBER: _ClassVar[int]
     MOVE_REASON_FIELD_NUMBER: _ClassVar[int]
     MAX_SHARE_FIELD_NUMBER: _ClassVar[int]
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    IS_REDACTED_FIELD_NUMBER: _ClassVar[int]
     n: int
     token: _token_pb2.Token
     region: str
@@ -213,7 +235,7 @@ class Run(_message.Message):
     exit_code: int
     signal: int
     failure_class: _states_pb2.FailureClass
-    cause: str
+    cause: _states_pb2.Party
     message: str
     useful: _duration_pb2.Duration
     lost: _duration_pb2.Duration
@@ -235,10 +257,13 @@ class Run(_message.Message):
     move_to: str
     move_reason: str
     max_share: int
-    def __init__(self, n: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., region: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., variant: _Optional[int] = ..., placements: _Optional[int] = ..., assign_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[str] = ..., message: _Optional[str] = ..., useful: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., lost: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reclaimed: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., grant_sha256: _Optional[str] = ..., decision: _Optional[str] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., holders: _Optional[_Iterable[str]] = ..., move_to: _Optional[str] = ..., move_reason: _Optional[str] = ..., max_share: _Optional[int] = ...) -> None: ...
+    conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
+    progress: _run_conditions_pb2.StagingProgress
+    is_redacted: bool
+    def __init__(self, n: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., region: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., variant: _Optional[int] = ..., placements: _Optional[int] = ..., assign_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., lost: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reclaimed: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., grant_sha256: _Optional[str] = ..., decision: _Optional[str] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., holders: _Optional[_Iterable[str]] = ..., move_to: _Optional[str] = ..., move_reason: _Optional[str] = ..., max_share: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ...) -> None: ...
 
 class TaskEvent(_message.Message):
-    __slots__ = ("task", "event_time", "before", "after", "reason", "actor", "run", "message", "run_state")
+    __slots__ = ("task", "event_time", "before", "after", "reason", "actor", "run", "message", "run_state", "conditions", "progress")
     TASK_FIELD_NUMBER: _ClassVar[int]
     EVENT_TIME_FIELD_NUMBER: _ClassVar[int]
     BEFORE_FIELD_NUMBER: _ClassVar[int]
@@ -248,6 +273,8 @@ class TaskEvent(_message.Message):
     RUN_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     RUN_STATE_FIELD_NUMBER: _ClassVar[int]
+    CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     task: str
     event_time: _timestamp_pb2.Timestamp
     before: _states_pb2.TaskState
@@ -257,7 +284,9 @@ class TaskEvent(_message.Message):
     run: int
     message: str
     run_state: _states_pb2.RunState
-    def __init__(self, task: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., before: _Optional[_Union[_states_pb2.TaskState, str]] = ..., after: _Optional[_Union[_states_pb2.TaskState, str]] = ..., reason: _Optional[str] = ..., actor: _Optional[str] = ..., run: _Optional[int] = ..., message: _Optional[str] = ..., run_state: _Optional[_Union[_states_pb2.RunState, str]] = ...) -> None: ...
+    conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
+    progress: _run_conditions_pb2.StagingProgress
+    def __init__(self, task: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., before: _Optional[_Union[_states_pb2.TaskState, str]] = ..., after: _Optional[_Union[_states_pb2.TaskState, str]] = ..., reason: _Optional[str] = ..., actor: _Optional[str] = ..., run: _Optional[int] = ..., message: _Optional[str] = ..., run_state: _Optional[_Union[_states_pb2.RunState, str]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ...) -> None: ...
 
 class Plan(_message.Message):
     __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "changed_inputs", "refusal", "progress", "placement_reasons", "warnings", "copies", "moves")
@@ -366,7 +395,7 @@ class OfferPart(_message.Message):
     def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: bool = ..., saturated: bool = ..., carbon_g_per_kw: _Optional[float] = ..., saturation: _Optional[float] = ...) -> None: ...
 
 class Verdict(_message.Message):
-    __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "grid_problem", "variants")
+    __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "grid_problem", "variants", "is_duration_assumed")
     REGION_FIELD_NUMBER: _ClassVar[int]
     FEASIBLE_FIELD_NUMBER: _ClassVar[int]
     CHECKS_FIELD_NUMBER: _ClassVar[int]
@@ -388,6 +417,7 @@ class Verdict(_message.Message):
     STAGING_ALLOWANCE_MS_FIELD_NUMBER: _ClassVar[int]
     GRID_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     VARIANTS_FIELD_NUMBER: _ClassVar[int]
+    IS_DURATION_ASSUMED_FIELD_NUMBER: _ClassVar[int]
     region: str
     feasible: bool
     checks: _containers.RepeatedCompositeFieldContainer[Check]
@@ -409,7 +439,8 @@ class Verdict(_message.Message):
     staging_allowance_ms: int
     grid_problem: str
     variants: _containers.RepeatedCompositeFieldContainer[VariantVerdict]
-    def __init__(self, region: _Optional[str] = ..., feasible: bool = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., weights: _Optional[_Iterable[_Union[Weight, _Mapping]]] = ..., expected_wait_ms: _Optional[int] = ..., rtt_p95_ms: _Optional[float] = ..., units_now: _Optional[int] = ..., variant: _Optional[int] = ..., reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., assumed: _Optional[_Iterable[str]] = ..., per_hour: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., grid_g_per_kwh: _Optional[float] = ..., forecast: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., grid_problem: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[VariantVerdict, _Mapping]]] = ...) -> None: ...
+    is_duration_assumed: bool
+    def __init__(self, region: _Optional[str] = ..., feasible: bool = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., weights: _Optional[_Iterable[_Union[Weight, _Mapping]]] = ..., expected_wait_ms: _Optional[int] = ..., rtt_p95_ms: _Optional[float] = ..., units_now: _Optional[int] = ..., variant: _Optional[int] = ..., reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., assumed: _Optional[_Iterable[str]] = ..., per_hour: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., grid_g_per_kwh: _Optional[float] = ..., forecast: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., grid_problem: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[VariantVerdict, _Mapping]]] = ..., is_duration_assumed: bool = ...) -> None: ...
 
 class VariantVerdict(_message.Message):
     __slots__ = ("variant", "name", "nodes", "devices", "speed", "feasible", "reason", "units_now", "success", "cost")
@@ -436,16 +467,18 @@ class VariantVerdict(_message.Message):
     def __init__(self, variant: _Optional[int] = ..., name: _Optional[str] = ..., nodes: _Optional[int] = ..., devices: _Optional[str] = ..., speed: _Optional[float] = ..., feasible: bool = ..., reason: _Optional[str] = ..., units_now: _Optional[int] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ...) -> None: ...
 
 class Check(_message.Message):
-    __slots__ = ("name", "need", "have", "passed")
+    __slots__ = ("name", "need", "have", "passed", "reason")
     NAME_FIELD_NUMBER: _ClassVar[int]
     NEED_FIELD_NUMBER: _ClassVar[int]
     HAVE_FIELD_NUMBER: _ClassVar[int]
     PASSED_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
     name: str
     need: str
     have: str
     passed: bool
-    def __init__(self, name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., passed: bool = ...) -> None: ...
+    reason: CheckReason
+    def __init__(self, name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., passed: bool = ..., reason: _Optional[_Union[CheckReason, str]] = ...) -> None: ...
 
 class Weight(_message.Message):
     __slots__ = ("name", "value", "assumed")

@@ -29,6 +29,7 @@ from intertie.api.federation.v1 import failure_pb2 as intertie_dot_api_dot_feder
 from intertie.api.federation.v1 import files_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_files__pb2
 from intertie.api.federation.v1 import forecast_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_forecast__pb2
 from intertie.api.federation.v1 import pool_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_pool__pb2
+from intertie.api.federation.v1 import run_conditions_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_run__conditions__pb2
 from intertie.api.federation.v1 import states_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_states__pb2
 from intertie.api.federation.v1 import task_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__pb2
 from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
@@ -39,87 +40,87 @@ from intertie.api.regional.v1 import providers_pb2 as intertie_dot_api_dot_regio
 from intertie.api.regional.v1 import queue_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+intertie/api/regional/v1/pool_service.proto\x12\x18intertie.api.regional.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a/intertie/api/federation/v1/change_service.proto\x1a(intertie/api/federation/v1/failure.proto\x1a&intertie/api/federation/v1/files.proto\x1a)intertie/api/federation/v1/forecast.proto\x1a%intertie/api/federation/v1/pool.proto\x1a\'intertie/api/federation/v1/states.proto\x1a%intertie/api/federation/v1/task.proto\x1a*intertie/api/federation/v1/task_spec.proto\x1a*intertie/api/federation/v1/telemetry.proto\x1a&intertie/api/federation/v1/token.proto\x1a&intertie/api/regional/v1/lending.proto\x1a(intertie/api/regional/v1/providers.proto\x1a$intertie/api/regional/v1/queue.proto\"\x8f\x06\n\x04Node\x12\x0c\n\x04name\x18\x01 \x01(\t\x12>\n\x0creachability\x18\x02 \x01(\x0e\x32(.intertie.api.federation.v1.Reachability\x12-\n\tseen_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12>\n\ncapability\x18\x04 \x01(\x0b\x32*.intertie.api.federation.v1.NodeCapability\x12\x17\n\x0f\x66ree_cpu_millis\x18\x05 \x01(\x05\x12\x19\n\x11\x66ree_memory_bytes\x18\x06 \x01(\x03\x12\x17\n\x0f\x66ree_disk_bytes\x18\x07 \x01(\x03\x12\x14\n\x0c\x66ree_devices\x18\x08 \x01(\x05\x12\x0c\n\x04runs\x18\t \x01(\x05\x12\x13\n\x0bincarnation\x18\n \x01(\t\x12\x15\n\runfenced_runs\x18\x0b \x01(\x05\x12\x38\n\nquarantine\x18\x0c \x01(\x0b\x32$.intertie.api.regional.v1.Quarantine\x12\x0c\n\x04next\x18\r \x01(\t\x12-\n\tnext_time\x18\x0e \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12:\n\x0c\x64\x65vice_users\x18\x0f \x03(\x0b\x32$.intertie.api.regional.v1.DeviceUser\x12\x16\n\x0etopology_error\x18\x10 \x01(\t\x12<\n\ttelemetry\x18\x11 \x01(\x0b\x32).intertie.api.federation.v1.NodeTelemetry\x12\x15\n\rowner_devices\x18\x12 \x03(\x05\x12\x11\n\tsaturated\x18\x13 \x03(\t\x12\x30\n\x06health\x18\x14 \x01(\x0b\x32 .intertie.api.regional.v1.Health\x12\x37\n\rdevice_health\x18\x15 \x03(\x0b\x32 .intertie.api.regional.v1.Health\x12\x0f\n\x07version\x18\x16 \x01(\t\"?\n\nDeviceUser\x12\r\n\x05index\x18\x01 \x01(\x05\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x14\n\x0cshare_millis\x18\x03 \x01(\x05\"\x9e\x02\n\x06Health\x12\x34\n\x05state\x18\x01 \x01(\x0e\x32%.intertie.api.regional.v1.HealthState\x12\r\n\x05score\x18\x02 \x01(\x01\x12\x13\n\x06\x64\x65vice\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x37\n\x07reasons\x18\x04 \x03(\x0b\x32&.intertie.api.regional.v1.HealthReason\x12\x38\n\nquarantine\x18\x05 \x01(\x0b\x32$.intertie.api.regional.v1.Quarantine\x12.\n\nuntil_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0c\n\x04held\x18\x07 \x01(\tB\t\n\x07_device\"_\n\x0cHealthReason\x12.\n\nevent_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0e\n\x06weight\x18\x03 \x01(\x01\"\x88\x01\n\nQuarantine\x12.\n\nsince_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\n\n\x02\x62y\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12.\n\nuntil_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xc2\x05\n\x07PoolRun\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x33\n\x05state\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x34\n\x07outcome\x18\x04 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12\x0e\n\x06native\x18\x05 \x01(\x08\x12\x0c\n\x04node\x18\x06 \x01(\t\x12.\n\nqueue_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nstart_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x16\n\texit_code\x18\n \x01(\x05H\x00\x88\x01\x01\x12\x0f\n\x07message\x18\x0b \x01(\t\x12=\n\ncheckpoint\x18\x0c \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x37\n\x07outputs\x18\r \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x35\n\x08\x66\x61ilures\x18\x0e \x03(\x0b\x32#.intertie.api.federation.v1.Failure\x12<\n\x0b\x61ttestation\x18\x0f \x01(\x0b\x32\'.intertie.api.federation.v1.Attestation\x12.\n\x04wait\x18\x10 \x01(\x0b\x32 .intertie.api.federation.v1.Wait\x12\x0c\n\x04rank\x18\x11 \x01(\x05\x42\x0c\n\n_exit_code\"9\n\x10ListNodesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"[\n\x11ListNodesResponse\x12-\n\x05nodes\x18\x01 \x03(\x0b\x32\x1e.intertie.api.regional.v1.Node\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x1e\n\x0eGetNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"K\n\x0fListRunsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x11\n\tlive_only\x18\x03 \x01(\x08\"\\\n\x10ListRunsResponse\x12/\n\x04runs\x18\x01 \x03(\x0b\x32!.intertie.api.regional.v1.PoolRun\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"a\n\x17\x43reateNativeTaskRequest\x12\x32\n\x04spec\x18\x01 \x01(\x0b\x32$.intertie.api.federation.v1.TaskSpec\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"C\n\x0f\x45victRunRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\\\n\x17\x43reateAdjustmentRequest\x12\x0b\n\x03seq\x18\x01 \x01(\x03\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\'\n\x18\x43reateAdjustmentResponse\x12\x0b\n\x03rid\x18\x01 \x01(\t\"\x15\n\x13RotateLogKeyRequest\"$\n\x14RotateLogKeyResponse\x12\x0c\n\x04vkey\x18\x01 \x01(\t\"\x11\n\x0fGetQueueRequest\"%\n\x14ListForecastsRequest\x12\r\n\x05nodes\x18\x01 \x01(\x08\"P\n\x15ListForecastsResponse\x12\x37\n\tforecasts\x18\x01 \x03(\x0b\x32$.intertie.api.federation.v1.Forecast\"\x16\n\x14ListProvidersRequest\"T\n\x15ListProvidersResponse\x12;\n\tproviders\x18\x01 \x03(\x0b\x32(.intertie.api.regional.v1.ProviderStatus\"\x19\n\x17GetLendingPolicyRequest\"\xb5\x01\n\x17SetLendingPolicyRequest\x12\x31\n\x06policy\x18\x01 \x01(\x0b\x32!.intertie.api.regional.v1.Lending\x12\x0c\n\x04\x65tag\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x35\n\x04gate\x18\x05 \x01(\x0b\x32\'.intertie.api.federation.v1.GateOptions\"\xca\x01\n\x14\x43reateReclaimRequest\x12\x34\n\x08quantity\x18\x01 \x01(\x0b\x32\".intertie.api.regional.v1.Quantity\x12+\n\x08\x64\x65\x61\x64line\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12+\n\x08\x64uration\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x12\n\nrequest_id\x18\x05 \x01(\t\"!\n\x11GetReclaimRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"<\n\x13ListReclaimsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"d\n\x14ListReclaimsResponse\x12\x33\n\x08reclaims\x18\x01 \x03(\x0b\x32!.intertie.api.regional.v1.Reclaim\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"8\n\x14\x43\x61ncelReclaimRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"S\n\x11RemoveNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04\x64\x65\x61\x64\x18\x02 \x01(\x08\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\"\n\x12RemoveNodeResponse\x12\x0c\n\x04runs\x18\x01 \x01(\x05\"Y\n\x15QuarantineNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x04 \x01(\t\"V\n\x12ReleaseNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x04 \x01(\t\"H\n\x0f\x46\x65nceRunRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x13\n\x0b\x61ttestation\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\x1a\n\x18GetCircuitBreakerRequest\"F\n AcknowledgeCircuitBreakerRequest\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t*\xac\x01\n\x0bHealthState\x12\x1c\n\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x13\n\x0fHEALTH_STATE_OK\x10\x01\x12\x16\n\x12HEALTH_STATE_WATCH\x10\x02\x12\x18\n\x14HEALTH_STATE_SUSPECT\x10\x03\x12\x1a\n\x16HEALTH_STATE_PROBATION\x10\x04\x12\x1c\n\x18HEALTH_STATE_QUARANTINED\x10\x05\x32\x8e\x12\n\x0bPoolService\x12\x64\n\tListNodes\x12*.intertie.api.regional.v1.ListNodesRequest\x1a+.intertie.api.regional.v1.ListNodesResponse\x12S\n\x07GetNode\x12(.intertie.api.regional.v1.GetNodeRequest\x1a\x1e.intertie.api.regional.v1.Node\x12g\n\nRemoveNode\x12+.intertie.api.regional.v1.RemoveNodeRequest\x1a,.intertie.api.regional.v1.RemoveNodeResponse\x12\x61\n\x0eQuarantineNode\x12/.intertie.api.regional.v1.QuarantineNodeRequest\x1a\x1e.intertie.api.regional.v1.Node\x12[\n\x0bReleaseNode\x12,.intertie.api.regional.v1.ReleaseNodeRequest\x1a\x1e.intertie.api.regional.v1.Node\x12X\n\x08\x46\x65nceRun\x12).intertie.api.regional.v1.FenceRunRequest\x1a!.intertie.api.regional.v1.PoolRun\x12\x61\n\x08ListRuns\x12).intertie.api.regional.v1.ListRunsRequest\x1a*.intertie.api.regional.v1.ListRunsResponse\x12\\\n\x08GetQueue\x12).intertie.api.regional.v1.GetQueueRequest\x1a%.intertie.api.regional.v1.QueueStatus\x12p\n\rListForecasts\x12..intertie.api.regional.v1.ListForecastsRequest\x1a/.intertie.api.regional.v1.ListForecastsResponse\x12p\n\rListProviders\x12..intertie.api.regional.v1.ListProvidersRequest\x1a/.intertie.api.regional.v1.ListProvidersResponse\x12h\n\x10\x43reateNativeTask\x12\x31.intertie.api.regional.v1.CreateNativeTaskRequest\x1a!.intertie.api.regional.v1.PoolRun\x12X\n\x08\x45victRun\x12).intertie.api.regional.v1.EvictRunRequest\x1a!.intertie.api.regional.v1.PoolRun\x12y\n\x10\x43reateAdjustment\x12\x31.intertie.api.regional.v1.CreateAdjustmentRequest\x1a\x32.intertie.api.regional.v1.CreateAdjustmentResponse\x12m\n\x0cRotateLogKey\x12-.intertie.api.regional.v1.RotateLogKeyRequest\x1a..intertie.api.regional.v1.RotateLogKeyResponse\x12h\n\x10GetLendingPolicy\x12\x31.intertie.api.regional.v1.GetLendingPolicyRequest\x1a!.intertie.api.regional.v1.Lending\x12h\n\x10SetLendingPolicy\x12\x31.intertie.api.regional.v1.SetLendingPolicyRequest\x1a!.intertie.api.regional.v1.Lending\x12\x62\n\rCreateReclaim\x12..intertie.api.regional.v1.CreateReclaimRequest\x1a!.intertie.api.regional.v1.Reclaim\x12\\\n\nGetReclaim\x12+.intertie.api.regional.v1.GetReclaimRequest\x1a!.intertie.api.regional.v1.Reclaim\x12m\n\x0cListReclaims\x12-.intertie.api.regional.v1.ListReclaimsRequest\x1a..intertie.api.regional.v1.ListReclaimsResponse\x12\x62\n\rCancelReclaim\x12..intertie.api.regional.v1.CancelReclaimRequest\x1a!.intertie.api.regional.v1.Reclaim\x12y\n\x11GetCircuitBreaker\x12\x32.intertie.api.regional.v1.GetCircuitBreakerRequest\x1a\x30.intertie.api.federation.v1.CircuitBreakerStatus\x12\x89\x01\n\x19\x41\x63knowledgeCircuitBreaker\x12:.intertie.api.regional.v1.AcknowledgeCircuitBreakerRequest\x1a\x30.intertie.api.federation.v1.CircuitBreakerStatusb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+intertie/api/regional/v1/pool_service.proto\x12\x18intertie.api.regional.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a/intertie/api/federation/v1/change_service.proto\x1a(intertie/api/federation/v1/failure.proto\x1a&intertie/api/federation/v1/files.proto\x1a)intertie/api/federation/v1/forecast.proto\x1a%intertie/api/federation/v1/pool.proto\x1a/intertie/api/federation/v1/run_conditions.proto\x1a\'intertie/api/federation/v1/states.proto\x1a%intertie/api/federation/v1/task.proto\x1a*intertie/api/federation/v1/task_spec.proto\x1a*intertie/api/federation/v1/telemetry.proto\x1a&intertie/api/federation/v1/token.proto\x1a&intertie/api/regional/v1/lending.proto\x1a(intertie/api/regional/v1/providers.proto\x1a$intertie/api/regional/v1/queue.proto\"\x8f\x06\n\x04Node\x12\x0c\n\x04name\x18\x01 \x01(\t\x12>\n\x0creachability\x18\x02 \x01(\x0e\x32(.intertie.api.federation.v1.Reachability\x12-\n\tseen_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12>\n\ncapability\x18\x04 \x01(\x0b\x32*.intertie.api.federation.v1.NodeCapability\x12\x17\n\x0f\x66ree_cpu_millis\x18\x05 \x01(\x05\x12\x19\n\x11\x66ree_memory_bytes\x18\x06 \x01(\x03\x12\x17\n\x0f\x66ree_disk_bytes\x18\x07 \x01(\x03\x12\x14\n\x0c\x66ree_devices\x18\x08 \x01(\x05\x12\x0c\n\x04runs\x18\t \x01(\x05\x12\x13\n\x0bincarnation\x18\n \x01(\t\x12\x15\n\runfenced_runs\x18\x0b \x01(\x05\x12\x38\n\nquarantine\x18\x0c \x01(\x0b\x32$.intertie.api.regional.v1.Quarantine\x12\x0c\n\x04next\x18\r \x01(\t\x12-\n\tnext_time\x18\x0e \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12:\n\x0c\x64\x65vice_users\x18\x0f \x03(\x0b\x32$.intertie.api.regional.v1.DeviceUser\x12\x16\n\x0etopology_error\x18\x10 \x01(\t\x12<\n\ttelemetry\x18\x11 \x01(\x0b\x32).intertie.api.federation.v1.NodeTelemetry\x12\x15\n\rowner_devices\x18\x12 \x03(\x05\x12\x11\n\tsaturated\x18\x13 \x03(\t\x12\x30\n\x06health\x18\x14 \x01(\x0b\x32 .intertie.api.regional.v1.Health\x12\x37\n\rdevice_health\x18\x15 \x03(\x0b\x32 .intertie.api.regional.v1.Health\x12\x0f\n\x07version\x18\x16 \x01(\t\"?\n\nDeviceUser\x12\r\n\x05index\x18\x01 \x01(\x05\x12\x0c\n\x04task\x18\x02 \x01(\t\x12\x14\n\x0cshare_millis\x18\x03 \x01(\x05\"\x9e\x02\n\x06Health\x12\x34\n\x05state\x18\x01 \x01(\x0e\x32%.intertie.api.regional.v1.HealthState\x12\r\n\x05score\x18\x02 \x01(\x01\x12\x13\n\x06\x64\x65vice\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x37\n\x07reasons\x18\x04 \x03(\x0b\x32&.intertie.api.regional.v1.HealthReason\x12\x38\n\nquarantine\x18\x05 \x01(\x0b\x32$.intertie.api.regional.v1.Quarantine\x12.\n\nuntil_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0c\n\x04held\x18\x07 \x01(\tB\t\n\x07_device\"_\n\x0cHealthReason\x12.\n\nevent_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0e\n\x06weight\x18\x03 \x01(\x01\"\x88\x01\n\nQuarantine\x12.\n\nsince_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\n\n\x02\x62y\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12.\n\nuntil_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xbf\x06\n\x07PoolRun\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x30\n\x05token\x18\x02 \x01(\x0b\x32!.intertie.api.federation.v1.Token\x12\x33\n\x05state\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.RunState\x12\x34\n\x07outcome\x18\x04 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12\x0e\n\x06native\x18\x05 \x01(\x08\x12\x0c\n\x04node\x18\x06 \x01(\t\x12.\n\nqueue_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nstart_time\x18\x08 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\t \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x16\n\texit_code\x18\n \x01(\x05H\x00\x88\x01\x01\x12\x0f\n\x07message\x18\x0b \x01(\t\x12=\n\ncheckpoint\x18\x0c \x01(\x0b\x32).intertie.api.federation.v1.CheckpointRef\x12\x37\n\x07outputs\x18\r \x03(\x0b\x32&.intertie.api.federation.v1.StoredFile\x12\x35\n\x08\x66\x61ilures\x18\x0e \x03(\x0b\x32#.intertie.api.federation.v1.Failure\x12<\n\x0b\x61ttestation\x18\x0f \x01(\x0b\x32\'.intertie.api.federation.v1.Attestation\x12.\n\x04wait\x18\x10 \x01(\x0b\x32 .intertie.api.federation.v1.Wait\x12\x0c\n\x04rank\x18\x11 \x01(\x05\x12<\n\nconditions\x18\x12 \x03(\x0b\x32(.intertie.api.federation.v1.RunCondition\x12=\n\x08progress\x18\x13 \x01(\x0b\x32+.intertie.api.federation.v1.StagingProgressB\x0c\n\n_exit_code\"9\n\x10ListNodesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"[\n\x11ListNodesResponse\x12-\n\x05nodes\x18\x01 \x03(\x0b\x32\x1e.intertie.api.regional.v1.Node\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x1e\n\x0eGetNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"K\n\x0fListRunsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x11\n\tlive_only\x18\x03 \x01(\x08\"\\\n\x10ListRunsResponse\x12/\n\x04runs\x18\x01 \x03(\x0b\x32!.intertie.api.regional.v1.PoolRun\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"a\n\x17\x43reateNativeTaskRequest\x12\x32\n\x04spec\x18\x01 \x01(\x0b\x32$.intertie.api.federation.v1.TaskSpec\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"C\n\x0f\x45victRunRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\\\n\x17\x43reateAdjustmentRequest\x12\x0b\n\x03seq\x18\x01 \x01(\x03\x12\x10\n\x08quantity\x18\x02 \x01(\x03\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\'\n\x18\x43reateAdjustmentResponse\x12\x0b\n\x03rid\x18\x01 \x01(\t\"\x15\n\x13RotateLogKeyRequest\"$\n\x14RotateLogKeyResponse\x12\x0c\n\x04vkey\x18\x01 \x01(\t\"\x11\n\x0fGetQueueRequest\"%\n\x14ListForecastsRequest\x12\r\n\x05nodes\x18\x01 \x01(\x08\"P\n\x15ListForecastsResponse\x12\x37\n\tforecasts\x18\x01 \x03(\x0b\x32$.intertie.api.federation.v1.Forecast\"\x16\n\x14ListProvidersRequest\"T\n\x15ListProvidersResponse\x12;\n\tproviders\x18\x01 \x03(\x0b\x32(.intertie.api.regional.v1.ProviderStatus\"\x19\n\x17GetLendingPolicyRequest\"\xb5\x01\n\x17SetLendingPolicyRequest\x12\x31\n\x06policy\x18\x01 \x01(\x0b\x32!.intertie.api.regional.v1.Lending\x12\x0c\n\x04\x65tag\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x35\n\x04gate\x18\x05 \x01(\x0b\x32\'.intertie.api.federation.v1.GateOptions\"\xca\x01\n\x14\x43reateReclaimRequest\x12\x34\n\x08quantity\x18\x01 \x01(\x0b\x32\".intertie.api.regional.v1.Quantity\x12+\n\x08\x64\x65\x61\x64line\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\x12+\n\x08\x64uration\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\x12\n\nrequest_id\x18\x05 \x01(\t\"!\n\x11GetReclaimRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"<\n\x13ListReclaimsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"d\n\x14ListReclaimsResponse\x12\x33\n\x08reclaims\x18\x01 \x03(\x0b\x32!.intertie.api.regional.v1.Reclaim\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"8\n\x14\x43\x61ncelReclaimRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"S\n\x11RemoveNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04\x64\x65\x61\x64\x18\x02 \x01(\x08\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\"\n\x12RemoveNodeResponse\x12\x0c\n\x04runs\x18\x01 \x01(\x05\"Y\n\x15QuarantineNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x04 \x01(\t\"V\n\x12ReleaseNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x04 \x01(\t\"H\n\x0f\x46\x65nceRunRequest\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x13\n\x0b\x61ttestation\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\x1a\n\x18GetCircuitBreakerRequest\"F\n AcknowledgeCircuitBreakerRequest\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t*\xac\x01\n\x0bHealthState\x12\x1c\n\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x13\n\x0fHEALTH_STATE_OK\x10\x01\x12\x16\n\x12HEALTH_STATE_WATCH\x10\x02\x12\x18\n\x14HEALTH_STATE_SUSPECT\x10\x03\x12\x1a\n\x16HEALTH_STATE_PROBATION\x10\x04\x12\x1c\n\x18HEALTH_STATE_QUARANTINED\x10\x05\x32\x8e\x12\n\x0bPoolService\x12\x64\n\tListNodes\x12*.intertie.api.regional.v1.ListNodesRequest\x1a+.intertie.api.regional.v1.ListNodesResponse\x12S\n\x07GetNode\x12(.intertie.api.regional.v1.GetNodeRequest\x1a\x1e.intertie.api.regional.v1.Node\x12g\n\nRemoveNode\x12+.intertie.api.regional.v1.RemoveNodeRequest\x1a,.intertie.api.regional.v1.RemoveNodeResponse\x12\x61\n\x0eQuarantineNode\x12/.intertie.api.regional.v1.QuarantineNodeRequest\x1a\x1e.intertie.api.regional.v1.Node\x12[\n\x0bReleaseNode\x12,.intertie.api.regional.v1.ReleaseNodeRequest\x1a\x1e.intertie.api.regional.v1.Node\x12X\n\x08\x46\x65nceRun\x12).intertie.api.regional.v1.FenceRunRequest\x1a!.intertie.api.regional.v1.PoolRun\x12\x61\n\x08ListRuns\x12).intertie.api.regional.v1.ListRunsRequest\x1a*.intertie.api.regional.v1.ListRunsResponse\x12\\\n\x08GetQueue\x12).intertie.api.regional.v1.GetQueueRequest\x1a%.intertie.api.regional.v1.QueueStatus\x12p\n\rListForecasts\x12..intertie.api.regional.v1.ListForecastsRequest\x1a/.intertie.api.regional.v1.ListForecastsResponse\x12p\n\rListProviders\x12..intertie.api.regional.v1.ListProvidersRequest\x1a/.intertie.api.regional.v1.ListProvidersResponse\x12h\n\x10\x43reateNativeTask\x12\x31.intertie.api.regional.v1.CreateNativeTaskRequest\x1a!.intertie.api.regional.v1.PoolRun\x12X\n\x08\x45victRun\x12).intertie.api.regional.v1.EvictRunRequest\x1a!.intertie.api.regional.v1.PoolRun\x12y\n\x10\x43reateAdjustment\x12\x31.intertie.api.regional.v1.CreateAdjustmentRequest\x1a\x32.intertie.api.regional.v1.CreateAdjustmentResponse\x12m\n\x0cRotateLogKey\x12-.intertie.api.regional.v1.RotateLogKeyRequest\x1a..intertie.api.regional.v1.RotateLogKeyResponse\x12h\n\x10GetLendingPolicy\x12\x31.intertie.api.regional.v1.GetLendingPolicyRequest\x1a!.intertie.api.regional.v1.Lending\x12h\n\x10SetLendingPolicy\x12\x31.intertie.api.regional.v1.SetLendingPolicyRequest\x1a!.intertie.api.regional.v1.Lending\x12\x62\n\rCreateReclaim\x12..intertie.api.regional.v1.CreateReclaimRequest\x1a!.intertie.api.regional.v1.Reclaim\x12\\\n\nGetReclaim\x12+.intertie.api.regional.v1.GetReclaimRequest\x1a!.intertie.api.regional.v1.Reclaim\x12m\n\x0cListReclaims\x12-.intertie.api.regional.v1.ListReclaimsRequest\x1a..intertie.api.regional.v1.ListReclaimsResponse\x12\x62\n\rCancelReclaim\x12..intertie.api.regional.v1.CancelReclaimRequest\x1a!.intertie.api.regional.v1.Reclaim\x12y\n\x11GetCircuitBreaker\x12\x32.intertie.api.regional.v1.GetCircuitBreakerRequest\x1a\x30.intertie.api.federation.v1.CircuitBreakerStatus\x12\x89\x01\n\x19\x41\x63knowledgeCircuitBreaker\x12:.intertie.api.regional.v1.AcknowledgeCircuitBreakerRequest\x1a\x30.intertie.api.federation.v1.CircuitBreakerStatusb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.regional.v1.pool_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_HEALTHSTATE']._serialized_start=4881
-  _globals['_HEALTHSTATE']._serialized_end=5053
-  _globals['_NODE']._serialized_start=680
-  _globals['_NODE']._serialized_end=1463
-  _globals['_DEVICEUSER']._serialized_start=1465
-  _globals['_DEVICEUSER']._serialized_end=1528
-  _globals['_HEALTH']._serialized_start=1531
-  _globals['_HEALTH']._serialized_end=1817
-  _globals['_HEALTHREASON']._serialized_start=1819
-  _globals['_HEALTHREASON']._serialized_end=1914
-  _globals['_QUARANTINE']._serialized_start=1917
-  _globals['_QUARANTINE']._serialized_end=2053
-  _globals['_POOLRUN']._serialized_start=2056
-  _globals['_POOLRUN']._serialized_end=2762
-  _globals['_LISTNODESREQUEST']._serialized_start=2764
-  _globals['_LISTNODESREQUEST']._serialized_end=2821
-  _globals['_LISTNODESRESPONSE']._serialized_start=2823
-  _globals['_LISTNODESRESPONSE']._serialized_end=2914
-  _globals['_GETNODEREQUEST']._serialized_start=2916
-  _globals['_GETNODEREQUEST']._serialized_end=2946
-  _globals['_LISTRUNSREQUEST']._serialized_start=2948
-  _globals['_LISTRUNSREQUEST']._serialized_end=3023
-  _globals['_LISTRUNSRESPONSE']._serialized_start=3025
-  _globals['_LISTRUNSRESPONSE']._serialized_end=3117
-  _globals['_CREATENATIVETASKREQUEST']._serialized_start=3119
-  _globals['_CREATENATIVETASKREQUEST']._serialized_end=3216
-  _globals['_EVICTRUNREQUEST']._serialized_start=3218
-  _globals['_EVICTRUNREQUEST']._serialized_end=3285
-  _globals['_CREATEADJUSTMENTREQUEST']._serialized_start=3287
-  _globals['_CREATEADJUSTMENTREQUEST']._serialized_end=3379
-  _globals['_CREATEADJUSTMENTRESPONSE']._serialized_start=3381
-  _globals['_CREATEADJUSTMENTRESPONSE']._serialized_end=3420
-  _globals['_ROTATELOGKEYREQUEST']._serialized_start=3422
-  _globals['_ROTATELOGKEYREQUEST']._serialized_end=3443
-  _globals['_ROTATELOGKEYRESPONSE']._serialized_start=3445
-  _globals['_ROTATELOGKEYRESPONSE']._serialized_end=3481
-  _globals['_GETQUEUEREQUEST']._serialized_start=3483
-  _globals['_GETQUEUEREQUEST']._serialized_end=3500
-  _globals['_LISTFORECASTSREQUEST']._serialized_start=3502
-  _globals['_LISTFORECASTSREQUEST']._serialized_end=3539
-  _globals['_LISTFORECASTSRESPONSE']._serialized_start=3541
-  _globals['_LISTFORECASTSRESPONSE']._serialized_end=3621
-  _globals['_LISTPROVIDERSREQUEST']._serialized_start=3623
-  _globals['_LISTPROVIDERSREQUEST']._serialized_end=3645
-  _globals['_LISTPROVIDERSRESPONSE']._serialized_start=3647
-  _globals['_LISTPROVIDERSRESPONSE']._serialized_end=3731
-  _globals['_GETLENDINGPOLICYREQUEST']._serialized_start=3733
-  _globals['_GETLENDINGPOLICYREQUEST']._serialized_end=3758
-  _globals['_SETLENDINGPOLICYREQUEST']._serialized_start=3761
-  _globals['_SETLENDINGPOLICYREQUEST']._serialized_end=3942
-  _globals['_CREATERECLAIMREQUEST']._serialized_start=3945
-  _globals['_CREATERECLAIMREQUEST']._serialized_end=4147
-  _globals['_GETRECLAIMREQUEST']._serialized_start=4149
-  _globals['_GETRECLAIMREQUEST']._serialized_end=4182
-  _globals['_LISTRECLAIMSREQUEST']._serialized_start=4184
-  _globals['_LISTRECLAIMSREQUEST']._serialized_end=4244
-  _globals['_LISTRECLAIMSRESPONSE']._serialized_start=4246
-  _globals['_LISTRECLAIMSRESPONSE']._serialized_end=4346
-  _globals['_CANCELRECLAIMREQUEST']._serialized_start=4348
-  _globals['_CANCELRECLAIMREQUEST']._serialized_end=4404
-  _globals['_REMOVENODEREQUEST']._serialized_start=4406
-  _globals['_REMOVENODEREQUEST']._serialized_end=4489
-  _globals['_REMOVENODERESPONSE']._serialized_start=4491
-  _globals['_REMOVENODERESPONSE']._serialized_end=4525
-  _globals['_QUARANTINENODEREQUEST']._serialized_start=4527
-  _globals['_QUARANTINENODEREQUEST']._serialized_end=4616
-  _globals['_RELEASENODEREQUEST']._serialized_start=4618
-  _globals['_RELEASENODEREQUEST']._serialized_end=4704
-  _globals['_FENCERUNREQUEST']._serialized_start=4706
-  _globals['_FENCERUNREQUEST']._serialized_end=4778
-  _globals['_GETCIRCUITBREAKERREQUEST']._serialized_start=4780
-  _globals['_GETCIRCUITBREAKERREQUEST']._serialized_end=4806
-  _globals['_ACKNOWLEDGECIRCUITBREAKERREQUEST']._serialized_start=4808
-  _globals['_ACKNOWLEDGECIRCUITBREAKERREQUEST']._serialized_end=4878
-  _globals['_POOLSERVICE']._serialized_start=5056
-  _globals['_POOLSERVICE']._serialized_end=7374
+  _globals['_HEALTHSTATE']._serialized_start=5055
+  _globals['_HEALTHSTATE']._serialized_end=5227
+  _globals['_NODE']._serialized_start=729
+  _globals['_NODE']._serialized_end=1512
+  _globals['_DEVICEUSER']._serialized_start=1514
+  _globals['_DEVICEUSER']._serialized_end=1577
+  _globals['_HEALTH']._serialized_start=1580
+  _globals['_HEALTH']._serialized_end=1866
+  _globals['_HEALTHREASON']._serialized_start=1868
+  _globals['_HEALTHREASON']._serialized_end=1963
+  _globals['_QUARANTINE']._serialized_start=1966
+  _globals['_QUARANTINE']._serialized_end=2102
+  _globals['_POOLRUN']._serialized_start=2105
+  _globals['_POOLRUN']._serialized_end=2936
+  _globals['_LISTNODESREQUEST']._serialized_start=2938
+  _globals['_LISTNODESREQUEST']._serialized_end=2995
+  _globals['_LISTNODESRESPONSE']._serialized_start=2997
+  _globals['_LISTNODESRESPONSE']._serialized_end=3088
+  _globals['_GETNODEREQUEST']._serialized_start=3090
+  _globals['_GETNODEREQUEST']._serialized_end=3120
+  _globals['_LISTRUNSREQUEST']._serialized_start=3122
+  _globals['_LISTRUNSREQUEST']._serialized_end=3197
+  _globals['_LISTRUNSRESPONSE']._serialized_start=3199
+  _globals['_LISTRUNSRESPONSE']._serialized_end=3291
+  _globals['_CREATENATIVETASKREQUEST']._serialized_start=3293
+  _globals['_CREATENATIVETASKREQUEST']._serialized_end=3390
+  _globals['_EVICTRUNREQUEST']._serialized_start=3392
+  _globals['_EVICTRUNREQUEST']._serialized_end=3459
+  _globals['_CREATEADJUSTMENTREQUEST']._serialized_start=3461
+  _globals['_CREATEADJUSTMENTREQUEST']._serialized_end=3553
+  _globals['_CREATEADJUSTMENTRESPONSE']._serialized_start=3555
+  _globals['_CREATEADJUSTMENTRESPONSE']._serialized_end=3594
+  _globals['_ROTATELOGKEYREQUEST']._serialized_start=3596
+  _globals['_ROTATELOGKEYREQUEST']._serialized_end=3617
+  _globals['_ROTATELOGKEYRESPONSE']._serialized_start=3619
+  _globals['_ROTATELOGKEYRESPONSE']._serialized_end=3655
+  _globals['_GETQUEUEREQUEST']._serialized_start=3657
+  _globals['_GETQUEUEREQUEST']._serialized_end=3674
+  _globals['_LISTFORECASTSREQUEST']._serialized_start=3676
+  _globals['_LISTFORECASTSREQUEST']._serialized_end=3713
+  _globals['_LISTFORECASTSRESPONSE']._serialized_start=3715
+  _globals['_LISTFORECASTSRESPONSE']._serialized_end=3795
+  _globals['_LISTPROVIDERSREQUEST']._serialized_start=3797
+  _globals['_LISTPROVIDERSREQUEST']._serialized_end=3819
+  _globals['_LISTPROVIDERSRESPONSE']._serialized_start=3821
+  _globals['_LISTPROVIDERSRESPONSE']._serialized_end=3905
+  _globals['_GETLENDINGPOLICYREQUEST']._serialized_start=3907
+  _globals['_GETLENDINGPOLICYREQUEST']._serialized_end=3932
+  _globals['_SETLENDINGPOLICYREQUEST']._serialized_start=3935
+  _globals['_SETLENDINGPOLICYREQUEST']._serialized_end=4116
+  _globals['_CREATERECLAIMREQUEST']._serialized_start=4119
+  _globals['_CREATERECLAIMREQUEST']._serialized_end=4321
+  _globals['_GETRECLAIMREQUEST']._serialized_start=4323
+  _globals['_GETRECLAIMREQUEST']._serialized_end=4356
+  _globals['_LISTRECLAIMSREQUEST']._serialized_start=4358
+  _globals['_LISTRECLAIMSREQUEST']._serialized_end=4418
+  _globals['_LISTRECLAIMSRESPONSE']._serialized_start=4420
+  _globals['_LISTRECLAIMSRESPONSE']._serialized_end=4520
+  _globals['_CANCELRECLAIMREQUEST']._serialized_start=4522
+  _globals['_CANCELRECLAIMREQUEST']._serialized_end=4578
+  _globals['_REMOVENODEREQUEST']._serialized_start=4580
+  _globals['_REMOVENODEREQUEST']._serialized_end=4663
+  _globals['_REMOVENODERESPONSE']._serialized_start=4665
+  _globals['_REMOVENODERESPONSE']._serialized_end=4699
+  _globals['_QUARANTINENODEREQUEST']._serialized_start=4701
+  _globals['_QUARANTINENODEREQUEST']._serialized_end=4790
+  _globals['_RELEASENODEREQUEST']._serialized_start=4792
+  _globals['_RELEASENODEREQUEST']._serialized_end=4878
+  _globals['_FENCERUNREQUEST']._serialized_start=4880
+  _globals['_FENCERUNREQUEST']._serialized_end=4952
+  _globals['_GETCIRCUITBREAKERREQUEST']._serialized_start=4954
+  _globals['_GETCIRCUITBREAKERREQUEST']._serialized_end=4980
+  _globals['_ACKNOWLEDGECIRCUITBREAKERREQUEST']._serialized_start=4982
+  _globals['_ACKNOWLEDGECIRCUITBREAKERREQUEST']._serialized_end=5052
+  _globals['_POOLSERVICE']._serialized_start=5230
+  _globals['_POOLSERVICE']._serialized_end=7548
 # @@protoc_insertion_point(module_scope)

@@ -1,0 +1,43 @@
+"""The facts that a node reports about a run. The region derives the run's outcome from them."""
+
+from enum import StrEnum
+
+
+class Evidence(StrEnum):
+    """A key of `AgentRunUpdate.evidence`. Unless noted, its value is a text for users, or "1"."""
+
+    # A live run.
+    AWAITS_LAUNCH = "awaits_launch"  # It has staged, and waits for `LaunchRun`.
+    HANG_TIMEOUT = "hang_timeout"
+    EXITED = "exited"  # Its processes are dead, and its files are being uploaded.
+
+    # Why it did not start.
+    RESIDENCY = "residency"
+    STAGING = "staging"  # A fault of the node or its region.
+    STAGING_SPACE = "staging_space"  # The node's disk is full.
+    STAGING_USER = "staging_user"  # An error in the task.
+    STAGING_TRANSIENT = "staging_transient"  # A source is down, or a cache is full.
+    CONTAINER = "container"  # The runtime could not create the container of its image.
+    CHECKPOINT = "checkpoint"  # No snapshot could be restored.
+    ERRNO = "errno"  # The value is the error of exec, such as ENOENT.
+    EXEC = "exec"
+
+    # What ended it.
+    STOPPED = "stopped"
+    PREEMPTED = "preempted"
+    SUPERSEDED = "superseded"
+    TIMEOUT = "timeout"
+    DEADLINE = "deadline"  # Its lease expired.
+    IDLE = "idle"
+    OOM = "oom"  # The value is the supervisor's `Ended.oom`.
+    DISK = "disk"
+    DEVICE_MEMORY = "device_memory"
+    LOST = "lost"  # Its exit was not observed.
+    INTERNAL = "internal"
+
+    # What it left.
+    UNKILLABLE = "unkillable"
+    LEFTOVERS = "leftovers"  # Processes outlived the main one, and were killed.
+    OUTPUT = "output"  # A declared output is missing.
+    OUTPUT_WARNING = "output_warning"
+    TAIL = "tail"  # The value is a digest of the end of its log.
