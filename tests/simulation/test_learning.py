@@ -146,6 +146,7 @@ def test_a_missed_deadline_adds_to_the_cost() -> None:
     assert episode_cost(Episode(alone), None, 0) == MISS_MS
 
 
+@pytest.mark.heavy
 def test_only_a_trained_policy_wins_a_rehearsal() -> None:
     trainer = Trainer([Episode(short_behind_long(hours=2))], seed=0)
     for pairs, verdict in ((0, "not clearly lower"), (32, "wins")):

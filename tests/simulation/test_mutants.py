@@ -9,7 +9,7 @@ from tests.simulation.mutants.recorded import DETECTIONS, SEEDS, Detection
 from tests.simulation.mutants.rewriting import Mutant, by_name, mutated
 from tests.simulation.mutants.search import detect, search
 from tests.simulator.scenarios.runner import ScenarioRunner
-from tests.simulator.scenarios.transcript import run_scenario
+from tests.simulator.scenarios.transcript import parse, run_scenario
 
 SCENARIOS = Path(__file__).parent / "scenarios"
 
@@ -25,12 +25,15 @@ def _violated(mutant: Mutant, recorded: Detection) -> set[str]:
     if recorded.scenario is None:
         violation = detect(mutant, SEEDS[mutant.name])
         return {violation.invariant} if violation is not None else set()
-    runner = ScenarioRunner()
+    runner = ScenarioRunner(stop_at=recorded.invariant)
+    text = (SCENARIOS / f"{recorded.scenario}.txt").read_text(encoding="utf-8")
+    violated: set[str] = set()
     with mutated(mutant):
-        run_scenario(
-            (SCENARIOS / f"{recorded.scenario}.txt").read_text(encoding="utf-8"), runner.execute
-        )
-    return {violation.invariant for violation in runner.violations}
+        for step in parse(text):
+            if step.command and recorded.invariant not in violated:
+                runner.execute(step.command)
+                violated = {violation.invariant for violation in runner.violations}
+    return violated
 
 
 def test_mutated_code_is_restored_afterwards() -> None:
@@ -40,14 +43,21 @@ def test_mutated_code_is_restored_afterwards() -> None:
     assert run_scenario(text, ScenarioRunner().execute) == text
 
 
-def test_search_reports_detected_and_surviving_mutants() -> None:
+def test_search_tries_the_recorded_seed_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(SEEDS, "ack_without_commit", 7)
     output: list[str] = []
-    mutants = [by_name(MUTANTS, name) for name in ("ack_without_commit", "clock_ignores_suspend")]
-    assert search(mutants, range(1), output.append) == {"ack_without_commit": 0}
-    assert [line.partition(",")[0] for line in output] == [
-        "ack_without_commit: seed 0",
-        "clock_ignores_suspend: survived 1 seeds",
-    ]
+    assert search(by_name(MUTANTS, "ack_without_commit"), range(9), output.append) == 7
+    assert [line.partition(",")[0] for line in output] == ["ack_without_commit: seed 7"]
+
+
+def test_search_continues_after_a_stale_seed(monkeypatch: pytest.MonkeyPatch) -> None:
+    mutant = by_name(MUTANTS, "ignore_dependencies")
+    detecting = SEEDS[mutant.name]
+    monkeypatch.setitem(SEEDS, mutant.name, 47)
+    output: list[str] = []
+    assert search(mutant, [], output.append) is None
+    assert output[-1] == "ignore_dependencies: survived 1 seeds"
+    assert search(mutant, [detecting], output.append) == detecting
 
 
 def test_every_mutant_has_a_detection_and_a_seed_below_500() -> None:

@@ -41,7 +41,8 @@ SHORT_FIRST = changed(
 """With this factor, the largest job ages within the limit of the starvation check."""
 NODE = changed(CAPABILITY, cpu=32_000, memory=64 << 30, devices=gpus(8))
 NODES = dict.fromkeys(("n1", "n2", "n3"), NODE)
-SEEDS = range(4)
+SEEDS = (1, 2, 3, 0)
+"""The seeds in which a broken scheduler is looked for, the slowest last."""
 
 
 def _request(rng: random.Random) -> ResourceRequest:
@@ -100,7 +101,7 @@ def _run(seed: int, checks: list[Observer], policy: QueuePolicy = POLICY) -> lis
 
 
 @pytest.mark.parametrize(
-    "seed", [*SEEDS, *(pytest.param(seed, marks=pytest.mark.heavy) for seed in range(4, 40))]
+    "seed", [pytest.param(seed, marks=() if seed == 1 else pytest.mark.heavy) for seed in range(40)]
 )
 @pytest.mark.parametrize("policy", [POLICY, SHORT_FIRST], ids=["arrival", "short_first"])
 def test_guarantees_hold_and_every_job_ends(seed: int, policy: QueuePolicy) -> None:

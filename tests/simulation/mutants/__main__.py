@@ -1,4 +1,4 @@
-"""Search for the first seed that detects each mutant."""
+"""Try each mutant with its recorded seed. Search for another seed if that does not detect it."""
 
 import argparse
 import json
@@ -21,12 +21,12 @@ def main() -> int:
     parser.add_argument("--write", action="store_true", help=f"update {SEEDS_FILE.name}")
     options = parser.parse_args()
     mutants = [by_name(MUTANTS, name) for name in options.names] or list(MUTANTS)
-    groups = [mutants[index :: options.jobs] for index in range(options.jobs)]
-    search_group = partial(search, seeds=range(options.seeds), write=partial(print, flush=True))
+    find_seed = partial(search, seeds=range(options.seeds), write=partial(print, flush=True))
     detected: dict[str, int] = {}
     with ProcessPoolExecutor(options.jobs) as pool:
-        for result in pool.map(search_group, groups):
-            detected |= result
+        for mutant, seed in zip(mutants, pool.map(find_seed, mutants), strict=True):
+            if seed is not None:
+                detected[mutant.name] = seed
     if options.write:
         not_searched = {mutant.name for mutant in MUTANTS if mutant not in mutants}
         seeds = {name: seed for name, seed in SEEDS.items() if name in not_searched} | detected

@@ -1,5 +1,11 @@
 """The list of all mutants."""
 
-from tests.simulation.mutants import agent, federation, region, replicas
+from tests.simulation.mutants import agent, federation, projects, region, replicas
 
-MUTANTS = (*federation.MUTANTS, *region.MUTANTS, *agent.MUTANTS, *replicas.MUTANTS)
+MUTANTS = (
+    *federation.MUTANTS,
+    *region.MUTANTS,
+    *agent.MUTANTS,
+    *replicas.MUTANTS,
+    *projects.MUTANTS,
+)

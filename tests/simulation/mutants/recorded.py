@@ -1,7 +1,7 @@
 """Records how each mutant is detected.
 
-`DETECTIONS` is written by hand. `seeds.json` has the first seed that detects each mutant. A change
-to plan generation or to a core can change which seeds do so. To search again and update the file,
+`DETECTIONS` is written by hand. `seeds.json` has a seed that detects each mutant. A change to plan
+generation or to a core can change which seeds do so. To replace those that no longer do,
 run `python -m tests.simulation.mutants --write [NAME ...]`.
 """
 
@@ -89,4 +89,12 @@ DETECTIONS: Mapping[str, Detection] = {
     "repeat_unkillable_report": Detection("L4", "unkillable_run_keeps_its_resources"),
     "supervisor_ignores_deadline": Detection("I2a", "node_partition"),
     "supervisor_delays_kill_at_deadline": Detection("I2a", "node_partition"),
+    "ignore_reserved_money": Detection("I17"),
+    "ignore_monthly_holds": Detection("I17"),
+    "run_beyond_grant": Detection("I17"),
+    "preempt_before_quantum": Detection("I18"),
+    "preempt_below_share": Detection("I18"),
+    "resume_as_any_variant": Detection("I19"),
+    "move_for_small_saving": Detection("I20"),
+    "end_stopped_workspace": Detection("I21"),
 }

@@ -61,11 +61,6 @@ def _owner(where: str) -> tuple[Any, str]:
     return owner, name
 
 
-def function_of(where: str) -> Any:
-    """Return the function that `where` names."""
-    return _unwrap(inspect.getattr_static(*_owner(where)))
-
-
 def _unwrap(attribute: Any) -> Any:
     return attribute.fget if isinstance(attribute, property) else attribute
 

@@ -13,7 +13,8 @@ from tests.simulator.checkers.transitions import ALL_TRANSITIONS, Transition, fo
 from tests.simulator.scenarios.runner import ScenarioRunner
 from tests.simulator.scenarios.transcript import run_scenario
 
-FILES = sorted(Path(__file__).parent.glob("*.txt"))
+TWO_HOURS = Path(__file__).with_name("flapping_network_reschedules_nothing.txt")
+FILES = sorted(set(Path(__file__).parent.glob("*.txt")) - {TWO_HOURS})
 
 
 @cache
@@ -24,7 +25,9 @@ def _run(path: Path) -> tuple[str, frozenset[Transition]]:
     return now, frozenset(runner.coverage.transitions)
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "path", [*FILES, pytest.param(TWO_HOURS, marks=pytest.mark.heavy)], ids=lambda path: path.stem
+)
 def test_scenario_matches_its_recorded_output(path: Path, request: pytest.FixtureRequest) -> None:
     now, _ = _run(path)
     assert "VIOLATED" not in now, now

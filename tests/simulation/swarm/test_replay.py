@@ -13,7 +13,7 @@ from regional.domain.core import RegionCore
 from tests.simulator.swarm.generate import generate_plan
 from tests.simulator.swarm.run import simulate
 
-SEED = 4
+SEED = 113
 
 
 def _digest(effects: object) -> str:
@@ -40,19 +40,16 @@ def _recording(core: type[Any], records: list[tuple[Callable[[], Any], list[Any]
     return Recording
 
 
-@pytest.mark.parametrize(
-    ("module", "core"),
-    [("federation", FederationCore), ("region", RegionCore), ("agent", AgentCore)],
-    ids=("federation", "region", "agent"),
-)
-def test_a_recorded_history_replays_to_the_same_decisions(
-    module: str, core: type[Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    records: list[tuple[Callable[[], Any], list[Any]]] = []
-    recording = _recording(core, records)
-    monkeypatch.setattr(f"tests.simulator.services.{module}.{core.__name__}", recording)
+def test_a_recorded_history_replays_to_the_same_decisions(monkeypatch: pytest.MonkeyPatch) -> None:
+    cores = {"federation": FederationCore, "region": RegionCore, "agent": AgentCore}
+    by_service: dict[str, list[tuple[Callable[[], Any], list[Any]]]] = {name: [] for name in cores}
+    for name, core in cores.items():
+        recording = _recording(core, by_service[name])
+        monkeypatch.setattr(f"tests.simulator.services.{name}.{core.__name__}", recording)
     assert not simulate(generate_plan(SEED)).violations
-    assert sum(len(history) for _, history in records) > 100
-    for make_event, history in records:
-        again = make_event()
-        assert all(_digest(again.handle(event, now)) == digest for event, now, digest in history)
+    for name, records in by_service.items():
+        assert sum(len(history) for _, history in records) > 100, name
+        for make_core, history in records:
+            again = make_core()
+            for event, now, digest in history:
+                assert _digest(again.handle(event, now)) == digest, name

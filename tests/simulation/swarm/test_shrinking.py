@@ -6,14 +6,14 @@ from tests.simulation.mutants.all import MUTANTS
 from tests.simulation.mutants.rewriting import by_name, mutated
 from tests.simulator.__main__ import main
 from tests.simulator.swarm.fuzz import report
-from tests.simulator.swarm.generate import generate_plan
+from tests.simulator.swarm.generate import generate_base_plan, generate_plan
 from tests.simulator.swarm.plan import ClientRequest
 from tests.simulator.swarm.run import simulate
 from tests.simulator.swarm.shrink import shrink
 
 
 def test_shrink_removes_unneeded_faults_and_requests() -> None:
-    plan = generate_plan(6)
+    plan = generate_base_plan(6)
     assert plan.faults
     with mutated(by_name(MUTANTS, "skip_run_audit_event")):
         small = shrink(plan, "I14")
@@ -32,12 +32,12 @@ def test_failure_report_names_the_seed_invariant_and_replay_command() -> None:
 
 
 def test_fuzz_and_replay_commands_exit_with_zero_for_passing_seeds() -> None:
-    assert main(["fuzz", "--seeds", "2", "--first-seed", "11"]) == 0
-    assert main(["replay", "11", "--trace"]) == 0
+    assert main(["fuzz", "--seeds", "2", "--first-seed", "47"]) == 0
+    assert main(["replay", "47", "--trace"]) == 0
 
 
 def test_a_plan_without_faults_ends_every_task() -> None:
-    plan = replace(generate_plan(3), faults=())
+    plan = replace(generate_base_plan(12), faults=())
     requests: tuple[ClientRequest, ...] = tuple(
         request for request in plan.requests if request.kind == "submit"
     )

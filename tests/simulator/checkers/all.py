@@ -11,6 +11,11 @@ from tests.simulator.checkers.pool.priority import PriorityChecker
 from tests.simulator.checkers.pool.reclaims import ReclaimChecker
 from tests.simulator.checkers.pool.residency import ResidencyChecker
 from tests.simulator.checkers.pool.usage import UsageChecker
+from tests.simulator.checkers.projects.budgets import BudgetChecker
+from tests.simulator.checkers.projects.preemption import PreemptionChecker
+from tests.simulator.checkers.projects.savings import SavingsChecker
+from tests.simulator.checkers.projects.variants import VariantChecker
+from tests.simulator.checkers.projects.workspaces import WorkspaceChecker
 from tests.simulator.checkers.shard_ownership import ShardOwnershipChecker
 from tests.simulator.checkers.tasks.audit import AuditChecker
 from tests.simulator.checkers.tasks.checkpoints import CheckpointChecker
@@ -45,6 +50,11 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         AuditChecker(),
         PipelineChecker(federation),
         ReclaimChecker(),
+        BudgetChecker(federation),
+        PreemptionChecker(),
+        VariantChecker(),
+        SavingsChecker(),
+        WorkspaceChecker(),
         MessageStormChecker(),
         LivenessChecker(federation),
     )

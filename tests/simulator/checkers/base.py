@@ -1,5 +1,6 @@
 """Base class for checkers, and dispatch of history entries to them."""
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -30,6 +31,8 @@ class Checker:
 
     def __init__(self) -> None:
         self.violations: list[Violation] = []
+        self.occurrences = Counter[str]()
+        """How often each situation that this checker is about has occurred."""
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:

@@ -7,22 +7,25 @@
 - L5: the circuit breakers are closed.
 
 Work that depends on a permanently failed component may still wait. Examples are a `stay` run on a
-node without power, the cancellation or replacement of such a run, and a task whose checkpoint is
-in a failed region.
+node without power, the cancellation or replacement of such a run, a task whose checkpoint is
+in a failed region, and one whose budget such a run has reserved.
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from federation.domain.tasks.billing.ledger import RESERVATION, RunTimeReservation
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
-from intertie.model.pool import NodeCapability
+from intertie.base.values import changed
+from intertie.model.pool import NodeCapability, ResourceRequest
 from intertie.model.spec import IfUnavailable, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState, RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.validate.limits import MAX_GANG
+from intertie.model.variants import required_variant
 from intertie.rules.residency.paths import check_path_bounds
 from regional.domain.runs.gangs import gang_state
 from regional.domain.runs.run import RegionRun, key_of
@@ -56,6 +59,7 @@ class LivenessChecker(Checker):
         self._tasks: dict[str, Task] = {}
         self._specs: dict[str, TaskSpec] = {}
         self._runs: dict[tuple[str, str], RegionRun] = {}
+        self._reservations: dict[str, RunTimeReservation] = {}
         self._regions: dict[str, RegionState] = {}
         self._nodes: dict[str, NodeJoined] = {}
         self._unschedulable: set[tuple[str, str]] = set()
@@ -104,6 +108,10 @@ class LivenessChecker(Checker):
                 self._update_task(key, value)
             elif isinstance(value, TaskSpec):
                 self._specs[key] = value
+            elif kind == RESERVATION:
+                self._reservations.pop(key, None)
+                if isinstance(value, RunTimeReservation):
+                    self._reservations[key] = value
             elif kind == "region":
                 self._regions[key] = getattr(value, "state", RegionState.ACTIVE)
 
@@ -154,7 +162,7 @@ class LivenessChecker(Checker):
             self.fail("L1", at_ms, f"the array {task.id} is {task.state} without a live member")
         elif task.state is TaskState.PENDING:
             candidates = [r for r in sorted(healed.regions) if self._could_run(task, r, healed)]
-            if candidates:
+            if candidates and not self._waits_for_money(task, healed):
                 self.fail(
                     "L1", at_ms, f"{task.id} is pending, but could run in {', '.join(candidates)}"
                 )
@@ -180,6 +188,18 @@ class LivenessChecker(Checker):
         limit = self._spec(task).max_parallel if task.state is TaskState.PENDING else 0
         return 0 < limit < sum(other.state is not TaskState.HELD for other in members)
 
+    def _waits_for_money(self, task: Task, healed: ClusterHealed) -> bool:
+        """Return whether a run on a failed node or region has reserved from the task's budget."""
+        for reservation in self._reservations.values():
+            if reservation.account != (task.group or task.id):
+                continue
+            name = f"projects/{task.project}/tasks/{reservation.task}"
+            ranks = self._ranks(reservation.region, name, reservation.epoch)
+            nodes = {rank.node for rank in ranks if rank.node}
+            if reservation.region not in healed.regions or not nodes <= healed.nodes:
+                return True
+        return False
+
     def _waits_for_checkpoint(self, task: Task, healed: ClusterHealed) -> bool:
         """Return whether a task that may not restart needs a checkpoint from a failed region."""
         origin, settings = task.checkpoint_origin, self._spec(task).checkpoint
@@ -199,7 +219,7 @@ class LivenessChecker(Checker):
             return False
         excluded = {n for run in task.runs if run.region == region for n in run.excluded}
         residency = spec.residency
-        eligible = 0
+        eligible = []
         for node in healed.nodes - excluded - {node for _, node in self._unschedulable}:
             joined = self._nodes[node]
             if joined.region != region:
@@ -207,8 +227,14 @@ class LivenessChecker(Checker):
             is_allowed = check_path_bounds(
                 joined.site, residency.within, residency.not_within
             ).allowed
-            eligible += is_allowed and _fits(spec, joined.capability)
-        return eligible >= resource_requests(spec)[0].nodes
+            if is_allowed:
+                eligible.append(joined.capability)
+        required = required_variant(changed(task, spec=spec))
+        return any(
+            _fits(request, eligible)
+            for variant, request in enumerate(resource_requests(spec))
+            if required in (None, variant)
+        )
 
     def _waits_for_failed_node(self, region: str, run: RegionRun, healed: ClusterHealed) -> bool:
         """Return whether a rank of the run is waiting to stop on a permanently failed node."""
@@ -241,10 +267,10 @@ class LivenessChecker(Checker):
         return is_region_down or any(run.token == token and run.node == node for run in ranks)
 
 
-def _fits(spec: TaskSpec, capability: NodeCapability) -> bool:
-    request = resource_requests(spec)[0]
-    return (
-        request.cpu <= capability.cpu
-        and request.memory <= capability.memory
-        and request.devices <= len(capability.devices)
-    )
+def _fits(request: ResourceRequest, nodes: Sequence[NodeCapability]) -> bool:
+    """Return whether there is a node for each rank. A gang does not mix vendors."""
+    large = [node for node in nodes if request.cpu <= node.cpu and request.memory <= node.memory]
+    if not request.devices:
+        return len(large) >= request.nodes
+    counts = Counter(n.devices[0].vendor for n in large if request.devices <= len(n.devices))
+    return any(counts[vendor] >= request.nodes for vendor in request.device_vendors or counts)

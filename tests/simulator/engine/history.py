@@ -93,7 +93,8 @@ class ProcessEvent(Value, frozen=True, kw_only=True):
 
     `kind` is "start", "end", "suspend", "resume" or "unkillable" (a kill had no effect, which
     breaks assumption C3). `until_ms` is the lease deadline of a `move` run on the history's clock,
-    or 0 if the run has no deadline.
+    or 0 if the run has no deadline. `step` is the newest checkpoint that the process has restored
+    or written.
     """
 
     at_ms: int
@@ -110,6 +111,7 @@ class ProcessEvent(Value, frozen=True, kw_only=True):
     device_share: int = 0
     rank: int = 0
     has_checkpoint: bool = False
+    step: int = 0
 
 
 class FaultEvent(Value, frozen=True, kw_only=True):

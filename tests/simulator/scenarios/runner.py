@@ -61,11 +61,11 @@ from tests.simulator.engine.history import (
 from tests.simulator.scenarios.admin_events import quarantine_event, region_event
 from tests.simulator.services.federation import FEDERATION
 from tests.simulator.services.workload import Behaviour
-from tests.simulator.swarm.clients import PROJECT, Clients
+from tests.simulator.swarm.clients import Clients
 from tests.simulator.swarm.cluster import KILL_MS, Cluster
 from tests.simulator.swarm.faults import ALL_KINDS
 from tests.simulator.swarm.generate import SITES
-from tests.simulator.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
+from tests.simulator.swarm.plan import PROJECT, ClientRequest, Fault, NodePlan, Plan, RegionPlan
 from twin.loop import MS
 
 Options = dict[str, str]
@@ -73,9 +73,10 @@ SETTLE_MS = 150_000
 
 
 class ScenarioRunner:
-    """Executes the commands of one scenario file."""
+    """Executes the commands of one scenario file. Time stops when `stop_at` is violated."""
 
-    def __init__(self) -> None:
+    def __init__(self, stop_at: str = "") -> None:
+        self._stop_at = stop_at
         self._cluster: Cluster
         self._clients: Clients
         self.coverage = TransitionCoverage()
@@ -308,6 +309,9 @@ class ScenarioRunner:
 
     def _observe(self, entry: Entry) -> None:
         self._checkers.observe(entry)
+        violations = self._checkers.violations
+        if violations and any(each.invariant == self._stop_at for each in violations):
+            self._cluster.loop.is_stopped = True
         match entry:
             case TaskAcknowledged(task=task) if self._waiting:
                 self._names[self._waiting.pop(0)] = task.rpartition("/")[2]

@@ -14,6 +14,7 @@ from edge_agent.domain.events import (
     Collected,
     ExtendDeadline,
     HeartbeatSent,
+    IdleChanged,
     LimitUploads,
     MeasureUsage,
     ProgressChanged,
@@ -89,6 +90,9 @@ class AgentService:
         self._last_operation_id = 0
         supervisor.kernel.on_stall = lambda process: host.push(
             ProgressChanged(key=process.key, stall=process.behaviour.diagnosis, is_overdue=True)
+        )
+        supervisor.kernel.on_idle = lambda process: host.push(
+            IdleChanged(key=process.key, is_idle=True, is_overdue=True)
         )
 
     # --- Process lifecycle -----------------------------------------------------------------------

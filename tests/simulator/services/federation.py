@@ -25,6 +25,7 @@ from federation.domain.events import (
     SessionClosed,
     SessionOpened,
 )
+from federation.domain.routing.prices import Prices
 from federation.domain.rows import DONE, GRANT, SPEC
 from federation.domain.timing import Timing
 from federation.server.rows import DECODERS, UNCACHED_KINDS
@@ -74,6 +75,7 @@ class FederationService:
     ) -> None:
         self.host = host
         self.timing = timing
+        self.prices = Prices()
         self._recorder = recorder
         self._is_shared = is_shared
         self._sessions: dict[str, _Session] = {}
@@ -93,6 +95,7 @@ class FederationService:
             rng=random.Random(self.host.rng.random()),
             timing=self.timing,
             price_version="prices-1",
+            prices=self.prices,
             spec_digest=self._digest,
             default_max_priority=Priority.GUARANTEED,
             replica=self.host.name,

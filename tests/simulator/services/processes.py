@@ -15,6 +15,7 @@ from twin.loop import MS, Callback
 SIGKILL, SIGTERM = 9, 15
 MAX_EXIT_MS = 50.0
 """Maximum time between a fatal signal and the exit of a process."""
+IDLE_CHECK_MS = 5_000
 ON_FAULTY_NODE = Behaviour(duration_ms=300, exit_code=1, evidence="disk")
 
 
@@ -59,6 +60,7 @@ class Kernel:
         """Includes exited processes until the agent purges their run."""
         self.on_exit: Callable[[TaskProcess], None] = lambda _: None
         self.on_stall: Callable[[TaskProcess], None] = lambda _: None
+        self.on_idle: Callable[[TaskProcess], None] = lambda _: None
         self.is_hung = False
         """Whether signalled processes hang instead of exiting (breaks assumption C3)."""
         self.is_faulty = False
@@ -117,7 +119,13 @@ class Kernel:
         if step <= above_step:
             return None
         written_ns = process.started_ns + steps * step_ns
-        return SavedCheckpoint(step=step, manifest=f"{step:064x}", size=1, written_ns=written_ns)
+        return SavedCheckpoint(
+            step=step,
+            manifest=f"{step:064x}",
+            size=1,
+            written_ns=written_ns,
+            valid_from_ns=written_ns,
+        )
 
     def _last_running_ns(self, process: TaskProcess) -> int:
         return self._host.clock.boot_ns if process.exited_ns is None else process.exited_ns
@@ -132,8 +140,14 @@ class Kernel:
             self._record("unkillable", process)
 
     def _finish(self, process: TaskProcess) -> None:
-        if not process.signal:
+        """End the work of a process. A workspace stays idle until it is stopped."""
+        if process.signal or not process.is_running:
+            return
+        if process.command.workspace is None or process.behaviour.exit_code:
             self._exit(process)
+        else:
+            self.on_idle(process)
+            self.call_later(IDLE_CHECK_MS, self._finish, process)
 
     def _exit(self, process: TaskProcess) -> None:
         if process.is_running:
@@ -143,6 +157,7 @@ class Kernel:
 
     def _record(self, kind: str, process: TaskProcess) -> None:
         command, deadline_ns = process.command, process.deadline_ns
+        newest = self.newest_checkpoint(process.key, 0) or command.checkpoint
         self._recorder.add(
             ProcessEvent(
                 at_ms=self._recorder.now_ms,
@@ -159,6 +174,7 @@ class Kernel:
                 devices=command.devices,
                 device_share=command.device_share,
                 has_checkpoint=command.checkpoint is not None,
+                step=newest.step if newest else 0,
             )
         )
 

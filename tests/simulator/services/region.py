@@ -25,6 +25,7 @@ from intertie.model.federation_session import (
     ResyncRequest,
     ResyncRun,
 )
+from intertie.model.grid import GridData
 from intertie.model.health import CheckDevices
 from intertie.model.pool import Summary
 from intertie.rules.scheduling.order import OrderPolicy
@@ -49,6 +50,7 @@ from regional.domain.events import (
     FederationConnected,
     FederationDisconnected,
     FederationMessage,
+    GridChanged,
     ImportEnded,
     ImportProgressed,
     LogReplayed,
@@ -84,7 +86,7 @@ MAX_MISSED_HEARTBEATS = 3
 RESYNC_PAGE_SIZE = 3
 """Runs per resync page. It is small so that many events happen between pages."""
 
-_QUEUE = QueuePolicy(order=OrderPolicy(level_limits_ms=(500, 5_000)), quantum_ms=5_000)
+QUEUE = QueuePolicy(order=OrderPolicy(level_limits_ms=(500, 5_000)), quantum_ms=5_000)
 """Simulated tasks run for seconds, so the levels and the quantum are that short too."""
 
 
@@ -151,6 +153,7 @@ class RegionService:
         self.peers: Mapping[str, RegionService] = {}
         """All regions, by ID."""
         self.has_copies = False
+        self._grid: GridData | None = None
         self._copies = SimulatedHolder(host, self._can_read, self._send_to_federation)
         self.mirrored = 0
         """Number of metering records in the mirror: those written before the last lease grant."""
@@ -172,11 +175,18 @@ class RegionService:
             region=self.region,
             jurisdiction=self.jurisdiction,
             incarnation=self.incarnation,
-            queue=_QUEUE,
+            queue=QUEUE,
             # Scenarios fail the same node repeatedly, so placement must not learn to avoid it.
             placement=PlacementPolicy(reliability_weight=0),
         )
-        return RegionCore(loaded, now, site=site, timing=self.timing)
+        core = RegionCore(loaded, now, site=site, timing=self.timing)
+        core.grid = self._grid
+        return core
+
+    def set_grid(self, grid: GridData) -> None:
+        """Change the values of the region's grid feed."""
+        self._grid = grid
+        self.host.push(GridChanged(grid))
 
     def on_start(self) -> None:
         """Start connecting to the federation."""

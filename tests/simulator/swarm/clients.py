@@ -7,15 +7,30 @@ if responses are lost.
 from collections.abc import Callable
 from itertools import count
 
-from federation.domain.events import CancelTask, ChangeRegion, CreateDrain, CreateTask, RetryTask
+from federation.domain.events import (
+    CancelTask,
+    ChangeRegion,
+    CreateDrain,
+    CreateTask,
+    PublishTariff,
+    RetryTask,
+    SetProject,
+)
 from federation.domain.events import FenceRun as FenceTask
-from federation.domain.rows import DONE, LIVE, REQUESTS
+from federation.domain.rows import DONE, LIVE, PROJECT, REQUESTS, SPEC
 from intertie.base.values import changed
+from intertie.billing.pricing.prices import SignedPrices
 from intertie.errors import InfrastructureError
+from intertie.model.grid import GridData, GridPoint
 from intertie.model.lending import Quantity
+from intertie.model.money import Money
 from intertie.model.names import TaskName, shard_of, task_id
-from intertie.model.states import RegionState
+from intertie.model.retry import RetryLimits
+from intertie.model.spec import Budget, Placement, Resources
+from intertie.model.states import FailureClass, RegionState, TaskState
 from intertie.model.task import Task
+from intertie.model.units import DAY_MS
+from intertie.model.workspaces import WorkspaceChanges
 from regional.domain.events import (
     CreateNative,
     CreateReclaim,
@@ -26,13 +41,13 @@ from regional.domain.events import (
 )
 from regional.domain.rows import REQUESTS as REGION_REQUESTS
 from serverlib.runtime.effects import Replayed
+from tests.simulator.engine.clock import UTC_MS
 from tests.simulator.engine.history import TaskAcknowledged
 from tests.simulator.engine.host import EventFactory, IdempotencyKey, OnResponse
 from tests.simulator.services.federation import FEDERATION
-from tests.simulator.swarm.cluster import Cluster
+from tests.simulator.swarm.cluster import Cluster, tariff
 from tests.simulator.swarm.plan import ClientRequest, request_number
 
-PROJECT = "vision"
 TIMEOUT_MS = 4_000
 RETRY_MS = 1_500
 MIB = 1 << 20
@@ -47,10 +62,13 @@ class Clients:
         self.pending = 0
         """Number of requests to the federation that are still being retried."""
         self._cluster = cluster
+        self._project_changes: dict[str, list[ClientRequest]] = {}
+        self._submissions: dict[str, ClientRequest] = {}
+        """The request that created each acknowledged task."""
         for number, request in enumerate(cluster.plan.requests):
             cluster.loop.after(request.at_ms, self.send, number, request)
 
-    def send(self, number: int, request: ClientRequest) -> None:
+    def send(self, number: int, request: ClientRequest) -> None:  # noqa: C901 - one case per kind
         """Send a request. `number` must be unique within the simulation."""
         name = f"ask{number}"
         match request.kind:
@@ -61,10 +79,25 @@ class Clients:
                 self._task_request(kind, name, self.tasks[request.n % len(self.tasks)])
             case "end":
                 self._stop_long_running(number, request)
+            case "stop" | "start" | "discard":
+                self._workspace_request(name, request)
+            case "raise_budget":
+                self._raise_budget(name, request)
+            case "project":
+                queue = self._project_changes.setdefault(request.project, [])
+                queue.append(request)
+                if len(queue) == 1:
+                    self._send_project_changes(queue)
+            case "tariff":
+                self._publish_tariff(request)
+            case "grid":
+                point = GridPoint(UTC_MS - DAY_MS, UTC_MS + DAY_MS, request.n)
+                self._cluster.regions[request.region].set_grid(GridData((point,)))
             case "native":
                 self._native(number, request)
             case "evict" if self.tasks:
-                task = str(TaskName(PROJECT, self.tasks[request.n % len(self.tasks)]))
+                id_ = self.tasks[request.n % len(self.tasks)]
+                task = str(TaskName(self._submissions[id_].project, id_))
                 make_event = _factory(EvictRun, name, task=task, reason="requested")
                 self._operator_request(request.region, name, make_event)
             case "reclaim":
@@ -88,9 +121,14 @@ class Clients:
     def _submit(self, number: int, request: ClientRequest) -> None:
         assert request.spec is not None, "a submission has a spec"
         request_id = f"00000000-0000-4000-8000-{number:012x}"
-        shard = shard_of(PROJECT, request_id)
+        shard = shard_of(request.project, request_id)
         tries = [0]
-        depends_on = [self.tasks[request.n % len(self.tasks)]] if request.n and self.tasks else []
+        earlier = [
+            id_
+            for id_, other in self._submissions.items()
+            if other.project == request.project and other.spec and not other.spec.workspace
+        ]
+        depends_on = [earlier[request.n % len(earlier)]] if request.n and earlier else []
 
         def make_event(correlation_id: int) -> CreateTask:
             assert request.spec is not None, "a submission has a spec"
@@ -101,7 +139,7 @@ class Clients:
             upstream = tuple(row for row in rows if isinstance(row, Task))
             return CreateTask(
                 correlation_id=correlation_id,
-                project=PROJECT,
+                project=request.project,
                 id=task_id(shard, uuid),
                 spec=changed(request.spec, depends_on=tuple(task.id for task in upstream)),
                 upstream=upstream,
@@ -117,23 +155,110 @@ class Clients:
                 recorder = self._cluster.recorder
                 recorder.add(TaskAcknowledged(recorder.now_ms, name, request_id))
                 self.tasks.append(name.rpartition("/")[2])
+                self._submissions[self.tasks[-1]] = request
 
-        idempotency_key = (REQUESTS, f"{PROJECT}/{request_id}", f"digest{number}")
+        idempotency_key = (REQUESTS, f"{request.project}/{request_id}", f"digest{number}")
         self._retry(FEDERATION, make_event, on_response, idempotency_key)
 
     def _stop_long_running(self, number: int, request: ClientRequest) -> None:
         """Cancel a long-running task, as soon as its submission has been acknowledged."""
-        submitted = next((id_ for id_ in self.tasks if request_number(id_) == request.n), "")
-        if submitted:
+        if submitted := self._submitted_by(request.n):
             self._task_request(CancelTask, f"ask{number}", submitted)
         else:
             self._cluster.loop.after(RETRY_MS, self.send, number, request)
 
-    def _task_request(self, kind: type[CancelTask] | type[RetryTask], name: str, id_: str) -> None:
-        make_event = _factory(kind, name, id=id_, project=PROJECT, reason="requested", actor="p")
-        self._retry(FEDERATION, make_event, _ignore_response, (REQUESTS, f"{PROJECT}/{name}", name))
+    def _submitted_by(self, number: int) -> str:
+        """Return the ID of the task that a request has created, or "" if it is not known yet."""
+        return next((id_ for id_ in self.tasks if request_number(id_) == number), "")
+
+    def _workspace_request(self, name: str, request: ClientRequest) -> None:
+        if not (id_ := self._submitted_by(request.n)):
+            return
+        if request.kind == "start":
+            changes = WorkspaceChanges(
+                resources=Resources(cpu=250, memory=256 * MIB, disk=MIB),
+                placement=Placement(prefer=(request.region,)),
+            )
+            self._task_request(RetryTask, name, id_, workspace=changes)
+        else:
+            self._task_request(CancelTask, name, id_, discard=request.kind == "discard")
+
+    def _raise_budget(self, name: str, request: ClientRequest) -> None:
+        """Retry a task or an array with more money, if its budget runs out before the healing."""
+        cluster = self._cluster
+        disk = cluster.hosts[FEDERATION].disk
+        id_ = self._submitted_by(request.n)
+        if disk.get(DONE, id_) is None:
+            if cluster.loop.now_ms < cluster.plan.safety_ms:
+                cluster.loop.after(RETRY_MS, self._raise_budget, name, request)
+            return
+        project = self._submissions[id_].project
+
+        def failed_tasks() -> list[Task]:
+            ended = (row for row in disk.rows.get(DONE, {}).values() if isinstance(row, Task))
+            return [
+                changed(task, spec=task.spec or disk.get(SPEC, task.spec_ref))
+                for task in ended
+                if id_ in (task.id, task.group) and task.state is TaskState.FAILED
+            ]
+
+        def make_event(correlation_id: int) -> RetryTask:
+            failed = failed_tasks()  # The server reads them for each call.
+            return RetryTask(
+                correlation_id=correlation_id,
+                id=id_,
+                project=project,
+                reason="requested",
+                actor="p",
+                request_id=name,
+                request_digest=name,
+                failed=next((task for task in failed if task.id == id_), None),
+                members=tuple(task for task in failed if task.group),
+                limits=RetryLimits(budget=Budget(total=Money("EUR", 100))),
+            )
+
+        if any(task.failure_class is FailureClass.BUDGET for task in failed_tasks()):
+            key = (REQUESTS, f"{project}/{name}", name)
+            self._retry(FEDERATION, make_event, _ignore_response, key)
+
+    def _task_request(
+        self, kind: type[CancelTask] | type[RetryTask], name: str, id_: str, **fields: object
+    ) -> None:
+        project = self._submissions[id_].project
+        make_event = _factory(
+            kind, name, id=id_, project=project, reason="requested", actor="p", **fields
+        )
+        self._retry(FEDERATION, make_event, _ignore_response, (REQUESTS, f"{project}/{name}", name))
 
     # --- Operators -------------------------------------------------------------------------------
+
+    def _send_project_changes(self, queue: list[ClientRequest]) -> None:
+        """Send the changes of one project in order, each after the response to the last."""
+        request = queue[0]
+
+        def make_event(correlation_id: int) -> SetProject:
+            return SetProject(
+                correlation_id=correlation_id,
+                id=request.project,
+                create=self._cluster.hosts[FEDERATION].disk.get(PROJECT, request.project) is None,
+                settings=request.settings,
+            )
+
+        def on_response(_: object) -> None:
+            queue.pop(0)
+            if queue:
+                self._send_project_changes(queue)
+
+        self._retry(FEDERATION, make_event, on_response, None)
+
+    def _publish_tariff(self, request: ClientRequest) -> None:
+        def make_event(correlation_id: int) -> PublishTariff:
+            signed = SignedPrices(tariff(request.n), b"")
+            return PublishTariff(
+                correlation_id=correlation_id, region=request.region, signed=signed
+            )
+
+        self._retry(FEDERATION, make_event, _ignore_response, None)
 
     def _native(self, number: int, request: ClientRequest) -> None:
         task = f"projects/{request.region}/tasks/00-01890000-{number:04x}-7000-9000-{number:012x}"
@@ -263,4 +388,6 @@ def _fence_event(host: str, task: Task, name: str) -> EventFactory:
     fields = {"reason": "no power", "actor": "op"}
     if host != FEDERATION:
         return _factory(FenceRun, name, task=str(task.name), **fields)
-    return _factory(FenceTask, name, id=task.id, project=PROJECT, etag=str(task.version), **fields)
+    return _factory(
+        FenceTask, name, id=task.id, project=task.project, etag=str(task.version), **fields
+    )

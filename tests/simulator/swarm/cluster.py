@@ -5,7 +5,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from edge_agent.domain.lease import LeaseMargin
+from federation.domain.routing.prices import Prices
 from federation.domain.timing import Timing as FederationTiming
+from intertie.billing.pricing.prices import PriceList
+from intertie.model.money import Money
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.token import Token
 from regional.domain.settings import Timing as RegionTiming
@@ -22,12 +25,16 @@ from tests.simulator.services.processes import Kernel
 from tests.simulator.services.region import RegionService
 from tests.simulator.services.supervisor import Supervisor
 from tests.simulator.services.workload import Behaviour, sample_behaviour
-from tests.simulator.swarm.plan import NodePlan, Plan, RegionPlan, request_number
+from tests.simulator.swarm.plan import DEVICE_MODELS, NodePlan, Plan, RegionPlan, request_number
 from twin.loop import Loop
 
 KILL_MS, DELTA_MS, AGENT_LEASE_MS = 2_000, 1_000, 6_000
 FEDERATION_TIMING = FederationTiming(
-    lease_ms=20_000, unknown_after_ms=3_000, inventory_interval_ms=5_000, summary_max_age_ms=10_000
+    lease_ms=20_000,
+    unknown_after_ms=3_000,
+    inventory_interval_ms=5_000,
+    summary_max_age_ms=10_000,
+    savings_delay_ms=2_000,
 )
 REGION_TIMING = RegionTiming(
     agent_lease_ms=AGENT_LEASE_MS,
@@ -71,6 +78,7 @@ class Cluster:
         self.plan = plan
         self._behaviour_of = behaviour_of or self._sample_behaviour
         self._long_running = {request.n for request in plan.requests if request.kind == "end"}
+        self._durations = {n: r.ms for n, r in enumerate(plan.requests) if r.kind == "submit"}
         self.loop = Loop()
         self.recorder = Recorder(self.loop, observe)
         self.network = Network(self.loop, self._rng("network"), delay_ms=plan.delay_ms)
@@ -79,6 +87,9 @@ class Cluster:
         self.replica_set: ReplicaSet | None = None
         """The replicas and their shared services, or None for a single federation server."""
         self._federations = self._add_federation()
+        tariffs = {region.id: tariff(region.price) for region in plan.regions if region.price}
+        for federation in self._federations:
+            federation.prices = Prices(by_region=tariffs)
         self.regions: dict[str, RegionService] = {}
         for region in plan.regions:
             self._add_region(region)
@@ -176,13 +187,27 @@ class Cluster:
 
     def _sample_behaviour(self, task: str, token: Token) -> Behaviour:
         sampled = sample_behaviour(self.plan.seed, self.plan.workload, task, token)
+        if duration_ms := self._durations.get(request_number(task)):
+            # Later runs resume, and have less left to do.
+            return replace(sampled, duration_ms=duration_ms // token.epoch.n, step_ms=700)
         is_long_running = request_number(task) in self._long_running and not sampled.exit_code
         return replace(sampled, duration_ms=LONG_RUNNING_MS) if is_long_running else sampled
 
 
+def tariff(price: int) -> PriceList:
+    """Return the price list in which a core-hour costs `price` euros."""
+    return PriceList(f"prices-{price}", "EUR", 2, {"cpu.held_core_ms": Money("EUR", price)})
+
+
 def _capability(plan: NodePlan) -> NodeCapability:
     devices = tuple(
-        Device(index=i, uuid=f"{plan.id}/{i}", vendor="nvidia", model="h200", memory=80 * GIB)
+        Device(
+            index=i,
+            uuid=f"{plan.id}/{i}",
+            vendor=plan.vendor,
+            model=DEVICE_MODELS[plan.vendor],
+            memory=80 * GIB,
+        )
         for i in range(plan.devices)
     )
     return NodeCapability(
@@ -190,5 +215,6 @@ def _capability(plan: NodePlan) -> NodeCapability:
         memory=8 * GIB,
         disk=100 * GIB,
         architecture="x86_64",
+        isolation="sandbox",
         devices=devices,
     )

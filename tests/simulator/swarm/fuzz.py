@@ -26,6 +26,7 @@ class Totals:
     tasks: int = 0
     failed: list[int] = field(default_factory=list)
     faults: Counter[str] = field(default_factory=Counter)
+    occurrences: Counter[str] = field(default_factory=Counter)
     transitions: Counter[Transition] = field(default_factory=Counter)
 
     def add(self, result: Result) -> None:
@@ -34,6 +35,7 @@ class Totals:
         self.events += result.events
         self.tasks += result.tasks
         self.faults.update(result.faults)
+        self.occurrences.update(result.occurrences)
         self.transitions.update(result.transitions)
         if result.violations:
             self.failed.append(result.plan.seed)
@@ -58,6 +60,8 @@ def fuzz(seeds: Iterable[int], *, jobs: int, write: Writer) -> Totals:
     )
     counts = ", ".join(f"{kind} {count}" for kind, count in sorted(total.faults.items()))
     write(f"faults: {sum(total.faults.values())}: {counts}")
+    counts = ", ".join(f"{name} {count}" for name, count in sorted(total.occurrences.items()))
+    write(f"features: {counts}")
     write(format_coverage(total.transitions))
     for seed in total.failed:
         write(f"seed {seed} failed; reproduce: python -m tests.simulator replay {seed} --trace")

@@ -27,6 +27,7 @@ from tests.simulator.replicas.faults import REPLICA_FAULTS
 from tests.simulator.services.workload import Workload
 from tests.simulator.swarm.faults import KINDS
 from tests.simulator.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
+from tests.simulator.swarm.projects import add_projects
 from tests.simulator.swarm.variations import add_variations
 
 SITES = (
@@ -62,6 +63,11 @@ _REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "re
 
 def generate_plan(seed: int) -> Plan:
     """Return the plan for a seed."""
+    return add_projects(generate_base_plan(seed))
+
+
+def generate_base_plan(seed: int) -> Plan:
+    """Return the layout, faults and plain tasks of a seed, in one project."""
     regions = _regions(_random_stream(seed, "layout"))
     rng = _random_stream(seed, "plan")
     safety_ms = rng.choice((30_000, 45_000, 60_000))

@@ -6,8 +6,13 @@ own random stream, so removing a fault does not change the rest of the plan.
 
 from dataclasses import dataclass, field
 
+from intertie.model.project import ProjectSettings
 from intertie.model.spec import TaskSpec
 from tests.simulator.services.workload import Workload
+
+PROJECT = "vision"
+PROJECTS = (PROJECT, "speech", "robots")
+DEVICE_MODELS = {"nvidia": "h200", "amd": "mi300x"}
 
 
 def request_number(task: str) -> int:
@@ -22,17 +27,19 @@ class NodePlan:
     id: str
     cpu: int = 2_000
     devices: int = 0
+    vendor: str = "nvidia"
     ppm: int = 0
     offset_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegionPlan:
-    """A region and its nodes."""
+    """A region and its nodes. `price` is in euros per core-hour, or 0 if it has no tariff."""
 
     id: str
     jurisdiction: str
     nodes: tuple[NodePlan, ...]
+    price: int = 0
     ppm: int = 0
     offset_ms: int = 0
 
@@ -58,9 +65,12 @@ class Fault:
 class ClientRequest:
     """A request from a user or an operator.
 
-    `n` selects the task to act on, or the size of a reclaim. For the kind "end", it is the number
-    of the request whose long-running task is cancelled. For "submit", any `n` above 0 selects a
-    task to depend on.
+    `n` selects the task to act on, or the size of a reclaim. These kinds differ:
+
+    - "end", "stop", "start", "discard", "raise_budget": `n` is the number of the submission.
+    - "submit": any `n` above 0 selects a task to depend on. With `ms`, the task saves checkpoints
+      and its first run takes that long.
+    - "tariff", "grid": `n` is in euros per core-hour, or in grams of CO2e per kWh.
     """
 
     kind: str
@@ -70,6 +80,8 @@ class ClientRequest:
     region: str = ""
     node: str = ""
     ms: int = 0
+    project: str = PROJECT
+    settings: ProjectSettings = field(default_factory=ProjectSettings)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

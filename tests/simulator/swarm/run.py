@@ -1,6 +1,6 @@
 """Simulates a plan in three phases: fault injection, healing, and liveness."""
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -34,6 +34,7 @@ class Result:
         tail: The last entries of the history.
         events: Number of events that the cores handled.
         transitions: The state transitions that occurred.
+        occurrences: How often budgets ran out, tasks moved, and so on.
     """
 
     plan: Plan
@@ -44,6 +45,7 @@ class Result:
     tasks: int = 0
     ended: int = 0
     transitions: frozenset[Transition] = frozenset()
+    occurrences: Counter[str] = field(default_factory=Counter)
 
 
 @reduced_frequency()
@@ -82,6 +84,7 @@ def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Res
         tasks=len(clients.tasks),
         ended=len(disk.rows.get("done", {})),
         transitions=frozenset(transitions.transitions),
+        occurrences=sum((checker.occurrences for checker in checkers.checkers), Counter()),
     )
 
 
@@ -140,6 +143,10 @@ def _run_liveness_phase(cluster: Cluster, clients: Clients) -> None:
 
 
 def _versions(cluster: Cluster) -> dict[str, int]:
-    """Return the version of each active task."""
+    """Return the version of each active task. A stopped workspace has no work to wait for."""
     live = cluster.hosts[FEDERATION].disk.rows.get("task", {})
-    return {key: task.version for key, task in live.items() if isinstance(task, Task)}
+    return {
+        key: task.version
+        for key, task in live.items()
+        if isinstance(task, Task) and not (task.is_workspace and task.held)
+    }

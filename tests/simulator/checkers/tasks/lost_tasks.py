@@ -5,7 +5,8 @@ from types import NoneType
 from typing import Any
 
 from intertie.base.values import changed
-from intertie.model.task import Task
+from intertie.model.states import TaskState
+from intertie.model.task import Task, TaskEvent
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, StoreRestored, TaskAcknowledged
 
@@ -69,6 +70,10 @@ class LostTaskChecker(Checker):
     def _on_commit(self, entry: Committed) -> None:
         if entry.store != self._federation:
             return
+        for event in entry.events:
+            match event:  # A user's retry withdraws a failure.
+                case TaskEvent(reason="RETRY", before=TaskState.FAILED):
+                    self._done.pop(event.task.rpartition("/")[2], None)
         deleted: list[str] = []
         for kind, key, value in entry.rows:
             if kind == "done" and isinstance(value, Task):

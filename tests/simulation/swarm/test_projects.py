@@ -1,0 +1,49 @@
+"""The generated plans use the features of projects, and each feature takes effect."""
+
+import pytest
+
+from intertie.model.validate import validate
+from tests.simulator.swarm.generate import generate_base_plan, generate_plan
+from tests.simulator.swarm.plan import PROJECTS
+from tests.simulator.swarm.run import simulate
+
+EXPECTED = {
+    "budget exhausted",
+    "budget raised",
+    "grant renewed",
+    "run under a monthly budget",
+    "preemption for fair share",
+    "resume as the same variant",
+    "resume as another variant",
+    "move for cost",
+    "move for carbon",
+    "workspace stopped",
+    "workspace started with its home",
+    "workspace deleted or expired",
+}
+FIRST_SEEDS = (44, 47, 52, 326)
+"""Short seeds that together show everything. If that changes, the test only gets slower."""
+
+
+def test_every_feature_takes_effect_in_generated_seeds() -> None:
+    missing = set(EXPECTED)
+    for seed in (*FIRST_SEEDS, *range(40)):
+        result = simulate(generate_plan(seed))
+        assert not result.violations
+        assert result.tasks
+        missing -= result.occurrences.keys()
+        if not missing:
+            return
+    pytest.fail(f"these never happened: {sorted(missing)}")
+
+
+def test_three_projects_submit_specs_that_the_server_would_accept() -> None:
+    requests = [request for seed in range(20) for request in generate_plan(seed).requests]
+    assert {request.project for request in requests if request.kind == "submit"} == set(PROJECTS)
+    for request in requests:
+        if request.spec is not None:
+            validate(request.spec)
+
+
+def test_features_do_not_change_the_faults() -> None:
+    assert all(generate_plan(seed).faults == generate_base_plan(seed).faults for seed in range(20))

@@ -1,0 +1,1 @@
+"""Checkers for budgets, preemption, variants, moves for savings and workspaces."""

@@ -1,0 +1,147 @@
+"""I18: a guest is preempted for another guest only as docs/tasks/scheduling.md allows.
+
+The victim is interruptible or opportunistic. Within a priority class it has run for the quantum,
+and the project that holds the least per weight loses nothing to other projects. The rule that
+applies is inferred from the runs that wait. A preemption, move or reclaim uses no attempt.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import NoneType
+from typing import Any
+
+from federation.domain.tasks.lifecycle import MAX_RUNS
+from intertie.model.project import Project
+from intertie.model.spec import Priority
+from intertie.model.states import Outcome, RunState
+from intertie.model.task import Task
+from intertie.rules.scheduling.order import service_rate
+from regional.domain.runs.run import RegionRun
+from tests.simulator.checkers.base import Checker
+from tests.simulator.engine.history import Committed, FaultEvent, StoreRestored
+from tests.simulator.services.region import QUEUE
+
+_INTERRUPTIONS = (Outcome.PREEMPTED, Outcome.EVICTED, Outcome.RECLAIMED)
+_SLACK_MS = 50
+
+
+class PreemptionChecker(Checker):
+    """Compares each preemption with the runs of its region before and after the commit."""
+
+    invariants = ("I18",)
+    row_types = frozenset({RegionRun, Task, Project, NoneType})
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._runs: defaultdict[str, dict[str, RegionRun]] = defaultdict(dict)
+        self._placed_ms: dict[str, int] = {}
+        self._weights: defaultdict[str, set[int]] = defaultdict(set)
+        """Each weight that a project has had. A region may not know the newest."""
+        self._slow_stores: set[str] = set()
+        """The hosts whose commits can be much later than their decisions."""
+
+    @property
+    def handlers(self) -> Mapping[type, Callable[[Any], None]]:
+        return {
+            Committed: self._on_commit,
+            StoreRestored: lambda entry: self._update(entry.as_commit),
+            FaultEvent: self._on_fault,
+        }
+
+    def _on_fault(self, entry: FaultEvent) -> None:
+        if entry.kind in ("slow_disk", "pause", "suspend"):
+            self._slow_stores.add(entry.target)
+
+    def _update(self, entry: Committed) -> None:
+        for kind, key, row in entry.rows:
+            if isinstance(row, Project):
+                self._weights[key].add(row.weight)
+            elif kind == "run" and isinstance(row, RegionRun):
+                self._runs[entry.store][key] = row
+                if row.node:
+                    self._placed_ms.setdefault(row.placement_id, entry.at_ms)
+            elif kind == "run":
+                self._runs[entry.store].pop(key, None)
+
+    def _on_commit(self, entry: Committed) -> None:
+        before = dict(self._runs[entry.store])
+        self._update(entry)
+        for kind, key, row in entry.rows:
+            if isinstance(row, Task):
+                self._check_attempts(entry.at_ms, row)
+            elif kind == "run" and isinstance(row, RegionRun) and _is_preempted(row):
+                was_stopping = key in before and before[key].stop is not None
+                if not was_stopping:
+                    self._check_victim(entry, row, before)
+
+    def _check_attempts(self, at_ms: int, task: Task) -> None:
+        runs = [run for run in task.runs if run.n > task.retried_run]
+        used = sum(max(1, run.placements) - (run.outcome in _INTERRUPTIONS) for run in runs)
+        if task.attempts > used and len(task.runs) < MAX_RUNS and _may_run_again(task):
+            self.fail("I18", at_ms, f"{task.id} has {task.attempts} attempts, but used {used}")
+
+    def _check_victim(
+        self, entry: Committed, victim: RegionRun, before: Mapping[str, RegionRun]
+    ) -> None:
+        def fail(problem: str) -> None:
+            self.fail("I18", entry.at_ms, f"{victim.key} was preempted, but {problem}")
+
+        spec = victim.spec
+        if not spec.tolerance.interruptible and spec.priority is not Priority.OPPORTUNISTIC:
+            fail("it is not interruptible")
+        after = self._runs[entry.store]
+        waiting = [
+            run
+            for key, run in {**before, **after}.items()
+            if key not in before or RunState.QUEUED in (run.state, before[key].state)
+        ]
+        holders = victim.placement.backfill_for
+        if any(run.priority < victim.priority or run.key in holders for run in waiting):
+            return
+        rivals = {run.project for run in waiting if run.priority == victim.priority}
+        age_ms = entry.at_ms - self._placed_ms[victim.placement_id]
+        is_age_known = entry.store not in self._slow_stores and not victim.is_replayed
+        if not rivals:
+            fail("no run of its class or a higher one waits")
+        elif is_age_known and age_ms + _SLACK_MS < QUEUE.quantum_ms:
+            fail(f"it was placed only {age_ms} ms ago")
+        elif victim.project not in rivals:
+            self.occurrences["preemption for fair share"] += 1
+            peers = [r for r in before.values() if r.priority == victim.priority and r.is_live]
+            if self._holds_least(victim.project, rivals, peers, after):
+                fail("its project holds the least per weight")
+
+    def _holds_least(
+        self,
+        project: str,
+        rivals: set[str],
+        peers: Sequence[RegionRun],
+        after: Mapping[str, RegionRun],
+    ) -> bool:
+        """Return whether a project held no more than any other throughout a commit."""
+        own = _held(project, peers) / min(self._weights[project])
+        kept = [after[run.key] for run in peers if run.node and run.key in after]
+        others = (rivals | {run.project for run in peers}) - {project}
+        return all(own <= _held(other, kept) / max(self._weights[other]) for other in others)
+
+
+def _may_run_again(task: Task) -> bool:
+    """The attempt of a cancelled task or a stopped workspace is not given back."""
+    return not task.cancel_reason and not (task.is_workspace and task.held) and not task.is_final
+
+
+def _is_preempted(run: RegionRun) -> bool:
+    """Return whether this is the first rank of a run that is stopped for another guest."""
+    if run.stop is None or run.rank or not run.node:
+        return False
+    return run.stop.outcome is Outcome.PREEMPTED and run.stop.cause == "region"
+
+
+def _held(project: str, ranks: Iterable[RegionRun]) -> float:
+    """Return what the runs of a project occupy and are not giving up, in devices."""
+    rates = {
+        rank.placement_id: rank.placement.occupied_rate or service_rate(rank.resources)
+        for rank in ranks
+        if rank.project == project and rank.node and rank.is_live and rank.stop is None
+    }
+    return sum(rates.values())
