@@ -152,7 +152,8 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
         region=run.region,
         waits_for=(),  # It was assigned, so they had succeeded.
         runs=(*_kept_runs(task, tuple(runs)), run),
-        attempts=task.attempts + 1,
+        # The superseded runs may have been preempted, which uses no attempt.
+        attempts=task.attempts + 1 - len(task.regions),
     )
 
 

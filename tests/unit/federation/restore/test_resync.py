@@ -236,3 +236,19 @@ def test_reused_generation_number_makes_store_read_only(harness: CoreHarness) ->
     _restore(harness, {})
     harness.core.generations.check_mark(mark, "eu")
     assert harness.core.generations.read_only_reason
+
+
+def test_run_that_was_replaced_after_the_backup_uses_no_attempt(harness: CoreHarness) -> None:
+    harness.open_session("us")
+    harness.connect()
+    task = harness.submit(_spec(max_attempts=1))
+    (first,) = harness.place()
+    backup = dict(harness.rows)
+    harness.receive(_run(first, Outcome.RECLAIMED).update)
+    harness.disconnect()
+    (second,) = harness.place_after_backoff("us")
+    _restore(harness, backup)
+    harness.connect("us")
+    harness.receive(ResyncPage(runs=(_run(second),)), "us")
+    harness.receive(_run(second, Outcome.PREEMPTED).update, "us")
+    assert harness.state(task) is TaskState.PENDING
