@@ -21,7 +21,7 @@ EXPECTED = {
     "workspace started with its home",
     "workspace deleted or expired",
 }
-FIRST_SEEDS = (44, 47, 52, 326)
+FIRST_SEEDS = (554, 605, 700, 702)
 """Short seeds that together show everything. If that changes, the test only gets slower."""
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from federation.domain.tasks.lifecycle import MAX_RUNS
 from intertie.model.project import Project
 from intertie.model.spec import Priority
-from intertie.model.states import Outcome, RunState
+from intertie.model.states import Outcome, Party, RunState
 from intertie.model.task import Task
 from intertie.rules.scheduling.order import service_rate
 from regional.domain.runs.run import RegionRun
@@ -134,7 +134,7 @@ def _is_preempted(run: RegionRun) -> bool:
     """Return whether this is the first rank of a run that is stopped for another guest."""
     if run.stop is None or run.rank or not run.node:
         return False
-    return run.stop.outcome is Outcome.PREEMPTED and run.stop.cause == "region"
+    return run.stop.outcome is Outcome.PREEMPTED and run.stop.cause is Party.REGION
 
 
 def _held(project: str, ranks: Iterable[RegionRun]) -> float:
