@@ -23,10 +23,17 @@ from intertie.model.project import Project
 from intertie.model.spec import Budget, TaskSpec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task, TaskEvent
+from intertie.model.token import Epoch
 from intertie.model.units import HOUR_MS
 from regional.domain.runs.run import RegionRun
 from tests.simulator.checkers.base import Checker
-from tests.simulator.engine.history import Committed, FaultEvent, ShardAccessed, StoreRestored
+from tests.simulator.engine.history import (
+    Committed,
+    FaultEvent,
+    ProcessEvent,
+    ShardAccessed,
+    StoreRestored,
+)
 
 _CPU = "cpu.held_core_ms"
 _MAX_OVERRUN_MS = 12_000
@@ -44,6 +51,8 @@ class BudgetChecker(Checker):
         self._is_restored = False
         self._has_wrong_clock = False
         self._leaders: set[str] = set()
+        self._unkillable: set[tuple[str, Epoch]] = set()
+        """These runs can outlive their settlement (assumption C3). That time is not billed."""
         self._faulty: set[object] = set()
         self._prices: dict[str, PriceList] = {}
         self._specs: dict[str, TaskSpec] = {}
@@ -63,8 +72,13 @@ class BudgetChecker(Checker):
             Committed: self._on_commit,
             StoreRestored: self._on_restore,
             FaultEvent: self._on_fault,
+            ProcessEvent: self._on_process,
             ShardAccessed: lambda entry: self._leaders.add(entry.process),
         }
+
+    def _on_process(self, entry: ProcessEvent) -> None:
+        if entry.kind == "unkillable":
+            self._unkillable.add((entry.task.rpartition("/")[2], entry.token.epoch))
 
     def _on_fault(self, entry: FaultEvent) -> None:
         if entry.kind == "utc_step" and entry.target.startswith(self._federation):
@@ -172,7 +186,8 @@ class BudgetChecker(Checker):
             recorded[record.get("grant_sha256", "")] += record["quantity"]
         for digest, reservation in self._reservations.items():
             granted_ms = reservation.granted_ms
-            if self._has_wrong_clock and len(self._leaders) > 1:
+            is_unkillable = (reservation.task, reservation.epoch) in self._unkillable
+            if is_unkillable or (self._has_wrong_clock and len(self._leaders) > 1):
                 granted_ms = self._max_granted_ms[digest]
             granted = self._grants[digest].resources[_CPU] * granted_ms // 1_000
             if recorded[digest] > granted:
