@@ -254,8 +254,9 @@ class Snapshotter:
             await asyncio.sleep(max(POLL_S, rest_s))
             try:
                 observation = await asyncio.to_thread(self._observer.scan)
-            except RefusedError:
+            except RefusedError as exc:
                 files = MAX_FILES
+                report_blocked(str(exc))
             except OSError:
                 pass  # Files can vanish during a scan. `upload_final` reports a lasting error.
             else:

@@ -116,3 +116,24 @@ async def test_useless_hashing_is_followed_by_a_rest(
     finally:
         snapshotter.close()
         await cancel_and_wait(uploading)
+
+
+async def test_a_directory_with_too_many_files_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reasons: list[str] = []
+    monkeypatch.setattr(checkpoints, "MAX_FILES", 2)
+    monkeypatch.setattr(checkpoints, "POLL_S", 0.001)
+    monkeypatch.setattr(checkpoints, "report_blocked", reasons.append)
+    directories = RunDirectories(str(tmp_path))
+    for name in "abc":
+        Path(directories.checkpoint, name).mkdir(parents=True)
+    snapshotter = Snapshotter(directories, None, Mock(), Mock(), SystemClock(), MagicMock())
+    command = start_command(TASK, ["true"])
+    request = TakeSnapshot(key_of(command), 0, 0, command, "")
+    uploading = asyncio.create_task(snapshotter.upload_next(request))
+    try:
+        await eventually(lambda: "there are more than 2 files" in reasons)
+    finally:
+        snapshotter.close()
+        await cancel_and_wait(uploading)
