@@ -34,7 +34,8 @@ def blame_unreachable_rank(
     message = (
         f"{cause.summary or 'it failed'} while {peer.node}, with rank {peer.rank}, was unreachable"
     )
-    return Cause(Outcome.LOST, None, Party.REGION, message, credit_percent=UNPROVEN_FAULT_PERCENT)
+    lost = Cause(Outcome.LOST, None, Party.REGION, message, credit_percent=UNPROVEN_FAULT_PERCENT)
+    return changed(lost, detail=cause.detail)
 
 
 def require_outputs(ranks: Sequence[RegionRun], run: RegionRun, cause: Cause) -> Cause:

@@ -38,7 +38,7 @@ class StopIntent(Value, frozen=True, kw_only=True):
 
     outcome: Outcome
     reason: str
-    """It reaches the federation. Text that may quote the task belongs into `detail`."""
+    """It reaches the federation. Text that may quote the task belongs in `detail`."""
     cause: Party
     detail: str = ""
     notice_ms: int = -1

@@ -167,3 +167,11 @@ def test_the_report_of_a_hostile_region_is_bounded(done: int, total: int, rate: 
     shown = format_status(update.conditions, update.progress)
     assert shown.isprintable()
     assert len(shown) < 10_000 * len(K)
+
+
+def test_a_rank_that_fails_beside_an_unreachable_one_keeps_its_detail() -> None:
+    run = PlacedRun(2)
+    run.region.detach(run.ranks[1].node)
+    run.report(0, state=RunState.ENDED, evidence={Evidence.STAGING_USER: SECRET})
+    assert run.ranks[0].message.endswith(f"was unreachable: {SECRET}")
+    run.redacted()
