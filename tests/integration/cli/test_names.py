@@ -99,3 +99,15 @@ def test_the_name_of_a_deleted_workspace_reaches_no_other(
     for command in ("stop", "start", "open", "delete --yes"):
         assert f"another user: {of_bob}" in harness.cli("workspace", *command.split(), "lab").stderr
     harness.ok("workspace", "delete", of_bob, "--yes")
+
+
+def test_deleting_by_label_asks_before_it_takes_a_colleagues_task(harness: CliHarness) -> None:
+    label = ("--set", "labels.stage=trial")
+    delete = ("task", "delete", "--label", "stage=trial")
+    harness.ok("task", "cancel", submit(harness, "trial", *label))
+    harness.ok(*delete)
+
+    of_bob = submit(harness, "trial", *label, identity=BOB)
+    harness.ok("task", "cancel", of_bob)
+    assert "--yes" in harness.cli(*delete).stderr
+    assert of_bob in harness.ok(*delete, "--yes")

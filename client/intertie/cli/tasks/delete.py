@@ -3,7 +3,7 @@
 import typer
 
 from intertie.cli.clients import call_api, open_client
-from intertie.cli.options import Format, Output, Project
+from intertie.cli.options import Format, Output, Project, Yes, confirm
 from intertie.cli.printing import print_lines, print_notice, print_structured
 from intertie.cli.tasks.resolve import Selector, TaskIds, select
 from intertie.sdk.client import Client
@@ -13,21 +13,27 @@ def delete(
     ctx: typer.Context,
     task_ids: TaskIds = None,
     selector: Selector = None,
+    yes: Yes = False,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
     """Permanently delete finished tasks with their files, secrets, logs, outputs and checkpoints.
 
     Metering records stay, and so do files that other tasks use. Cancel a running task first.
+    If --label matches tasks of other users, the command asks before it deletes anything.
 
     Example: intertie task delete --label stage=test
     """
 
-    async def call(client: Client) -> tuple[list[str], list[str]]:
-        names = list(dict.fromkeys(str(t.name) for t in await select(client, task_ids, selector)))
-        return names, await client.delete_tasks(names)
+    async def find(client: Client) -> tuple[list[str], list[str]]:
+        tasks = await select(client, task_ids, selector)
+        others = {task.user for task in tasks} - {client.connection.user}
+        return list(dict.fromkeys(str(task.name) for task in tasks)), sorted(others)
 
-    names, pending = call_api(open_client(ctx, project), call)
+    names, others = call_api(open_client(ctx, project), find)
+    if selector and others:
+        confirm(f"The labels match tasks of {', '.join(others)}. Delete those too?", yes=yes)
+    pending = call_api(open_client(ctx, project), lambda client: client.delete_tasks(names))
     if output.is_structured:
         print_structured({"deleted": names, "pending_regions": pending}, output)
     else:
