@@ -37,7 +37,7 @@ _IDENTIFIER = re.compile(r"(spiffe://)?(?!.*(//|intertie1\.))[\w.:/\[\]+#-]{0,20
 """No spaces, no URL other than a SPIFFE ID, and no join token."""
 _FRAME = re.compile(r'^  File "([^"\n]+\.py)", line (\d+), in ', re.MULTILINE)
 _EXCEPTION = re.compile(r"^(?:\w+\.)*(\w+)(?::|$)", re.MULTILINE)
-_MEASUREMENT = re.compile(r"-?\d{1,6}(\.\d{1,3}){0,2}(ms|[smhd])?")
+_MEASUREMENT = re.compile(r"-?\d{1,6}(\.\d{1,3}){0,2}(ms|[smhd]|(a|b|rc|\.dev|\.post)\d{1,3})?")
 
 
 def filter_settings(settings: Mapping[str, object]) -> dict[str, object]:
