@@ -7,6 +7,7 @@ therefore lists commands from a table of names and help lines.
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from importlib import import_module
 from typing import Any
 
@@ -56,6 +57,7 @@ class CommandEntry:
     panel: str = "Commands"
     takes_command: bool = False
 
+    @cache  # noqa: B019 - the entries are constants
     def load(self, name: str) -> Any:  # noqa: ANN401 - typer's own copy of click has no public name
         """Import the command."""
         target = getattr(import_module(self.module), self.attribute)
