@@ -4,15 +4,17 @@
 
 PYTHON ?= python3
 VENV   := .venv/bin
-CHECK  ?=
 PART   ?=
-SUITE  ?= test
+RESUME ?=
 MINUTES ?= 3
 AGENTS  ?= 4
 SEED    ?= 1
 
+# Each suite has the name of its target. PART="unit mypy" selects parts; RESUME=1 skips what has passed.
+RUN_SUITE = $(VENV)/python -m tools.check --suite $@ $(if $(filter-out 0,$(RESUME)),--resume) $(PART)
+
 .DEFAULT_GOAL := help
-.PHONY: help demo test-fast test test-all test-parts test-guest explore check chaos lint fmt stubs docs site figures baseline pins environment environment-test clean
+.PHONY: help demo test-fast test test-all test-hosts test-parts coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -21,34 +23,35 @@ demo: environment  ## train, serve and bill a model on a federation on this mach
 	@$(VENV)/python -m examples.demo $(if $(KEEP),--keep)
 
 test-fast: environment-test  ## lint, types, unit tests, some seeds and one end-to-end task
-	@$(VENV)/python -m tools.check --suite fast
+	@$(RUN_SUITE)
 
 test: environment-test  ## run everything that CI checks
-	@$(VENV)/python -m tools.check
+	@$(RUN_SUITE)
 
-test-all: environment-test  ## also slow tests, coverage, long chaos, mutants, PyTorch, Slurm, Kubernetes and the guests (needs micromamba and several GB)
+test-all: environment-test  ## also heavy tests, chaos, 1,000 seeds, the wheels and the site (needs micromamba and several GB); RESUME=1 continues
 	@$(PYTHON) tools/environment.py heavy
-	@$(VENV)/python -m tools.check --suite all $(if $(PART),--part $(PART))
+	@$(RUN_SUITE)
 
-test-parts:  ## list the parts of test-all; to run one: make test-all PART=sites
-	@$(PYTHON) -m tools.check --list-parts
+test-hosts: environment-test  ## Slurm, Kubernetes and Debian guests (needs root and micromamba); RESUME=1 continues
+	@$(PYTHON) tools/environment.py hosts
+	@$(RUN_SUITE)
 
-test-guest: environment  ## run nodes in Debian guests, with systemd and cgroup v2 (needs root)
-	@$(PYTHON) tools/environment.py guest
-	@$(VENV)/python -m tools.check --suite all guest
+test-parts: environment-test  ## list the parts of the suites; to run some: make test PART="unit mypy"
+	@for suite in test test-all test-hosts; do echo "make $$suite"; $(VENV)/python -m tools.check --suite $$suite --list | sed 's/^/  /'; done
+
+coverage: environment-test  ## run the tests of `make test` under coverage, and check the minimum of each package
+	@$(if $(filter-out 0,$(RESUME)),,rm -rf .tools/coverage;) mkdir -p .tools/coverage
+	@$(RUN_SUITE)
 
 explore: environment-test  ## look for new bugs with random examples and seeds; each run differs
-	@$(VENV)/python -m tools.check --suite explore
-
-check: environment-test  ## run single checks: make check CHECK="mypy ruff"; without CHECK: list them
-	@$(VENV)/python -m tools.check --suite $(SUITE) $(if $(CHECK),$(CHECK),--list)
+	@$(RUN_SUITE)
 
 chaos: environment-test  ## inject faults into real processes, then check every guarantee: make chaos MINUTES=10 AGENTS=4 SEED=7
 	@INTERTIE_CHAOS_S=$$(($(MINUTES) * 60)) INTERTIE_CHAOS_AGENTS=$(AGENTS) INTERTIE_TEST_SEED=$(SEED) \
 	    $(VENV)/python -m pytest -q -s -n 0 tests/e2e/chaos/test_chaos.py
 
 lint: environment-test  ## run the checks that take seconds: style, types, layers, protocol
-	@$(VENV)/python -m tools.check --suite lint
+	@$(RUN_SUITE)
 
 fmt: environment-test  ## format the code and apply safe fixes
 	@$(VENV)/ruff check --fix-only --quiet .

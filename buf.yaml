@@ -1,4 +1,4 @@
-# Protobuf lint and breaking-change rules (docs/reference/protocol.md). Run `make check CHECK=protocol-lint`.
+# Protobuf lint and breaking-change rules (docs/reference/protocol.md). Run `make lint PART=protocol-lint`.
 version: v2
 modules:
   - path: proto

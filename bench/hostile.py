@@ -342,8 +342,6 @@ async def main() -> None:
     options = parser.parse_args()
     out = Report("hostile", options.output == "json")
     cluster = make_cluster(AGENTS)
-    for name in ("federation", "region"):
-        del cluster.changes[name]["timing"]  # Use the leases of `dev up`, not those of tests.
     del cluster.changes["federation"]["console"]
     try:
         cluster.up(AGENTS)

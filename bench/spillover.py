@@ -401,7 +401,7 @@ def main() -> None:
     if options.clumps:
         gaps = clumped_gaps(rng)
     cluster = make_cluster()
-    cluster.changes = {}  # the timing of `intertie dev up`, not the short leases of tests
+    cluster.changes = {}
     plan = cluster.layout.root / "regions.toml"
     plan.write_text(
         f'federation = "{CORE}"\n'

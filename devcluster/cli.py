@@ -11,7 +11,7 @@ from devcluster.configs import isolation_warning
 from devcluster.delays import send_delay_command
 from devcluster.faults import inject
 from devcluster.plan import read_plan
-from devcluster.readiness import wait_connected
+from devcluster.readiness import wait_ready
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_lines, print_structured, print_table
 from intertie.errors import Reason, error
@@ -125,7 +125,7 @@ def up(
             cluster.open_sandbox(_egress_rules(allow_egress), _host_paths(host_path))
         cluster.up(agents, plan, shared)
         status.update("waiting for regions and nodes to connect")
-        wait_connected(cluster)
+        wait_ready(cluster)
     _print_usage(cluster, state)
 
 

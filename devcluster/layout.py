@@ -6,12 +6,11 @@ telemetry port changes, if another program has taken it.
 
 import fcntl
 import json
-import random
 import re
 import socket
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Self
@@ -19,7 +18,7 @@ from typing import Any, Self
 import msgspec
 
 from devcluster.plan import ClusterPlan, RegionPlan
-from devcluster.ports import PortAllocator
+from devcluster.ports import free_port
 from intertie.errors import Reason, check_format_version, error
 
 REGION = "suzhou-core"
@@ -346,61 +345,49 @@ def write_json(path: Path, value: object) -> None:
     temporary.replace(path)
 
 
-def describe(
-    agents: int, rng: random.Random | None = None, *, replicas: int = 1, postgres: bool = False
-) -> Description:
+def describe(agents: int, *, replicas: int = 1, postgres: bool = False) -> Description:
     """Describe a new single-region cluster, choosing free ports."""
     assert postgres or replicas == 1, "several replicas require PostgreSQL"
-    with ExitStack() as stack:
-        ports = _ClusterPortAllocator(stack, rng)
-        members = {
-            f"agent-{n}": Agent(Ports(0, ports.take()), JURISDICTION) for n in range(1, agents + 1)
-        }
-        return Description(
-            etcd=ports.take_etcd_ports(),
-            federation=ports.pair(),
-            regions={
-                "region": DevRegion(
-                    REGION,
-                    JURISDICTION,
-                    ports.pair(),
-                    members,
-                    join=ports.take(),
-                    gateway=ports.take(),
-                    services=ports.take(),
-                )
-            },
-            join=ports.take(),
-            **_shared(ports, replicas, ["region"], postgres=postgres),
-        )
+    members = {
+        f"agent-{n}": Agent(Ports(0, free_port()), JURISDICTION) for n in range(1, agents + 1)
+    }
+    return Description(
+        etcd=_etcd_ports(),
+        federation=_server_ports(),
+        regions={
+            "region": DevRegion(
+                REGION,
+                JURISDICTION,
+                _server_ports(),
+                members,
+                join=free_port(),
+                gateway=free_port(),
+                services=free_port(),
+            )
+        },
+        join=free_port(),
+        **_shared(replicas, ["region"], postgres=postgres),
+    )
 
 
-def describe_plan(
-    plan: ClusterPlan,
-    rng: random.Random | None = None,
-    *,
-    replicas: int = 1,
-    postgres: bool = False,
-) -> Description:
+def describe_plan(plan: ClusterPlan, *, replicas: int = 1, postgres: bool = False) -> Description:
     """Describe a new multi-region cluster. Each region's process is named after the region."""
     assert postgres or replicas == 1, "several replicas require PostgreSQL"
-    with ExitStack() as stack:
-        ports = _ClusterPortAllocator(stack, rng)
-        shared = _shared(ports, replicas, [each.id for each in plan.region], postgres=postgres)
-        names = ["federation", *shared["standbys"]]
-        return Description(
-            etcd=ports.take_etcd_ports(),
-            federation=ports.pair(),
-            regions={region.id: _planned(region, plan, names, ports) for region in plan.region},
-            near=plan.federation,
-            readers=plan.readers,
-            join=ports.take(),
-            rtts=tuple(
-                DevRtt(first, second, rtt.ms, rtt.jitter_ms, rtt.source)
-                for (first, second), rtt in plan.round_trips().items()
-            ),
-            **shared,
-        )
+    shared = _shared(replicas, [each.id for each in plan.region], postgres=postgres)
+    names = ["federation", *shared["standbys"]]
+    return Description(
+        etcd=_etcd_ports(),
+        federation=_server_ports(),
+        regions={region.id: _planned(region, plan, names) for region in plan.region},
+        near=plan.federation,
+        readers=plan.readers,
+        join=free_port(),
+        rtts=tuple(
+            DevRtt(first, second, rtt.ms, rtt.jitter_ms, rtt.source)
+            for (first, second), rtt in plan.round_trips().items()
+        ),
+        **shared,
+    )
 
 
 def with_free_telemetry(description: Description, name: str) -> Description:
@@ -411,8 +398,10 @@ def with_free_telemetry(description: Description, name: str) -> Description:
     if _is_free(description.servers[name].telemetry):
         return description
     known = {int(number) for number in re.findall(r"\d+", json.dumps(asdict(description)))}
-    with ExitStack() as stack:
-        return description.with_telemetry(name, _ClusterPortAllocator(stack, None, known).take())
+    port = free_port()
+    while port in known:
+        port = free_port()
+    return description.with_telemetry(name, port)
 
 
 def _is_free(port: int) -> bool:
@@ -423,53 +412,45 @@ def _is_free(port: int) -> bool:
     return False
 
 
-def _shared(
-    ports: "_ClusterPortAllocator", replicas: int, regions: Sequence[str], *, postgres: bool
-) -> dict[str, Any]:
+def _shared(replicas: int, regions: Sequence[str], *, postgres: bool) -> dict[str, Any]:
     """Allocate ports for consoles, standby replicas, PostgreSQL and additional etcd members."""
     members = range(2, ETCD_MEMBERS + 1) if replicas > 1 else ()
     standbys = [f"federation-{n}" for n in range(2, replicas + 1)]
     return {
-        "standbys": {name: ports.pair() for name in standbys},
-        "standby_joins": {name: ports.take() for name in standbys},
-        "postgres": ports.take() if postgres else 0,
-        "etcd_others": {f"etcd-{n}": ports.take_etcd_ports() for n in members},
-        "consoles": {name: ports.take() for name in ("federation", *standbys, *regions)},
+        "standbys": {name: _server_ports() for name in standbys},
+        "standby_joins": {name: free_port() for name in standbys},
+        "postgres": free_port() if postgres else 0,
+        "etcd_others": {f"etcd-{n}": _etcd_ports() for n in members},
+        "consoles": {name: free_port() for name in ("federation", *standbys, *regions)},
     }
 
 
-def _planned(
-    region: RegionPlan, plan: ClusterPlan, replicas: Sequence[str], ports: "_ClusterPortAllocator"
-) -> DevRegion:
+def _planned(region: RegionPlan, plan: ClusterPlan, replicas: Sequence[str]) -> DevRegion:
     members = {
-        f"{region.id}-{n + 1}": Agent(Ports(0, ports.take()), region.site(n))
+        f"{region.id}-{n + 1}": Agent(Ports(0, free_port()), region.site(n))
         for n in range(region.agents)
     }
     return DevRegion(
         id=region.id,
         jurisdiction=region.jurisdiction,
-        ports=ports.pair(),
+        ports=_server_ports(),
         agents=members,
         place=region.place,
         coordinates=region.coordinates,
-        uplinks={replica: ports.take() for replica in replicas},
-        beacon=ports.take(udp=True),
-        beacon_routes={to.id: ports.take(udp=True) for to in plan.region if to.id != region.id},
-        join=ports.take(),
-        gateway=ports.take() if region.gateway else 0,
-        services=ports.take() if region.gateway else 0,
+        uplinks={replica: free_port() for replica in replicas},
+        beacon=free_port(udp=True),
+        beacon_routes={to.id: free_port(udp=True) for to in plan.region if to.id != region.id},
+        join=free_port(),
+        gateway=free_port() if region.gateway else 0,
+        services=free_port() if region.gateway else 0,
         joins=region.later,
         is_pending=region.later,
     )
 
 
-class _ClusterPortAllocator(PortAllocator):
-    """Allocates the groups of ports that the processes of a cluster need."""
+def _server_ports() -> Ports:
+    return Ports(free_port(), free_port())
 
-    def pair(self) -> Ports:
-        """Allocate the gRPC and telemetry ports of a process."""
-        return Ports(self.take(), self.take())
 
-    def take_etcd_ports(self) -> tuple[int, int, int]:
-        """Allocate the three ports of an etcd member."""
-        return self.take(), self.take(), self.take()
+def _etcd_ports() -> tuple[int, int, int]:
+    return free_port(), free_port(), free_port()

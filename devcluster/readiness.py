@@ -1,6 +1,7 @@
 """Wait until a development federation can run tasks.
 
-A process is healthy as soon as it serves, even if it cannot connect to its peer.
+A process is healthy as soon as it serves, even if it cannot connect to its peer. `dev up`, the
+demo and the tests all use this definition of ready.
 """
 
 from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
@@ -9,6 +10,7 @@ from devcluster.admin import ADMIN, run_blocking
 from devcluster.cluster import Cluster
 from intertie.base.timeouts import scaled
 from intertie.errors import IntertieError
+from intertie.model.pool import Summary
 from intertie.model.states import Reachability, RegionState
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
@@ -16,8 +18,8 @@ from intertie.sdk.pool import PoolClient
 TIMEOUT_S = scaled(60.0)
 
 
-def wait_connected(cluster: Cluster, timeout_s: float = TIMEOUT_S) -> None:
-    """Wait until every process is running and every region and node is reachable.
+def wait_ready(cluster: Cluster, timeout_s: float = TIMEOUT_S) -> None:
+    """Wait until all processes run and are connected, and the router knows of the nodes.
 
     Raises:
         IntertieError: UNREACHABLE with the name and last log lines of a process that is not.
@@ -46,7 +48,15 @@ async def _check(cluster: Cluster) -> None:
             raise cluster.processes.timeout_error(name, "did not connect to the federation")
         context = name if description.is_delayed else ADMIN
         async with PoolClient.from_context(context, config=config) as pool:
-            nodes = {node.id: node.reachability async for node in pool.list_nodes()}
+            nodes = {node.id: node async for node in pool.list_nodes()}
         for agent in region.agents:
-            if nodes.get(agent) is not Reachability.REACHABLE:
+            if agent not in nodes or nodes[agent].reachability is not Reachability.REACHABLE:
                 raise cluster.processes.timeout_error(agent, "did not connect to its region")
+        # The summary follows a node's arrival with a delay, and omits nodes that take no work.
+        usable = sum(nodes[agent].quarantine is None for agent in region.agents)
+        if member.summary is None or _count_nodes(member.summary) < usable:
+            raise cluster.processes.timeout_error(name, "did not report all of its nodes")
+
+
+def _count_nodes(summary: Summary) -> int:
+    return sum(each.nodes - each.startable for each in summary.classes if not each.is_secondary)

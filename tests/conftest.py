@@ -6,15 +6,23 @@ import os
 import re
 import signal
 import urllib.request
+import warnings
 from collections.abc import Generator
+from types import FrameType
+from unittest import mock
 
 import pytest
+import uvloop
 from hypothesis import HealthCheck, settings
+
+import serverlib.runtime.process  # noqa: F401 - as in services, logs get no slow, coloured tracebacks
+from tests.support.properties import examples
 
 # Every setting that Hypothesis would change when it detects CI is fixed here. Tests share the
 # machine, so a time limit for one example would fail at random.
 settings.register_profile(
     "repeatable",
+    max_examples=examples(100),
     derandomize=True,
     database=None,
     deadline=None,
@@ -54,10 +62,59 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def disable_grpc_fork_handlers() -> None:
+    """Do as the agent does, because the handlers abort the children that uvloop forks.
+
+    gRPC reads the variable once. The programs under test must not inherit it.
+    """
+    with mock.patch.dict(os.environ, GRPC_ENABLE_FORK_SUPPORT="0"):
+        import grpc
+
+        grpc.insecure_channel("127.0.0.1:1").close()
+
+
+disable_grpc_fork_handlers()
+gc.disable()  # Collecting tests creates many objects and little garbage.
+
+
+@pytest.fixture(scope="session")
+def event_loop_policy() -> object:
+    """Run asynchronous tests on the event loop of the services."""
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # Python 3.14
+        return uvloop.EventLoopPolicy()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_timeout_set_timer() -> Generator[None, object, object]:
+    """Raise a timeout as SystemExit. uvloop only logs other exceptions of a signal handler."""
+    result = yield
+    on_timeout = signal.getsignal(signal.SIGALRM)
+    if not callable(on_timeout):
+        return result
+
+    def leave_the_loop(number: int, frame: FrameType | None) -> None:
+        try:
+            on_timeout(number, frame)
+        except pytest.fail.Exception as timeout:
+            if asyncio._get_running_loop() is None:
+                raise
+            raise SystemExit(timeout.msg) from None
+
+    signal.signal(signal.SIGALRM, leave_the_loop)
+    return result
+
+
+@pytest.fixture
+def has_short_leases(request: pytest.FixtureRequest) -> bool:
+    """Whether the test has the mark `short_leases`. Other tests get leases that outlast pauses."""
+    return request.node.get_closest_marker("short_leases") is not None
+
+
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from scanning thousands of collected tests again and again."""
     gc.freeze()
     gc.set_threshold(20_000, 20, 100)
+    gc.enable()
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,44 +1,188 @@
-"""Run a suite of checks and print one line for each, the output of failures, and a final count.
+"""Run a suite of checks, and print their results, the slowest tests and the time used.
 
-The suites are defined in `tools/checklist.py`. Static checks run two at a time. Test runs follow
-one by one, because they use both CPUs themselves.
+The suites are defined in `tools/checklist.py`. Each check is a process of its own. A failed test is
+repeated once with nothing beside it, unless it checks a guarantee. If it then passes, it is
+reported as FLAKY with its first log.
 """
 
 import argparse
 import contextlib
+import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 
-from tools.checklist import PARTS, SUITES, Check
+from tools.checklist import BUDGET_MINUTES, GUARANTEES, SUITES, Check
 from tools.environment import ROOT
+from tools.results import RecordedTest, read_results
 
 LOGS = ROOT / ".tools" / "logs"
 SHOWN_LINES = 150
 SHOWN_COLUMNS = 300
-WORKERS = 2
+SHOWN_SLOWEST = 15
+WORKERS = 3
+"""Three checks keep two cores busy, because many tests wait for timers."""
+MAX_REPEATED = 5
+"""More failures in one check are no accident, so none of them is repeated."""
 CLEANUP_S = 60
+TESTS_FAILED = 1
+"""pytest's exit status if it ran to the end and some tests failed."""
+PYTEST_SUMMARY = re.compile(r"\d+ (failed|error).* in \d+\.\d+s")
 ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The outcome of a check. A check that is not a pytest run counts as one test."""
+    """The outcome of a check.
+
+    Attributes:
+        status: The exit status, or None if the check was stopped.
+        tests: The first run of each test. A failed one is flaky if the check has passed.
+        earlier_commit: The commit at which the check passed, if it was not run again.
+    """
 
     check: Check
-    ok: bool
+    status: int | None
     seconds: float
     output: str
-    passed: int
-    failed: int
-    skipped: int
+    tests: tuple[RecordedTest, ...]
+    earlier_commit: str = ""
+
+    @property
+    def ok(self) -> bool:
+        """Whether the check has passed."""
+        return self.status == 0
+
+    @property
+    def failures(self) -> list[RecordedTest]:
+        """The tests that failed in their first run."""
+        return [test for test in self.tests if test.outcome == "failed"]
+
+    @property
+    def may_repeat(self) -> bool:
+        """Whether only a few tests have failed, and none of them checks a guarantee."""
+        if self.status != TESTS_FAILED or not 0 < len(self.failures) <= MAX_REPEATED:
+            return False
+        if not PYTEST_SUMMARY.search(self.output):  # It has crashed before the last test.
+            return False
+        return not any(test.name.startswith(GUARANTEES) for test in self.failures)
+
+
+class CheckRunner:
+    """Runs checks, and keeps the log and the results of each in `directory`."""
+
+    def __init__(self, directory: Path, commit: str) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        self._directory = directory
+        self._commit = commit
+        self._interrupted = threading.Event()
+
+    def run_all(self, checks: Sequence[Check], *, resume: bool = False) -> list[Result]:
+        """Run `checks` and print each result. With `resume`, skip what has passed before."""
+        if not resume:
+            for check in checks:
+                for path in self._directory.glob(f"{check.name}.*"):
+                    path.unlink()
+        results = []
+        with ThreadPoolExecutor(WORKERS) as pool:
+            try:
+                shared = [pool.submit(self._run, check) for check in checks if not check.alone]
+                for future in as_completed(shared):
+                    results.append(future.result())
+                    self._report(results[-1])
+            except KeyboardInterrupt:
+                self._interrupted.set()
+                pool.shutdown(cancel_futures=True)
+                raise
+        for check in checks:
+            if check.alone:
+                results.append(self._run(check))
+                self._report(results[-1])
+        return [self._repeat(result) if result.may_repeat else result for result in results]
+
+    def _run(self, check: Check) -> Result:
+        record = self._file(check, "passed")
+        if record.exists():
+            earlier = json.loads(record.read_text(encoding="utf-8"))
+            return Result(check, 0, earlier["seconds"], "", self._tests(check), earlier["commit"])
+        result = self._execute(check)
+        if result.ok:
+            passed = {"commit": self._commit, "seconds": result.seconds}
+            record.write_text(json.dumps(passed), encoding="utf-8")
+        return result
+
+    def _repeat(self, first: Result) -> Result:
+        names = tuple(test.name for test in first.failures)
+        check = replace(first.check, name=f"{first.check.name}.repeat", tests=names)
+        self._file(check, "jsonl").unlink(missing_ok=True)
+        second = self._execute(replace(check, title="the failed tests again, alone"))
+        self._report(second)
+        passed = {test.name for test in second.tests if test.outcome == "passed"}
+        return replace(first, status=0) if second.ok and passed == set(names) else first
+
+    def _execute(self, check: Check) -> Result:
+        started = time.perf_counter()
+        command = list(check.command)
+        if check.tests:
+            results = self._file(check, "jsonl")
+            command += ["-p", "tools.results", f"--results={results}", *check.tests]
+        environment = {**os.environ, **check.environment, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"}
+        # Without cached bytecode, every pytest process would compile the test helpers again.
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)
+        log = self._file(check, "log")
+        with (
+            log.open("wb") as stream,
+            subprocess.Popen(
+                command,
+                cwd=ROOT,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=stream,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+            ) as process,
+        ):
+            status = self._wait(process, started + check.limit_s)
+        seconds = time.perf_counter() - started
+        output = ESCAPES.sub("", log.read_text(encoding="utf-8", errors="replace"))
+        if status is None:
+            output += f"\nstopped: {check.name} ran longer than {check.limit_s} s\n"
+        return Result(check, status, seconds, output, self._tests(check))
+
+    def _wait(self, process: subprocess.Popen[bytes], deadline: float) -> int | None:
+        try:
+            while time.perf_counter() < deadline and not self._interrupted.is_set():
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    return process.wait(timeout=0.5)
+            return None
+        finally:
+            if process.returncode is None:
+                interrupt(process)
+
+    def _file(self, check: Check, extension: str) -> Path:
+        return self._directory / f"{check.name}.{extension}"
+
+    def _tests(self, check: Check) -> tuple[RecordedTest, ...]:
+        return tuple(read_results(self._file(check, "jsonl")).values())
+
+    def _report(self, result: Result) -> None:
+        mark = "ok" if result.ok else "FAILED"
+        title = result.check.title
+        if result.earlier_commit:
+            title = f"passed earlier, at commit {result.earlier_commit}"
+        print(f"{result.check.name:20} {mark:7} {result.seconds:6.1f} s  {title}", flush=True)
+        if not result.ok:
+            print(f"    The whole log is in {os.path.relpath(self._file(result.check, 'log'))}")
+            print_tail(result.output)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -47,27 +191,30 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("names", nargs="*", metavar="CHECK", help="run these checks only")
     parser.add_argument("--suite", choices=SUITES, default="test", help="the suite to run")
     parser.add_argument("--list", action="store_true", help="list the checks and stop")
-    parser.add_argument("--part", choices=PARTS, help="run one part of the suite `all`")
-    parser.add_argument("--list-parts", action="store_true", help="list those parts and stop")
+    parser.add_argument("--resume", action="store_true", help="skip what passed in the last run")
     options = parser.parse_args(arguments)
-    if options.list_parts:
-        for name, checks in PARTS.items():
-            names = ", ".join(check.name for check in checks)
-            print(f"{name:17} {names if len(checks) > 1 else checks[0].title}")
-        return 0
-    checks = PARTS[options.part] if options.part else SUITES[options.suite]
+    checks = SUITES[options.suite]
     if options.list:
-        print("\n".join(f"{check.name:17} {check.title}" for check in checks))
+        print("\n".join(f"{check.name:20} {check.title}" for check in checks))
         return 0
-    unknown = set(options.names) - {check.name for check in checks}
-    if unknown:
-        parser.error(f"no check named {', '.join(sorted(unknown))}; --list shows them")
+    known = [check.name for check in checks]
+    if unknown := sorted(set(options.names) - set(known)):
+        parser.error(f"no check named {', '.join(unknown)}; choose from: {', '.join(known)}")
     chosen = [check for check in checks if not options.names or check.name in options.names]
-    print(f"{options.part or options.suite} at commit {current_commit()}", flush=True)
+    commit = current_commit()
+    print(f"{options.suite} at commit {commit}", flush=True)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
     started = time.perf_counter()
-    results = run_all(chosen)
-    print(f"{len(results)} checks in {time.perf_counter() - started:.0f} s")
-    return summarise(results, "all" if options.part else options.suite)
+    cpu_before_s = machine_cpu_s()
+    try:
+        results = CheckRunner(LOGS / options.suite, commit).run_all(chosen, resume=options.resume)
+    except KeyboardInterrupt:
+        print(f"interrupted; continue with: make {options.suite} RESUME=1")
+        return 128 + signal.SIGINT
+    print_slowest(results)
+    print_time(options.suite, time.perf_counter() - started, machine_cpu_s() - cpu_before_s)
+    return summarise(results, options.suite)
 
 
 def current_commit() -> str:
@@ -77,57 +224,10 @@ def current_commit() -> str:
     return found.stdout.strip() or "unknown"
 
 
-def run_all(checks: Iterable[Check]) -> list[Result]:
-    """Run `checks` and print each result as it arrives."""
-    concurrent = [check for check in checks if check.concurrent]
-    sequential = [check for check in checks if not check.concurrent]
-    results = []
-    with ThreadPoolExecutor(WORKERS) as pool:
-        for future in as_completed([pool.submit(run_one, check) for check in concurrent]):
-            results.append(future.result())
-            report(results[-1])
-    for check in sequential:
-        results.append(run_one(check))
-        report(results[-1])
-    return results
-
-
-def run_one(check: Check) -> Result:
-    """Run one check within its timeout and write its output to `.tools/logs/` as it arrives."""
-    started = time.perf_counter()
-    if check.coverage:
-        shutil.rmtree(check.coverage, ignore_errors=True)
-        check.coverage.mkdir(parents=True)
-    environment = {**os.environ, **check.environment, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"}
-    # Without cached bytecode, every pytest process would rewrite every test module again.
-    environment.pop("PYTHONDONTWRITEBYTECODE", None)
-    LOGS.mkdir(parents=True, exist_ok=True)
-    log = LOGS / f"{check.name}.log"
-    with (
-        log.open("wb") as stream,
-        subprocess.Popen(
-            check.command,
-            cwd=ROOT,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=stream,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        ) as process,
-    ):
-        try:
-            ok = process.wait(timeout=check.limit_s) == 0
-        except subprocess.TimeoutExpired:
-            ok = False
-            interrupt(process)
-            stream.write(f"\nstopped: {check.name} ran longer than {check.limit_s} s\n".encode())
-        except KeyboardInterrupt:
-            interrupt(process)
-            raise
-    seconds = time.perf_counter() - started
-    output = ESCAPES.sub("", log.read_text(encoding="utf-8", errors="replace"))
-    passed, failed, skipped = counts(check, output, ok=ok)
-    return Result(check, ok, seconds, output, passed, failed, skipped)
+def machine_cpu_s() -> float:
+    """Return the CPU time of all processes. That of our children would miss detached services."""
+    user, nice, system = map(int, Path("/proc/stat").read_text(encoding="ascii").split()[1:4])
+    return (user + nice + system) / os.sysconf("SC_CLK_TCK")
 
 
 def interrupt(process: subprocess.Popen[bytes]) -> None:
@@ -139,54 +239,55 @@ def interrupt(process: subprocess.Popen[bytes]) -> None:
         os.killpg(process.pid, signal.SIGKILL)
 
 
-def counts(check: Check, output: str, *, ok: bool) -> tuple[int, int, int]:
-    """Return the numbers of passed, failed and skipped tests."""
-    if not check.counts_tests:
-        return int(ok), int(not ok), 0
-    passed, failed, errors, skipped = (
-        int(found[-1]) if (found := re.findall(rf"(\d+) {word}", summary_line(output))) else 0
-        for word in ("passed", "failed", "errors?", "skipped")
-    )
-    return passed, max(failed + errors, int(not ok)), skipped
+def print_tail(log: str) -> None:
+    """Print the end of a log, indented."""
+    for line in log.encode(errors="backslashreplace").decode().splitlines()[-SHOWN_LINES:]:
+        print(f"    {line[:SHOWN_COLUMNS]}", flush=True)
 
 
-def summary_line(output: str) -> str:
-    """Return pytest's summary line."""
-    lines = [line for line in output.splitlines() if re.search(r" in \d+\.\d+s", line)]
-    return lines[-1] if lines else ""
+def print_slowest(results: Sequence[Result]) -> None:
+    """Print the slowest tests of all checks."""
+    tests = [test for result in results for test in result.tests]
+    if tests:
+        print("slowest tests, with their fixtures:")
+    for test in sorted(tests, key=lambda test: -test.seconds)[:SHOWN_SLOWEST]:
+        print(f"{test.seconds:8.1f} s  {test.name[:SHOWN_COLUMNS]}")
 
 
-def report(result: Result) -> None:
-    """Print the result of a check, and the end of its output if it failed."""
-    mark = "ok" if result.ok else "FAILED"
-    print(
-        f"{result.check.name:17} {mark:7} {result.seconds:6.1f} s  {result.check.title}", flush=True
-    )
-    if result.ok:
-        return
-    lines = result.output.rstrip().splitlines()
-    if len(lines) > SHOWN_LINES:
-        log = (LOGS / f"{result.check.name}.log").relative_to(ROOT)
-        print(f"    ... {len(lines) - SHOWN_LINES} earlier lines are in {log}")
-    for line in lines[-SHOWN_LINES:]:
-        print(f"    {line[:SHOWN_COLUMNS]}")
-    sys.stdout.flush()
+def print_time(suite: str, seconds: float, cpu_s: float) -> None:
+    """Print the time used. An overrun is only a warning, because machines differ in speed."""
+    line = f"{seconds / 60:.1f} minutes, and {cpu_s / 60:.1f} CPU-minutes on this machine"
+    if budget := BUDGET_MINUTES.get(suite):
+        verdict = "OVER" if seconds > 60 * budget or cpu_s > 2 * 60 * budget else "within"
+        line += f": {verdict} the budget of {budget} minutes on two cores"
+    print(line)
 
 
 def summarise(results: Sequence[Result], suite: str = "test") -> int:
-    """Print the skipped tests, the failed checks and the total counts; return the exit status."""
+    """Print skipped, flaky and failed tests and the total counts; return the exit status."""
+    counts: Counter[str] = Counter()
     for result in results:
-        for line in re.findall(r"^SKIPPED .*", result.output, re.MULTILINE):
-            print(line[:SHOWN_COLUMNS])
-    failures = [result.check.name for result in results if not result.ok]
-    if failures:
-        repeat = f"make check SUITE={suite} CHECK={failures[0]}"
-        print(f"failed: {', '.join(failures)}; repeat with: {repeat}")
-    passed, failed, skipped = (
-        sum(getattr(result, kind) for result in results) for kind in ("passed", "failed", "skipped")
-    )
-    print(f"{passed} passed, {failed} failed" + (f", {skipped} skipped" if skipped else ""))
-    return 1 if failures else 0
+        skipped = [test for test in result.tests if test.outcome == "skipped"]
+        reasons = Counter(f"{test.name.partition('::')[0]}: {test.log}" for test in skipped)
+        for reason, count in reasons.items():
+            print(f"SKIPPED [{count}] {reason[:SHOWN_COLUMNS]}")
+        for test in result.failures:
+            print(f"{'FLAKY' if result.ok else 'FAILED'} {test.name}")
+            if result.ok:
+                print_tail(test.log)
+        counts.update(test.outcome for test in result.tests if test.outcome != "failed")
+        if not result.ok:
+            counts["failed"] += max(len(result.failures), 1)
+        elif result.tests:
+            counts["FLAKY"] += len(result.failures)
+        else:
+            counts["passed"] += 1
+    failed = [result.check.name for result in results if not result.ok]
+    if failed:
+        print(f"failed: {', '.join(failed)}; after a fix, run: make {suite} RESUME=1")
+    shown = ["passed", "failed", *(kind for kind in ("skipped", "FLAKY") if counts[kind])]
+    print(", ".join(f"{counts[kind]} {kind}" for kind in shown))
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":

@@ -1,42 +1,76 @@
-"""The suites of checks behind the `make test*` targets. `tools/check.py` runs them."""
+"""The suites of checks behind the `make test*` targets. `tools/check.py` runs them.
+
+The tests are divided into parts, and each part is one pytest process. It imports only its own
+tests, and starts each shared federation once. Long parts come first, so that all end together.
+"""
 
 import os
 import secrets
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 
-from tools.environment import CONDA_PREFIX, ML_VENV, ROOT, VENV
+from tools.environment import CONDA_PREFIX, ML_VENV, ROOT, TOOLS, VENV
 
-CHAOS = "tests/e2e/chaos/test_chaos.py"
-COVERAGE = ROOT / ".tools" / "coverage"
-SEEDS = 100
-"""Number of simulator seeds in `make test`."""
-SMOKE_TEST = "tests/e2e/test_smoke.py"
-COVERAGE_TIMEOUT_S = 600
-"""Timeout of one test under coverage, which makes Python code several times slower."""
-PART_LIMIT_S = 5_400
-"""Timeout of a check in `make test-all`. It is three times the longest expected duration."""
+COVERAGE = TOOLS / "coverage"
+BUDGET_MINUTES: Mapping[str, int] = {"test": 12, "test-all": 120, "test-hosts": 120}
+"""How long each suite may take on two cores, without the installation."""
+GUARANTEES = (
+    "tests/contract/etcd/",
+    "tests/contract/metering/",
+    "tests/contract/store/",
+    "tests/e2e/chaos/",
+    "tests/e2e/disks/",
+    "tests/e2e/test_data_path.py",
+    "tests/e2e/test_disconnect.py",
+    "tests/e2e/test_etcd_loss.py",
+    "tests/e2e/test_mixed_versions.py",
+    "tests/e2e/test_money.py",
+    "tests/e2e/test_saturated.py",
+    "tests/e2e/test_two_regions.py",
+    "tests/e2e/test_upgrade.py",
+    "tests/e2e/tour/",
+    "tests/integration/billing/",
+    "tests/integration/commit_loop/",
+    "tests/integration/edge_agent/test_survival.py",
+    "tests/integration/etcd/",
+    "tests/integration/federation/",
+    "tests/integration/regional/",
+    "tests/integration/replicas/",
+    "tests/integration/supervisor/",
+    "tests/simulation/",
+    "tests/unit/failure/",
+    "tests/unit/federation/",
+    "tests/unit/metering/",
+    "tests/unit/regional/",
+    "tests/unit/runtime/",
+    "tests/unit/wire/",
+)
+"""The tests of docs/internals/guarantees.md. A rare failure is what they look for, so they are
+never repeated."""
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
     """A command that passes if it exits with status 0.
 
-    Checks marked `concurrent` run two at a time; the rest run afterwards, one by one.
-    `counts_tests` means that the command is pytest. The directory `coverage` is emptied first, and
-    receives the coverage data.
+    Attributes:
+        tests: The test files, if the command is pytest.
+        alone: Whether it runs with nothing beside it, after the other checks.
+        limit_s: Its timeout, which only protects against hangs.
     """
 
     name: str
     title: str
     command: tuple[str, ...]
-    concurrent: bool = True
-    counts_tests: bool = False
-    coverage: Path | None = None
-    limit_s: int = 300
+    tests: tuple[str, ...] = ()
+    alone: bool = False
+    limit_s: int = 2_400
     environment: Mapping[str, str] = field(default_factory=dict)
+
+
+Parts = Mapping[str, tuple[str, tuple[str, ...]]]
+"""The title and the paths of each part. A file belongs to the part with the most specific path."""
 
 
 def _tool(name: str, *arguments: str) -> tuple[str, ...]:
@@ -47,69 +81,58 @@ def _module(name: str, *arguments: str) -> tuple[str, ...]:
     return (sys.executable, "-m", name, *arguments)
 
 
-def _pytest(name: str, title: str, *arguments: str) -> Check:
-    command = _module("pytest", "-q", "--no-header", "--durations=40", *arguments)
-    return Check(name, title, command, concurrent=False, counts_tests=True, limit_s=2_400)
+def _files(directory: str, names: str) -> tuple[str, ...]:
+    return tuple(f"tests/{directory}/test_{name}.py" for name in names.split())
 
 
-def _seeds(count: int, first: int = 0) -> Check:
-    arguments = ("--first-seed", str(first), "--seeds", str(count), "--jobs", "2")
+_TEST_FILES = [str(path.relative_to(ROOT)) for path in sorted(ROOT.glob("tests/**/test_*.py"))]
+
+
+def _pytest(name: str, title: str, marks: str, files: list[str]) -> Check:
+    assert files, f"{name} has no test files"
+    return Check(name, title, _module("pytest", "-q", "--no-header", "-m", marks), tuple(files))
+
+
+def _divide(parts: Parts, marks: str) -> tuple[Check, ...]:
+    owners = {path: name for name, (_, paths) in parts.items() for path in paths}
+    files: dict[str, list[str]] = {name: [] for name in parts}
+    for file in _TEST_FILES:
+        path = max(filter(file.startswith, owners), key=len)
+        files[owners[path]].append(file)
+    return tuple(_pytest(name, title, marks, files[name]) for name, (title, _) in parts.items())
+
+
+def _alone(name: str, title: str, marks: str) -> Check:
+    files = [file for file in _TEST_FILES if b"mark.alone" in (ROOT / file).read_bytes()]
+    return replace(_pytest(name, title, marks, files), alone=True)
+
+
+def _slow(check: Check) -> Check:
+    """Give a check more time and examples, and the software that only the slow suites install."""
+    environment = {
+        "INTERTIE_TEST_ML_PYTHON": str(ML_VENV / "bin" / "python"),
+        "INTERTIE_TEST_THOROUGH": "1",
+        "INTERTIE_CHAOS_S": "180",
+        "PATH": f"{os.environ.get('PATH', os.defpath)}:{CONDA_PREFIX / 'bin'}",
+    }
+    return replace(check, limit_s=10_800, environment=environment)
+
+
+def _seeds(name: str, count: int, first: int) -> Check:
+    arguments = ("--first-seed", str(first), "--seeds", str(count), "--jobs", "1")
     title = f"{count} simulated federations under faults, from seed {first}"
-    command = _module("tests.simulator", "fuzz", *arguments)
-    return Check("seeds", title, command, concurrent=False, limit_s=max(900, 3 * count))
-
-
-def _chaos(seconds: int) -> Check:
-    check = _pytest("chaos", f"real processes under faults for {seconds} s", "-s", CHAOS)
-    return replace(check, environment={"INTERTIE_CHAOS_S": str(seconds)})
+    return Check(name, title, _module("tests.simulator", "fuzz", *arguments))
 
 
 def _with_coverage(check: Check) -> Check:
-    command = _module("coverage", "run", *check.command[1:], f"--timeout={COVERAGE_TIMEOUT_S}")
-    directory = COVERAGE / check.name
-    environment = {**check.environment, "COVERAGE_FILE": str(directory / "data")}
-    return replace(
-        check, command=command, environment=environment, coverage=directory, limit_s=PART_LIMIT_S
-    )
+    """Measure a pytest run. Coverage makes Python code several times slower."""
+    command = _module("coverage", "run", *check.command[1:], "--timeout=600")
+    environment = {"COVERAGE_FILE": str(COVERAGE / "data")}
+    return replace(check, command=command, environment=environment, limit_s=10_800)
 
 
-def _ignore(*paths: str) -> tuple[str, ...]:
-    return tuple(f"--ignore={path}" for path in paths)
-
-
-def _files(directory: str, *names: str) -> tuple[str, ...]:
-    return tuple(f"tests/{directory}/test_{name}.py" for name in names)
-
-
-def _parallel(name: str, title: str, *paths: str) -> Check:
-    return _pytest(name, title, *_PARALLEL, "-m", "not alone and not heavy", *paths, *_REST)
-
-
-def _heavy(name: str) -> Check:
-    """Return the check of an entry of `_HEAVY`, without the paths that other entries name."""
-    title, paths = _HEAVY[name]
-    directories = tuple(f"{path}/" for path in paths)
-    taken = [
-        path for _, others in _HEAVY.values() for path in others if path.startswith(directories)
-    ]
-    environment = {
-        "INTERTIE_TEST_ML_PYTHON": str(ML_VENV / "bin" / "python"),
-        "PATH": f"{os.environ.get('PATH', os.defpath)}:{CONDA_PREFIX / 'bin'}",
-    }
-    check = _pytest(name, title, "-m", "heavy", *paths, *_ignore(*taken), *_REST)
-    return replace(check, limit_s=PART_LIMIT_S, environment=environment)
-
-
-_PARALLEL = ("-n", "3", "--dist", "loadscope", "--no-loadscope-reorder")
-"""Three workers keep two CPUs busy, because many tests wait for timers.
-
-Directories run one after another. An idle federation uses a tenth of a core, so the ones that the
-end-to-end tests share must not outlive them.
-"""
-_REST = _ignore("tests/packaging", "tests/guest", CHAOS)
-
-_LINT = (
-    Check("mypy", "strict type check", _module("mypy", "--no-error-summary")),
+_MYPY = Check("mypy", "strict type check", _module("mypy", "--no-error-summary"))
+_QUICK_LINT = (
     Check(
         "ruff", "style and likely errors", _tool("ruff", "check", "--output-format=concise", ".")
     ),
@@ -120,6 +143,7 @@ _LINT = (
     Check("protocol-break", "no breaking change", _module("tools.protocol", "breaking")),
     Check("generated", "generated documents are current", _module("tools.generated", "--check")),
 )
+_LINT = (_MYPY, *_QUICK_LINT)
 
 _SITE = Check(
     "site",
@@ -127,109 +151,107 @@ _SITE = Check(
     _module("mkdocs", "build"),
     environment={"NO_MKDOCS_2_WARNING": "1"},
 )
-_WHEEL = replace(
-    _pytest("wheel", "the built package, outside the checkout", "tests/packaging"),
-    concurrent=True,
-)
-_TESTS = _parallel("tests", "tests that may share the machine")
-_UNIT = _parallel(
-    "unit", "unit, contract and simulation tests", *_ignore("tests/integration", "tests/e2e")
-)
-_INTEGRATION = _parallel("integration", "one real service at a time", "tests/integration")
-_E2E = _parallel("e2e", "all services as real processes", "tests/e2e")
-_ALONE = _pytest("tests-alone", "tests that measure real time", "-m", "alone and not heavy", *_REST)
-_HEAVY: Mapping[str, tuple[str, tuple[str, ...]]] = {
-    "heavy": ("heavy unit, contract and simulation tests", ("tests",)),
-    "heavy-integration": ("heavy tests of one real service", ("tests/integration",)),
-    "differential": ("comparisons with podman, pip, uv and others", ("tests/differential",)),
-    "e2e-clusters": (
-        "Slurm, Kubernetes and pilots",
-        ("tests/e2e/operators", *_files("e2e", "pilots", "providers", "slurm")),
-    ),
-    "e2e-data": (
-        "checkpoints, inputs, outputs and disks",
+
+_PARTS: Parts = {
+    "e2e": ("all services as real processes, in one shared federation", ("tests/e2e/",)),
+    "e2e-devices": (
+        "federations with simulated devices or pilots",
         (
-            "tests/e2e/disks",
-            *_files("e2e", "checkpoints", "copies", "data", "data_path", "pipeline_s3"),
-            *_files("e2e", "pipelines", "s3", "s3_blob_root", "sharded_checkpoints"),
+            *_files("e2e", "device_load devices health pilots preemption providers recovery"),
+            *_files("e2e", "tariffs variants"),
         ),
     ),
-    "e2e-examples": (
+    "e2e-regions": (
+        "federations with several regions, or with sources of data and software",
+        _files("e2e", "checkpoint_waits copies data data_path software two_regions"),
+    ),
+    "agent": (
+        "real agents and supervisors",
+        ("tests/integration/edge_agent/", "tests/integration/supervisor/"),
+    ),
+    "servers": (
+        "a real federation or region",
+        ("tests/integration/federation/", "tests/integration/regional/"),
+    ),
+    "integration": ("all other tests of one real service", ("tests/integration/",)),
+    "unit": ("one module or domain", ("tests/unit/",)),
+    "contract": ("each implementation of an interface", ("tests/contract/",)),
+    "simulation": ("federations in virtual time", ("tests/simulation/",)),
+    "other": ("separate hosts, comparisons with other tools, and architecture", ("tests/",)),
+}
+_HEAVY_PARTS: Parts = {
+    "heavy-examples": (
         "the demo, the tutorials and the examples",
         (
-            "tests/e2e/tour",
-            *_files("e2e", "demo", "function_examples", "migration_guides"),
-            *_files("e2e", "pytorch_examples", "tutorials"),
+            "tests/e2e/tour/",
+            *_files("e2e", "demo function_examples migration_guides pytorch_examples tutorials"),
         ),
     ),
-    "e2e-services": (
+    "heavy-training": (
+        "distributed training on separate hosts",
+        _files("sites", "flower gangs launchers training"),
+    ),
+    "heavy-sites": ("all other tests on separate hosts", ("tests/sites/",)),
+    "heavy-services": (
         "services, the console, tunnels, links and workspaces",
         (
-            *("tests/e2e/console", "tests/e2e/services"),
-            *_files("e2e", "links", "port_forward", "ssh_and_cp", "workspaces"),
+            *("tests/e2e/console/", "tests/e2e/services/"),
+            *_files("e2e", "links port_forward ssh_and_cp workspaces"),
         ),
     ),
-    "e2e-faults": (
-        "crashes, failing devices, recovery and upgrades",
+    "heavy-e2e": ("all other heavy end-to-end tests", ("tests/e2e/",)),
+    "heavy-integration": ("heavy tests of one real service", ("tests/integration/",)),
+    "heavy-data": (
+        "checkpoints, inputs, outputs and disks",
         (
-            "tests/e2e/chaos",
-            *_files("e2e", "diagnosis", "function_failures", "health", "mixed_versions"),
-            *_files("e2e", "preemption", "recovery", "region_clock", "shutdown", "upgrade"),
+            "tests/e2e/disks/",
+            *_files("e2e", "checkpoints copies data data_path pipeline_s3 pipelines"),
+            *_files("e2e", "s3 s3_blob_root sharded_checkpoints"),
         ),
     ),
-    "e2e-other": ("all other heavy end-to-end tests", ("tests/e2e",)),
-    "sites-training": (
-        "distributed training on separate hosts",
-        _files("sites", "flower", "gangs", "launchers", "training"),
+    "heavy-faults": (
+        "failing devices, recovery, pilots and upgrades",
+        (
+            *_files("e2e", "diagnosis function_failures health mixed_versions pilots"),
+            *_files("e2e", "preemption providers recovery region_clock shutdown"),
+        ),
     ),
-    "sites": ("all other tests on separate hosts", ("tests/sites",)),
+    "heavy-differential": ("comparisons with podman, pip, uv and others", ("tests/differential/",)),
+    "heavy-other": ("the wheels, and heavy unit, contract and simulation tests", ("tests/",)),
 }
-"""Titles and paths of the checks with heavy tests. A file belongs to its most specific path."""
-_GUEST = replace(
-    _pytest("guest", "nodes on Debian's kernel and systemd", "tests/guest"),
-    limit_s=10_800,  # The CPU is emulated, and the first run builds the images.
+_HOST_PARTS: Parts = {
+    "clusters": ("Slurm and Kubernetes", ("tests/",)),
+    "guest": ("nodes on Debian's kernel and systemd", ("tests/guest/",)),
+}
+
+_QUICK = "not heavy and not hosts"
+_TESTS = (
+    *_divide(_PARTS, f"{_QUICK} and not alone"),
+    _alone("alone", "tests that measure real time", f"{_QUICK} and alone"),
 )
-_PROPERTIES = replace(
-    _pytest("properties", "property tests with new examples", *_PARALLEL, "-m", "hypothesis"),
+_SEEDS = _seeds("seeds", 20, first=0)
+_HEAVY = (
+    *_divide(_HEAVY_PARTS, "heavy and not hosts and not alone"),
+    _seeds("more-seeds", 980, first=20),
+    Check("mutants", "the simulator detects every mutant", _module("tests.simulation.mutants")),
+    _alone("heavy-alone", "chaos, and other faults in real time", "heavy and not hosts and alone"),
+)
+_SMOKE = _pytest("smoke", "one end-to-end task", _QUICK, ["tests/e2e/test_smoke.py"])
+_PROPERTIES = Check(
+    "properties",
+    "property tests with new examples",
+    _module("pytest", "-q", "-n", "2", "-m", "hypothesis"),
     environment={"INTERTIE_TEST_EXPLORE": "1"},
 )
-_FAST = _pytest(
-    "tests",
-    "unit tests and one end-to-end task",
-    *_PARALLEL,
-    *("-m", "not heavy", SMOKE_TEST, "tests/unit", "tests/test_architecture.py"),
-)
-_MUTANTS = Check(
-    "mutants",
-    "the simulator detects every mutant",
-    _module("tests.simulation.mutants", "--jobs", "2"),
-    concurrent=False,
-    limit_s=PART_LIMIT_S,
-)
-_COVERAGE = Check(
-    "coverage",
-    "minimum branch coverage in the parts unit, integration, e2e and alone",
-    _module("tools.coverage_floor"),
-    concurrent=False,
-    limit_s=PART_LIMIT_S,  # It combines the data of thousands of processes.
-)
-
-PARTS: Mapping[str, tuple[Check, ...]] = {
-    "static": (*_LINT, _SITE, _WHEEL),
-    **{check.name: (_with_coverage(check),) for check in (_UNIT, _INTEGRATION, _E2E)},
-    "alone": (_with_coverage(_ALONE), _with_coverage(_chaos(seconds=180))),
-    "coverage": (_COVERAGE,),
-    "simulator": (_seeds(1_000), _MUTANTS),
-    **{name: (_heavy(name),) for name in _HEAVY},
-    "guest": (_GUEST,),
-}
-"""The parts of `make test-all`. Only `coverage` depends on other parts."""
+_FLOORS = Check("floors", "minimum branch coverage", _module("tools.coverage_floor"), alone=True)
 
 SUITES: Mapping[str, tuple[Check, ...]] = {
     "lint": _LINT,
-    "fast": (*_LINT, _seeds(20), _FAST),
-    "test": (*_LINT, _SITE, _WHEEL, _seeds(SEEDS), _TESTS, _ALONE, _chaos(seconds=45)),
-    "all": tuple(check for checks in PARTS.values() for check in checks),
-    "explore": (_PROPERTIES, _seeds(SEEDS, first=secrets.randbelow(10**9))),
+    "test-fast": (*(check for check in _TESTS if check.name == "unit"), *_LINT, _SEEDS, _SMOKE),
+    "test": (_MYPY, *_TESTS, _SEEDS, *_QUICK_LINT),
+    "test-all": (*map(_slow, (*_HEAVY, *_TESTS)), *_LINT, _SEEDS, _SITE),
+    "test-hosts": tuple(replace(_slow(each), alone=True) for each in _divide(_HOST_PARTS, "hosts")),
+    "coverage": (*map(_with_coverage, _TESTS), _FLOORS),
+    "explore": (_PROPERTIES, _seeds("seeds", 100, first=secrets.randbelow(10**9))),
 }
-"""The checks of `make lint`, `test-fast`, `test`, `test-all` and `explore`."""
+"""The checks of each target of the Makefile."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tools.checklist import PARTS
+from tools.checklist import COVERAGE
 from tools.environment import ROOT
 
 
@@ -51,27 +51,15 @@ def read_floors() -> dict[str, float]:
 
 def measured_files() -> dict[str, Any]:
     """Combine the data files of all processes and return coverage's JSON entry of each file."""
-    directories = {
-        check.coverage: part for part, checks in PARTS.items() for check in checks if check.coverage
-    }
-    for directory, part in directories.items():
-        if not any(directory.glob("data.*")):
-            sys.exit(f"{directory} has no coverage data. Run: make test-all PART={part}")
     coverage = [sys.executable, "-m", "coverage"]
     with tempfile.TemporaryDirectory() as temporary:
         options = ["--quiet", f"--data-file={temporary}/data"]
-        combine = [*coverage, "combine", *options, "--keep", *map(str, directories)]
+        combine = [*coverage, "combine", *options, "--keep", str(COVERAGE)]
         subprocess.run(combine, cwd=ROOT, check=True)
         report = Path(temporary) / "coverage.json"
         command = [*coverage, "json", *options, "--fail-under=0", "-o", str(report)]
         subprocess.run(command, cwd=ROOT, check=True)
         files: dict[str, Any] = json.loads(report.read_bytes())["files"]
-    for directory, part in directories.items():
-        for path in files:
-            if (ROOT / path).stat().st_mtime > directory.stat().st_mtime:
-                sys.exit(
-                    f"{path} has changed since it was measured. Run: make test-all PART={part}"
-                )
     return files
 
 

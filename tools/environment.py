@@ -91,7 +91,7 @@ SLURM_PROGRAMS = {
     "slurmctld": ("slurmctld",),
     "slurmd": ("slurmd",),
 }
-"""Only `make test-all` and the benchmarks need these."""
+"""Only `make test-hosts` and the benchmarks need these."""
 KUBERNETES_PROGRAMS = {
     "buildah": ("buildah",),
     "containerd": ("containerd",),
@@ -109,7 +109,7 @@ GUEST_PROGRAMS = {
     "rsync": ("rsync",),
     "ssh": ("openssh-client",),
 }
-"""These build and run the guests of `make test-guest`."""
+"""These build and run the guests of `make test-hosts`."""
 DEBIAN_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 """Verifies the packages of the guests. Ubuntu does not install it by default.
 
@@ -124,7 +124,7 @@ CONDA_PROGRAMS = {
     "llama-server": "llama.cpp=*=cpu*",
     "weed": "seaweedfs",
 }
-"""The conda-forge package of each program that only `make test-all` needs."""
+"""The conda-forge package of each program that only the slow suites need."""
 DEBIAN_POSTGRES = Path("/usr/lib/postgresql")
 """Debian installs PostgreSQL's server programs here, outside PATH."""
 
@@ -153,7 +153,7 @@ done
 
 
 def main(purpose: str) -> int:
-    """Update the environment for `purpose`: `demo`, `test`, `guest`, `heavy` or `figures`."""
+    """Update the environment for `purpose`: `demo`, `test`, `heavy`, `hosts` or `figures`."""
     install_debian_packages(missing_packages(purpose))
     install_python_packages(with_tools=purpose != "demo")
     compile_sources()
@@ -163,22 +163,23 @@ def main(purpose: str) -> int:
         install_buf()
         install_mermaid()
         install_aws_tools()
-    if purpose == "heavy":
+    if purpose in ("heavy", "hosts"):
         install_heavy_software()
+    if purpose == "heavy":
+        install_flower()
         install_focus_validator()
         install_axe()
     return 0
 
 
 def install_heavy_software() -> None:
-    """Install the third-party software of `make test-all` into `.tools/`."""
+    """Install the third-party software of the slow suites into `.tools/`."""
     if not all((CONDA_PREFIX / "bin" / name).exists() for name in CONDA_PROGRAMS):
         if shutil.which("micromamba") is None:
-            sys.exit("make test-all needs micromamba on PATH: see https://mamba.readthedocs.io")
+            sys.exit("this suite needs micromamba on PATH: see https://mamba.readthedocs.io")
         progress("installing Kubernetes, Helm, grpcurl, llama.cpp and SeaweedFS into .tools/")
         create = ["micromamba", "create", "-qy", "-p", str(CONDA_PREFIX), "-c", "conda-forge"]
         subprocess.run([*create, *CONDA_PROGRAMS.values()], check=True)
-    install_flower()
     if not ML_VENV.exists():
         progress("installing PyTorch, Transformers and Lightning into .tools/")
         # Tasks run under their own user IDs, which cannot reach a Python in a home directory.
@@ -214,7 +215,7 @@ def install_aws_tools() -> None:
     create = [sys.executable, "-m", "venv", "--clear", "--without-pip", str(AWS_VENV)]
     subprocess.run(create, check=True)
     pip = [str(VENV / "bin" / "python"), "-m", "pip", "--python", str(AWS_VENV)]
-    subprocess.run([*pip, "install", "-qq", "--group", "aws"], check=True, cwd=ROOT)
+    subprocess.run([*pip, "install", "-qq", "--no-compile", "--group", "aws"], check=True, cwd=ROOT)
     stamp.write_text(environment_digest(), encoding="ascii")
 
 
@@ -240,10 +241,9 @@ def missing_packages(purpose: str) -> list[str]:
     if purpose == "test" and not (buf_program().exists() and MERMAID.exists()):
         programs |= {"node": ("nodejs",), "npm": ("npm",)}
     if purpose == "heavy":
-        programs |= SLURM_PROGRAMS | KUBERNETES_PROGRAMS | BROWSER_PROGRAMS
-    needs_guest = purpose in ("guest", "heavy")
-    if needs_guest:
-        programs |= GUEST_PROGRAMS
+        programs |= BROWSER_PROGRAMS | {"mmdebstrap": ("mmdebstrap",)}
+    if purpose == "hosts":
+        programs |= SLURM_PROGRAMS | KUBERNETES_PROGRAMS | GUEST_PROGRAMS
     search = f"{os.environ.get('PATH', '')}:/usr/sbin"  # Only root has it in PATH on Debian.
     missing = [
         package
@@ -256,7 +256,7 @@ def missing_packages(purpose: str) -> list[str]:
         missing.append("libnss-wrapper")
     if purpose == "heavy" and not Path("/usr/lib/python3/dist-packages/mpi4py").exists():
         missing += ["openmpi-bin", "python3-mpi4py"]
-    if needs_guest and not DEBIAN_KEYRING.exists():
+    if purpose in ("heavy", "hosts") and not DEBIAN_KEYRING.exists():
         missing.append("debian-archive-keyring")
     if importlib.util.find_spec("ensurepip") is None:
         missing.append(f"python{sys.version_info.major}.{sys.version_info.minor}-venv")

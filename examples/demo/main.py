@@ -15,7 +15,7 @@ import typer
 from devcluster.cluster import Cluster
 from devcluster.configs import has_sandbox
 from devcluster.plan import read_plan
-from devcluster.readiness import wait_connected
+from devcluster.readiness import wait_ready
 from edge_agent.run_files.tree_pool import remove_tree
 from examples.demo.billing import bill
 from examples.demo.report import Report
@@ -135,7 +135,7 @@ def _start(cluster: Cluster, report: Report) -> None:
         replace(cluster.description, fake_gpus="H100:2", same_user=not is_sandboxed)
     )
     cluster.up(plan=plan)
-    wait_connected(cluster)
+    wait_ready(cluster)
     running = cluster.processes.alive()
     report.check(
         len(running) == len(cluster.names),

@@ -20,6 +20,8 @@ import intertie
 from tests.support.cluster import RealCluster, make_cluster
 from tests.support.functions import SCRIPTS
 
+pytestmark = pytest.mark.heavy
+
 CASES = SCRIPTS / "differential"
 LIBRARIES = ("numpy", "pandas", "pillow", "pyarrow")
 INCLUDED = {
@@ -124,7 +126,6 @@ def test_a_script(cluster: RealCluster, tmp_path: Path) -> None:
     compare(cluster, tmp_path, "standard", "script")
 
 
-@pytest.mark.heavy
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("table", "caller"),
@@ -136,7 +137,6 @@ def test_other_callers_and_libraries(
     compare(cluster, tmp_path, table, caller, packages)
 
 
-@pytest.mark.heavy
 def test_workers_follow_the_requirements_file(
     cluster: RealCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

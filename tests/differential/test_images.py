@@ -26,7 +26,10 @@ from tests.support.software_cluster import SoftwareCluster, software_cluster
 from tests.support.tutorial import ROOT
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can map a range of user IDs")
+pytestmark = [
+    pytest.mark.heavy,
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can map a range of user IDs"),
+]
 
 
 @pytest.fixture(scope="module")
@@ -125,9 +128,7 @@ async def compare(case: ImageCase, image: str, user: User, podman: Podman, base:
     assert (await user.logs(task)).decode() == stdout
 
 
-@pytest.mark.parametrize(
-    "name", [*FAST, *(pytest.param(name, marks=pytest.mark.heavy) for name in SLOW)]
-)
+@pytest.mark.parametrize("name", [*FAST, *SLOW])
 async def test_image_runs_as_in_podman(
     name: str, site: SoftwareCluster, user: User, podman: Podman, tmp_path: Path
 ) -> None:
@@ -135,7 +136,6 @@ async def test_image_runs_as_in_podman(
     await compare(case, push(site, case.config, case.program), user, podman, tmp_path)
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("name", DEBIAN)
 async def test_debian_runs_as_in_podman(
     name: str, redis_image: str, user: User, podman: Podman, tmp_path: Path
@@ -143,7 +143,6 @@ async def test_debian_runs_as_in_podman(
     await compare(DEBIAN[name], redis_image, user, podman, tmp_path)
 
 
-@pytest.mark.heavy
 async def test_redis_recipe(redis_image: str, user: User, tmp_path: Path) -> None:
     text = recipe("# redis.yaml").replace("redis:7", redis_image)
     task = await user.create(parse_spec(text.encode()))
@@ -188,7 +187,6 @@ async def test_second_user_is_private_to_its_run_and_is_accounted_for(
     await eventually(lambda: not any(each.parents[1].exists() for each in results), what="cleanup")
 
 
-@pytest.mark.heavy
 async def test_relative_cwd_is_in_the_work_directory(user: User, tmp_path: Path) -> None:
     (tmp_path / "src").mkdir()
     (tmp_path / "src/input").write_text("text")
@@ -200,7 +198,6 @@ async def test_relative_cwd_is_in_the_work_directory(user: User, tmp_path: Path)
     assert "run.cwd" in task.message
 
 
-@pytest.mark.heavy
 async def test_second_user_resumes_its_checkpoint_and_exports_to_s3(tmp_path: Path) -> None:
     text = """umask 077; cd /intertie/checkpoint
         if [ -d own ]; then echo second >> own/state; cp own/state ../out; exit; fi

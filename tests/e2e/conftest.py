@@ -1,7 +1,7 @@
 """Federations of real processes for end-to-end tests.
 
 A start takes seconds, so the tests of one pytest process share a federation. Processes that a test
-killed or froze are restored after it.
+killed or froze are restored before the next one.
 """
 
 import os
@@ -13,8 +13,11 @@ from pathlib import Path
 import pytest
 
 from intertie.base.clock import SystemIds
-from tests.support.cluster import RealCluster, User, connect, make_cluster
+from tests.support.cluster import SHORT_LEASES, RealCluster, User, connect, make_cluster
 from tests.support.process_log import create_process_log
+
+CALLER_MARKS = [pytest.mark.heavy] if os.geteuid() == 0 else []
+"""Without root, tasks can only run as the caller, so `make test` needs that case."""
 
 
 @pytest.fixture(scope="session")
@@ -26,13 +29,25 @@ def commit_points() -> Iterator[Path]:
 
 
 @pytest.fixture(scope="package")
-def shared_cluster(commit_points: Path) -> Iterator[RealCluster]:
+def shared_cluster() -> Iterator[RealCluster]:
+    """The federation of most tests: one region with two nodes."""
+    yield from _running(make_cluster())
+
+
+@pytest.fixture(scope="package")
+def short_lease_cluster(commit_points: Path) -> Iterator[RealCluster]:
+    """The federation of tests with the mark `short_leases`. It can also crash at a commit."""
     cluster = make_cluster()
+    cluster.leases = SHORT_LEASES
     paths = [str(Path(__file__).with_name("commit_points")), os.environ.get("PYTHONPATH", "")]
     cluster.processes.environment = {
         "PYTHONPATH": os.pathsep.join(filter(None, paths)),
         "INTERTIE_COMMIT_POINTS": str(commit_points),
     }
+    yield from _running(cluster)
+
+
+def _running(cluster: RealCluster) -> Iterator[RealCluster]:
     try:
         cluster.up(cluster.agents)
         yield cluster
@@ -41,11 +56,12 @@ def shared_cluster(commit_points: Path) -> Iterator[RealCluster]:
 
 
 @pytest.fixture
-def cluster(shared_cluster: RealCluster) -> Iterator[RealCluster]:
-    """Return the shared federation, with every process running."""
-    shared_cluster.heal()
-    yield shared_cluster
-    shared_cluster.heal()
+def cluster(request: pytest.FixtureRequest, has_short_leases: bool) -> RealCluster:
+    """Return a shared federation that is ready."""
+    name = "short_lease_cluster" if has_short_leases else "shared_cluster"
+    shared: RealCluster = request.getfixturevalue(name)
+    shared.heal()
+    return shared
 
 
 @pytest.fixture
@@ -79,19 +95,15 @@ def liveness_file(cluster: RealCluster) -> Path:
     return create_process_log(cluster.layout.root)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def caller_cluster() -> Iterator[RealCluster]:
     """A second shared federation, whose tasks run as the user who runs the tests."""
     cluster = make_cluster()
     cluster.per_task_users = False
-    try:
-        cluster.up(cluster.agents)
-        yield cluster
-    finally:
-        cluster.end()
+    yield from _running(cluster)
 
 
-@pytest.fixture(params=["per-task-user", "caller"])
+@pytest.fixture(params=["per-task-user", pytest.param("caller", marks=CALLER_MARKS)])
 def each_cluster(request: pytest.FixtureRequest) -> RealCluster:
     """Run a test twice: with a user ID per task, and with tasks run as the caller."""
     per_task = request.param == "per-task-user"

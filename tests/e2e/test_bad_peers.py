@@ -95,6 +95,7 @@ def test_agent_journal_of_a_newer_version_is_refused_unchanged(
 
 
 @pytest.mark.parametrize("name", sorted(MODULES))
+@pytest.mark.heavy
 def test_port_in_use_is_reported(cluster: RealCluster, tmp_path: Path, name: str) -> None:
     port = getattr(cluster.description, name).grpc
     ended = run(cluster, name, f"state_dir={tmp_path}", f"listen=127.0.0.1:{port}")
@@ -104,6 +105,7 @@ def test_port_in_use_is_reported(cluster: RealCluster, tmp_path: Path, name: str
 
 
 @pytest.mark.parametrize("name", sorted(MODULES))
+@pytest.mark.heavy
 def test_state_directory_is_locked_by_one_process(cluster: RealCluster, name: str) -> None:
     ended = run(cluster, name, "listen=127.0.0.1:0")
     assert ended.returncode != 0

@@ -86,6 +86,7 @@ async def test_exceeded_disk_quota_holds_the_task(user: User) -> None:
     assert (await user.wait(again)).state is TaskState.CANCELLED
 
 
+@pytest.mark.heavy
 async def test_gigabyte_of_output_is_bounded_and_readable_by_offset(user: User) -> None:
     script = f"yes 0123456 | head -c {GIB}; echo the end"
     ended = await user.wait(await user.submit(script, large=True))
@@ -196,6 +197,8 @@ async def test_a_task_is_cancelled_while_its_files_are_staged(user: User, tmp_pa
 
 
 @pytest.mark.heavy
+@pytest.mark.alone
+@pytest.mark.short_leases
 async def test_task_in_unknown_state_is_cancelled_when_its_region_returns(
     user: User, cluster: RealCluster
 ) -> None:

@@ -11,7 +11,7 @@ from intertie.model.spec import CheckpointSpec, IfUnavailable, Placement
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task
 from intertie.sdk.client import Client
-from tests.support.cluster import RealCluster, User, make_cluster, separate_regions
+from tests.support.cluster import DEV_LEASES, RealCluster, User, make_cluster, separate_regions
 
 ADMIN = ("--context", "dev-admin")
 TRAIN = """
@@ -26,6 +26,7 @@ async def sites() -> AsyncIterator[tuple[RealCluster, User]]:
     place = {"jurisdiction": "DE", "coordinates": (50, 9), "agents": 1}
     plan = {"federation": "east", "region": [{"id": id_, **place} for id_ in ("west", "east")]}
     cluster = make_cluster()
+    cluster.leases = DEV_LEASES
     separate_regions(cluster)
     try:
         await asyncio.to_thread(cluster.up, plan=ClusterPlan.model_validate(plan))
@@ -47,6 +48,7 @@ def waits_for_checkpoint(task: Task) -> bool:
 
 
 @pytest.mark.timeout(400)
+@pytest.mark.heavy
 async def test_a_task_waits_for_its_checkpoint_unless_its_owner_gives_it_up(
     sites: tuple[RealCluster, User], tmp_path: Path
 ) -> None:

@@ -18,7 +18,14 @@ from intertie.model.spec import CheckpointSpec, DataItem, Placement, Residency, 
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
-from tests.support.cluster import LARGE, RealCluster, User, make_cluster, separate_regions
+from tests.support.cluster import (
+    DEV_LEASES,
+    LARGE,
+    RealCluster,
+    User,
+    make_cluster,
+    separate_regions,
+)
 from tests.support.waiting import eventually
 
 REGION = """
@@ -44,14 +51,12 @@ echo first run; echo "$1" > state; sleep 600"""
 
 @contextlib.asynccontextmanager
 async def federation(
-    *regions: str, east_space: str = "", default_timing: bool = False
+    *regions: str, east_space: str = ""
 ) -> AsyncIterator[tuple[RealCluster, User]]:
     cluster = make_cluster()
+    cluster.leases = DEV_LEASES
     plan = cluster.layout.root / "regions.toml"
     plan.write_text('federation = "east"\n' + "".join(regions))
-    if default_timing:
-        for name in ("federation", "region"):
-            del cluster.changes[name]["timing"]
     for name in ("west", "east", "abroad"):
         cluster.changes[name] = dict(cluster.changes["region"])
     if east_space:
@@ -257,8 +262,7 @@ async def test_trainer_loses_at_most_one_interval_and_the_delay_of_the_copy() ->
     # It saves every 10 steps, and its first run stops working at step 35.
     program = (Path(__file__).parents[1] / "data/checkpoints/trainer_job.py").read_text()
     env = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1", "USER": "task"}
-    # With the 6 s lease of other tests, a node that stalls under load would lose the first run.
-    async with federation(WEST, EAST, default_timing=True) as (cluster, user):
+    async with federation(WEST, EAST) as (cluster, user):
         command, checkpoint = (python, "-uc", program), CheckpointSpec(interval=5_000)
         fields = {"resources": LARGE, "placement": IN_WEST, "checkpoint": checkpoint}
         spec = user.spec("", command=command, env=env)

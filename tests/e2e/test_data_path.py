@@ -324,6 +324,7 @@ async def test_results_of_an_unrestricted_task_bypass_the_federation(
     assert path.read_bytes() not in received(cluster, ["federation"])[0].read_bytes()
 
 
+@pytest.mark.heavy
 async def test_arrays_batches_and_repeated_requests_keep_the_payload_in_the_eu(
     cluster: RealCluster, user: User, ids: SystemIds
 ) -> None:
@@ -504,6 +505,7 @@ async def test_a_third_region_fetches_the_payload_after_one_copy_is_lost(
     assert leaked(cluster, marks) == set()
 
 
+@pytest.mark.heavy
 async def test_outputs_reach_the_next_task_in_another_region_and_keep_their_residency(
     cluster: RealCluster, tmp_path: Path
 ) -> None:

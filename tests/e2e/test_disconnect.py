@@ -16,7 +16,7 @@ from tests.support.cluster import RealCluster, User, last_run
 from tests.support.process_log import LOG_SCRIPT, overlaps, read_lifetimes
 from tests.support.waiting import eventually, let_pass
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.short_leases, pytest.mark.alone]
 
 AGENT_LEASE_S, REGION_LEASE_S = 6.0, 8.0
 TRAIN = (
@@ -105,6 +105,7 @@ async def test_move_run_leaves_a_killed_node_after_its_lease_expires(
     await finish(user, cluster, [task], liveness_file)
 
 
+@pytest.mark.heavy
 async def test_frozen_agent_stops_move_runs_but_not_stay_runs(
     user: User, cluster: RealCluster, liveness_file: Path
 ) -> None:
@@ -126,6 +127,7 @@ async def test_frozen_agent_stops_move_runs_but_not_stay_runs(
     await finish(user, cluster, [stay, move], liveness_file)
 
 
+@pytest.mark.heavy
 async def test_run_survives_a_killed_agent_and_ends_once(
     user: User, cluster: RealCluster, liveness_file: Path
 ) -> None:
@@ -157,6 +159,7 @@ async def test_runs_of_a_killed_supervisor_restart_with_a_new_token(
     await finish(user, cluster, [task], liveness_file)
 
 
+@pytest.mark.heavy
 async def test_partition_from_the_federation_stops_only_move_runs_until_it_heals(
     user: User, cluster: RealCluster, liveness_file: Path
 ) -> None:
@@ -177,6 +180,7 @@ async def test_partition_from_the_federation_stops_only_move_runs_until_it_heals
     assert last_run(ended[0]).outcome is Outcome.CANCELLED
 
 
+@pytest.mark.heavy
 async def test_run_survives_restarts_of_region_and_federation(
     user: User, cluster: RealCluster, liveness_file: Path
 ) -> None:

@@ -10,7 +10,7 @@ from serverlib.etcd.client import EtcdClient
 from tests.support.cluster import RealCluster, User
 from tests.support.waiting import eventually, let_pass
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.heavy, pytest.mark.short_leases, pytest.mark.alone]
 
 TTL_S = 3
 OUTAGE_S = float(os.environ.get("INTERTIE_TEST_ETCD_AWAY_S", TTL_S + 2))

@@ -135,6 +135,7 @@ async def test_a_gang_fails_only_for_an_output_that_no_rank_wrote(user: User) ->
     assert "the output 2 was not written" in ended.message
 
 
+@pytest.mark.heavy
 async def test_a_gap_in_a_log_is_marked_with_its_size(cluster: RealCluster, user: User) -> None:
     task = await user.submit("seq 2500000")
     await user.wait(task)
@@ -187,6 +188,7 @@ async def test_many_small_files_travel_in_bundles_on_every_hop(user: User, tmp_p
         await asyncio.to_thread(subprocess.run, diff, cwd=tmp_path, check=True)
 
 
+@pytest.mark.heavy
 async def test_large_files_travel_in_chunks_on_every_hop(user: User, tmp_path: Path) -> None:
     content = random.Random(1).randbytes(2 * CHUNK_BYTES + 5)
     (tmp_path / "work").mkdir()
@@ -221,6 +223,7 @@ async def test_a_model_that_is_not_kept_is_named(user: User, path: str) -> None:
     assert f"were not kept: '{path}' (" in task.message
 
 
+@pytest.mark.heavy
 async def test_a_repeated_download_continues_within_a_file(user: User, tmp_path: Path) -> None:
     script = f'{OUT}head -c 20M /dev/urandom | tee "$INTERTIE_CHECKPOINT_DIR/a" a | sha256sum'
     spec = changed(user.spec(script), resources=changed(SMALL_DISK, disk=64 << 20))

@@ -3,6 +3,8 @@
 import asyncio
 from itertools import islice
 
+import pytest
+
 from intertie.errors import CallerError
 from intertie.model.spec import Gang, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, TaskState
@@ -14,6 +16,7 @@ def pids(cluster: RealCluster) -> set[int]:
     return {process.pid for process in cluster.processes.alive().values()}
 
 
+@pytest.mark.heavy
 async def test_generated_calls_are_answered(cluster: RealCluster, user: User) -> None:
     before = pids(cluster)
     drawn = islice(calls.calls(seed=1), 100)

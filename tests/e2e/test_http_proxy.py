@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from devcluster.readiness import wait_connected
+from devcluster.readiness import wait_ready
 from intertie.errors import IntertieError
 from tests.support.cluster import RealCluster, make_cluster
 from tests.support.tcp import tcp_server
@@ -25,14 +25,14 @@ def test_a_dead_proxy_spares_loopback_and_is_named_otherwise(
 
     def only_the_remote_agent_fails() -> bool:
         with pytest.raises(IntertieError) as caught:
-            wait_connected(cluster, timeout_s=0)
+            wait_ready(cluster, timeout_s=0)
         assert "agent-2 did not connect" in caught.value.message
         assert "through the proxy 127.0.0.1:9 (grpc_proxy)" in caught.value.message
         assert "hunter2" not in caught.value.message
         return True
 
     try:
-        cluster.up(2)
+        cluster.up(2, wait=False)
         eventually_sync(only_the_remote_agent_fails, what="an error that names the proxy")
     finally:
         cluster.end()

@@ -168,9 +168,10 @@ async def site(empty_region: RealCluster) -> AsyncIterator[Site]:
     [
         pytest.param({}, True, id="slurm"),
         pytest.param(NO_SANDBOX, True, id="slurm-without-sandbox", marks=pytest.mark.heavy),
-        pytest.param(NO_SANDBOX, False, id="kubernetes", marks=pytest.mark.heavy),
+        pytest.param(NO_SANDBOX, False, id="kubernetes"),
     ],
 )
+@pytest.mark.heavy
 async def test_preempted_task_resumes_on_another_pilot_without_using_an_attempt(
     site: Site, env: dict[str, str], signals_all: bool, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -374,6 +375,7 @@ class Thief:
         return False
 
 
+@pytest.mark.heavy
 async def test_identity_of_a_pilot_reads_only_its_own_blobs_and_ends_with_it(site: Site) -> None:
     owner, other, data = Thief(), Thief(), b"the data of one project"
     sha256 = hashlib.sha256(data).hexdigest()

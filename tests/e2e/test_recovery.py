@@ -48,7 +48,6 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[RealCluster]:
 @pytest.fixture
 async def user(cluster: RealCluster) -> AsyncIterator[User]:
     async with connect(cluster) as user:
-        await user.wait_for_nodes(len(cluster.description.agents))
         yield user
 
 

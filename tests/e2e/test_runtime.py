@@ -17,7 +17,7 @@ from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from tests.support import unprivileged
-from tests.support.cluster import RealCluster, Tables, User, connect
+from tests.support.cluster import RealCluster, User, connect
 
 WRAPPERS = {
     "root": (),
@@ -36,13 +36,6 @@ class RestrictedCluster(RealCluster):
         self.layout.root.chmod(0o711)
         self.mode = mode
 
-    def _config(self, name: str) -> Tables:
-        tables = super()._config(name)
-        if name in self.description.agents:
-            first = 305_000 + 1_000 * list(self.description.agents).index(name)
-            tables[""] = {**tables[""], "uid_base": first}
-        return tables
-
     def _argv(self, name: str) -> list[str]:
         if name not in self.description.agents:
             return super()._argv(name)
@@ -58,7 +51,7 @@ class RestrictedCluster(RealCluster):
     scope="module",
     params=[
         "shared_cluster",
-        "caller_cluster",
+        pytest.param("caller_cluster", marks=pytest.mark.heavy),
         *(pytest.param(mode, marks=pytest.mark.heavy) for mode in WRAPPERS),
     ],
 )

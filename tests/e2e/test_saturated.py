@@ -8,7 +8,7 @@ from intertie.model.states import Reachability, TaskState
 from tests.support.cluster import User, last_run
 from tests.support.waiting import let_pass
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.short_leases, pytest.mark.alone]
 
 LEASES_S = 2 * 8.0
 """Two region leases, which is more than two agent leases."""

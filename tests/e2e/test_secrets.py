@@ -145,12 +145,12 @@ def regions() -> Iterator[Cluster]:
     root.chmod(0o711)
     (root / "regions.toml").write_text(PLAN)
     (root / "policy.yaml").write_text("description: test\nzones: {EU: [DE, FR]}\n")
-    cluster = Cluster(root / "dev")
+    cluster = RealCluster(root / "dev")
     try:
         cluster.up(plan=read_plan(root / "regions.toml"))
         yield cluster
     finally:
-        cluster.down()
+        cluster.end()
         shutil.rmtree(root, ignore_errors=True)
 
 

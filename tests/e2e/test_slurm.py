@@ -14,7 +14,7 @@ from tests.support.pilot_cluster import FAST, list_pilots, pilot_cluster
 from tests.support.slurm import NODES, Slurm, running_slurm
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.hosts
 
 TRAIN = """
 cd "$INTERTIE_CHECKPOINT_DIR"

@@ -5,7 +5,7 @@ import pytest
 from intertie.base.clock import SystemClock
 from tests.support.cluster import RealCluster, User
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.short_leases, pytest.mark.alone]
 
 MAX_STOP_NS = 1_500_000_000
 """A stop takes tens of milliseconds; the rest is margin for a busy machine."""

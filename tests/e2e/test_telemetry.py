@@ -20,6 +20,7 @@ from intertie.identity.spiffe import federation_dns_name, parse, region_trust_do
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
 from tests.support.cluster import RealCluster, User
+from tests.support.waiting import WAIT_TIMEOUT_S
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "metrics.md"
 FOREIGN = ("process_", "python_")
@@ -31,7 +32,7 @@ def documented() -> set[str]:
 
 
 def fetch(port: int, path: str) -> str:
-    with urlopen(f"http://127.0.0.1:{port}/{path}", timeout=5) as answer:
+    with urlopen(f"http://127.0.0.1:{port}/{path}", timeout=WAIT_TIMEOUT_S) as answer:
         assert answer.status == 200
         return str(answer.read().decode())
 
@@ -104,7 +105,7 @@ async def test_servers_answer_health_checks_and_reflection(
     channel = open_channel(f"127.0.0.1:{port}", name, credentials, SystemClock())
     async with channel:
         health = health_pb2_grpc.HealthStub(channel)
-        answer = await health.Check(health_pb2.HealthCheckRequest(), timeout=5)
+        answer = await health.Check(health_pb2.HealthCheckRequest(), timeout=WAIT_TIMEOUT_S)
         assert answer.status == health_pb2.HealthCheckResponse.SERVING
         assert await _services(channel) >= SERVED[server]
 
@@ -115,7 +116,7 @@ async def _services(channel: grpc.aio.Channel) -> set[str]:
     def check() -> Iterator[Any]:
         yield reflection_pb2.ServerReflectionRequest(list_services="")
 
-    call = stub.ServerReflectionInfo(check(), timeout=5)
+    call = stub.ServerReflectionInfo(check(), timeout=WAIT_TIMEOUT_S)
     async for answer in call:
         return {service.name for service in answer.list_services_response.service}
     raise AssertionError("reflection did not answer")

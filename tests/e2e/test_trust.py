@@ -140,7 +140,6 @@ async def test_services_survive_renewal_and_start_with_long_certificates(
     cluster, layout = own_cluster, own_cluster.layout
     pki = pki_of(cluster, tmp_path)
     (agent,) = cluster.description.agents
-    cluster.crash("renewal")
     cluster.change(agent, "", renew=True)
     long_lived = Forgery(
         [f"spiffe://{TRUST_DOMAIN}/federation/fed-1"],

@@ -36,7 +36,7 @@ from intertie.rules.residency import OnDeny, Zone
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.policy.client import PolicyClient
-from tests.support.cluster import User, last_run, separate_regions
+from tests.support.cluster import RealCluster, User, last_run, separate_regions
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
@@ -84,13 +84,13 @@ def cluster() -> Iterator[Cluster]:
     file = root / "regions.toml"
     file.write_text(PLAN)
     file.with_name("policy.yaml").write_text(POLICY)
-    cluster = Cluster(root / "dev")
+    cluster = RealCluster(root / "dev")
     separate_regions(cluster)
     try:
         cluster.up(plan=read_plan(file))
         yield cluster
     finally:
-        cluster.down()
+        cluster.end()
         shutil.rmtree(root, ignore_errors=True)
 
 
@@ -262,6 +262,7 @@ async def rtt_is_between(client: Client, min_ms: float, max_ms: float) -> bool:
     return direction.measured and min_ms <= direction.p95_us / 1_000 < max_ms
 
 
+@pytest.mark.heavy
 async def test_task_bound_to_an_unreachable_region_waits_for_it(
     cluster: Cluster, client: Client
 ) -> None:

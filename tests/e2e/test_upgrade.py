@@ -23,13 +23,6 @@ pytestmark = [pytest.mark.alone, pytest.mark.timeout(420)]
 
 LEASE_S = 10.0
 """The leader's lease (`etcd.ttl_seconds`). No call may take longer."""
-LONG_LEASES = {
-    "region": {"agent_lease": "90s"},
-    "federation": {"lease": "3m"},
-    "federation-2": {"lease": "3m"},
-    "federation-3": {"lease": "3m"},
-}
-"""Run leases that outlast any single restart, as the upgrade guide requires."""
 
 
 @pytest.fixture(scope="module")
@@ -40,8 +33,6 @@ def own_cluster() -> Iterator[RealCluster]:
     root = Path(tempfile.mkdtemp(prefix="itu-", dir="/tmp"))
     root.chmod(0o711)
     cluster = RealCluster(root / "dev")
-    for name, timing in LONG_LEASES.items():
-        cluster.change(name, "timing", **timing)
     try:
         cluster.up(2, store=StoreChoice(3, "postgres"))
         yield cluster

@@ -49,7 +49,6 @@ def cluster() -> Iterator[RealCluster]:
 @pytest.fixture
 async def user(cluster: RealCluster) -> AsyncIterator[User]:
     async with connect(cluster) as user:
-        await user.wait_for_nodes(len(cluster.description.agents))
         yield user
 
 
@@ -114,7 +113,6 @@ async def test_checkpoint_changes_region_only_if_portable() -> None:
         cluster.up()
         async with Client.from_context("dev", config=cluster.layout.context_file) as client:
             user = User(client)
-            await user.wait_for_nodes(2)
             for portable in (True, False):
                 task = await resume_while_only_the_other_vendor_is_free(user, portable=portable)
                 assert last_run(task).region == ("west" if portable else "east")

@@ -22,7 +22,7 @@ from intertie.model.spec import (
 from intertie.model.workspaces import Workspace, WorkspaceChanges, WorkspaceState
 from intertie.sdk.calls.debug import Terminal
 from intertie.sdk.client import Client
-from tests.support.cluster import RealCluster, User, connect, last_run
+from tests.support.cluster import DEV_LEASES, RealCluster, User, connect, last_run
 from tests.support.waiting import eventually
 
 SIZE = Resources(cpu=500, memory=256 << 20, disk=64 << 20)
@@ -185,6 +185,7 @@ async def test_earlier_stops_do_not_use_up_the_storage_and_a_crash_keeps_the_fil
     new_cluster: Callable[[], RealCluster],
 ) -> None:
     cluster = new_cluster()
+    cluster.leases = DEV_LEASES
     cluster.change("region", "retention", max_project_bytes="30MiB")
     cluster.change("region", "blob", gc_interval="1s")
     cluster.heal()

@@ -14,12 +14,14 @@ TEST_TIMEOUT_S = 1_800
 """The first test may also build an image and boot it."""
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             # A marker on the test would override the timeout that its module sets.
             if item.get_closest_marker("timeout") is None:
                 item.add_marker(pytest.mark.timeout(TEST_TIMEOUT_S))
+            item.add_marker(pytest.mark.hosts)
             item.add_marker(pytest.mark.skipif(os.geteuid() != 0, reason="the image needs root"))
 
 

@@ -13,7 +13,10 @@ from tools.environment import ROOT
 
 SERVER_PACKAGES = ("serverlib", "federation", "regional", "edge_agent", "twin", "devcluster")
 
-pytestmark = pytest.mark.timeout(500)  # building and installing downloads the dependencies
+pytestmark = [
+    pytest.mark.heavy,
+    pytest.mark.timeout(500),
+]  # building and installing downloads the dependencies
 
 IMPORT_PACKAGES = """
 import importlib, pkgutil, sys

@@ -6,6 +6,7 @@ from intertie.model.agent_session import AgentHello, AgentRun, StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.states import RunState
 from intertie.model.token import Token
+from intertie.transport.versions import PROTOCOL_MAX
 
 
 @dataclass
@@ -60,8 +61,8 @@ class ScriptedNode:
             boot_id="b",
             site="CN/CN-JS/park",
             software="1",
-            protocol_min=1,
-            protocol_max=1,
+            protocol_min=PROTOCOL_MAX,
+            protocol_max=PROTOCOL_MAX,
             capability=NodeCapability(
                 cpu=2000, memory=4 << 30, disk=10 << 30, architecture="x86_64"
             ),

@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -53,10 +54,16 @@ def wheels() -> Path:
     return directory.resolve()
 
 
-@pytest.fixture(scope="module", params=["default", "host_network", "dev_up"])
-def submit(request: pytest.FixtureRequest, wheels: Path) -> Iterator[Submit]:
+@pytest.fixture(scope="module")
+def submit(wheels: Path) -> Iterator[Submit]:
+    with two_nodes("default", wheels) as submit:
+        yield submit
+
+
+@contextmanager
+def two_nodes(network: str, wheels: Path) -> Iterator[Submit]:
     """Submit to two separate hosts, or to the nodes of `dev up`, which share one address."""
-    if request.param == "dev_up":
+    if network == "dev_up":
         tables = {
             "python": {"wheel_dir": str(wheels)},
             "capacity": {"memory": "6GiB", "disk": "16GiB"},
@@ -65,7 +72,7 @@ def submit(request: pytest.FixtureRequest, wheels: Path) -> Iterator[Submit]:
             yield lambda file: site.cluster.cli("submit", file, *OPTIONS, timeout_s=LONG_S)
         return
     settings = {"python.index_url": "none", "python.wheel_dir": str(wheels)}
-    if request.param == "host_network":
+    if network == "host_network":
         settings["sandbox.network"] = "host"
     with open_bed() as bed:
         head, laptop = start_region(bed)
@@ -86,6 +93,16 @@ def follow(submit: Submit, directory: Path, recipe: str, exit_code: int = 0) -> 
     assert done.returncode == exit_code, done.stdout + done.stderr
     assert "will not span" not in done.stderr
     return done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("network", ["host_network", "dev_up"])
+def test_both_kinds_of_launcher_work_on_other_networks(
+    wheels: Path, tmp_path: Path, network: str
+) -> None:
+    """MPI starts the processes on other nodes itself. With torchrun, each node starts its own."""
+    with two_nodes(network, wheels) as submit:
+        for name in ("mpi", "openmpi", "torchrun"):
+            test_the_recipe_spans_both_nodes(submit, tmp_path / name, name)
 
 
 @pytest.mark.parametrize("name", [*MPI, "jax", "torchrun", "accelerate", "explicit", "deepspeed"])

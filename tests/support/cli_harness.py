@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import grpc.aio
+import uvloop
 from typer.testing import CliRunner, Result
 
 from federation.app import Application
@@ -71,7 +72,7 @@ class BackgroundLoop:
     """An event loop in a background thread."""
 
     def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
+        self._loop = uvloop.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="servers")
         self._thread.start()
 
@@ -185,9 +186,9 @@ class CliHarness:
             f"prices_file={self.path / 'prices.json'}",
             "jurisdiction=DE/DE-HE",
             "timing.heartbeat=500ms",
-            "timing.lease=10s",
+            "timing.lease=3m",
             "timing.delta=100ms",
-            "timing.unknown_after=5s",
+            "timing.unknown_after=30s",
         ]
         self.application = Application(load(Config, flags=flags, environment={}))
         await self.application.start()

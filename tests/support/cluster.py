@@ -1,5 +1,6 @@
 """A federation of real processes for end-to-end tests, and a user who submits tasks to it."""
 
+import asyncio
 import contextlib
 import os
 import shutil
@@ -14,30 +15,47 @@ from typing import Any
 from urllib.request import urlopen
 
 from devcluster import configs, sandbox
-from devcluster.cluster import Cluster, supervisor_pids
+from devcluster.cluster import Cluster, StoreChoice, supervisor_pids
+from devcluster.plan import ClusterPlan
+from devcluster.readiness import wait_ready
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec, Tolerance
-from intertie.model.states import OnDisconnect, Reachability, RunState, TaskState
+from intertie.model.states import OnDisconnect, RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.sdk.client import Client
-from intertie.sdk.pool import PoolClient
+from tests.support.forked_cli import cli_command
 from tests.support.processes import task_pids
+from tests.support.user_ids import UserIdRanges
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
 LARGE = changed(SMALL, cpu=2_000, memory=1 << 30)
 """All CPUs of a node."""
-FIRST_UID = 200_000
-"""Far above the ranges of other tests, because two agents on a machine must not share user IDs."""
 
 Tables = dict[str, configs.Table]
 
-TIMING: Mapping[str, Mapping[str, configs.Table]] = {
-    "federation": {"timing": {"heartbeat": "1s", "lease": "8s", "unknown_after": "2s"}},
-    "region": {"timing": {"agent_lease": "6s", "unknown_after": "2s"}, "log": {"heartbeat": "1s"}},
-}
-"""The shortest leases that configuration validation accepts."""
+
+@dataclass(frozen=True)
+class LeaseSettings:
+    """Changes to the `timing` tables that `intertie dev up` writes."""
+
+    federation: configs.Table
+    region: configs.Table
+
+
+LONG_LEASES = LeaseSettings(
+    federation={"lease": "3m", "unknown_after": "30s", "summary_max_age": "1m"},
+    region={"agent_lease": "90s", "unknown_after": "30s"},
+)
+"""The default. No pause of a busy machine makes a lease expire or a peer unreachable."""
+SHORT_LEASES = LeaseSettings(
+    federation={"lease": "8s", "unknown_after": "2s"},
+    region={"agent_lease": "6s", "unknown_after": "2s"},
+)
+"""The shortest valid leases, for tests that are marked `alone`."""
+DEV_LEASES = LeaseSettings(federation={}, region={})
+"""The leases of `intertie dev up`, for other tests that wait until a lost peer is noticed."""
 
 
 class RealCluster(Cluster):
@@ -48,26 +66,51 @@ class RealCluster(Cluster):
         self.agents = agents
         self.per_task_users = True
         """Whether each task gets its own user ID (needs root). Set it before `up`."""
-        self.changes: dict[str, dict[str, configs.Table]] = {
-            name: dict(tables) for name, tables in TIMING.items()
+        self.leases = LONG_LEASES
+        self._user_ids = UserIdRanges()
+        self.changes: dict[str, Tables] = {  # A console slows down each start.
+            "federation": {"console": {"listen": ""}},
+            "region": {"console": {"listen": ""}, "log": {"heartbeat": "1s"}},
         }
-        for name in ("federation", "region"):
-            self.changes[name]["console"] = {"listen": ""}  # It slows down each start.
         self.rewire: Callable[[str, Tables], Tables] = lambda _, tables: tables
         """Applied last to a process's settings, for example to route its connections through a
         proxy.
         """
+
+    @property
+    def waves(self) -> list[list[str]]:
+        """Leave out the process that renews certificates. They outlast every test."""
+        return [[name for name in wave if name != "renewal"] for wave in super().waves]
 
     def change(self, name: str, table: str, **values: configs.Value) -> None:
         """Override settings for the next start of a process."""
         tables = self.changes.setdefault(name, {})
         tables[table] = {**tables.get(table, {}), **values}
 
+    def up(
+        self,
+        agents: int | None = None,
+        plan: ClusterPlan | None = None,
+        store: StoreChoice | None = None,
+        *,
+        wait: bool = True,
+    ) -> None:
+        """Start all stopped processes and, as `intertie dev up` does, wait until they are ready."""
+        super().up(agents, plan, store)
+        if wait:
+            wait_ready(self)
+
     def heal(self) -> None:
-        """Resume frozen processes and restart dead ones."""
-        for process in self.processes.alive().values():
+        """Resume frozen processes, restart dead ones, and wait until the federation is ready."""
+        alive = self.processes.alive()
+        for process in alive.values():
             os.kill(process.pid, signal.SIGCONT)
-        self.up(None if self.layout.description_file.exists() else self.agents)
+        if not self.layout.description_file.exists():
+            self.up(self.agents)
+        elif alive.keys() >= set(self.names):
+            wait_ready(self)
+        else:
+            self.up()
 
     def cli(
         self,
@@ -78,8 +121,10 @@ class RealCluster(Cluster):
         env: Mapping[str, str] | None = None,
     ) -> subprocess.CompletedProcess[str]:
         """Run the `intertie` command against this federation and capture its output."""
+        # Libraries read some variables when they are imported.
+        program = (sys.executable, "-m", "intertie.cli") if env else cli_command()
         return subprocess.run(
-            [sys.executable, "-m", "intertie.cli", *map(str, arguments)],
+            [*program, *map(str, arguments)],
             env={**os.environ, **(env or {}), "INTERTIE_CONFIG": str(self.layout.context_file)},
             cwd=cwd,
             input=stdin,
@@ -124,6 +169,7 @@ class RealCluster(Cluster):
             for process in self.processes.alive().values():
                 os.kill(process.pid, signal.SIGKILL)
             shutil.rmtree(self.layout.root, ignore_errors=True)
+            self._user_ids.release()
 
     def _stop_all(self) -> None:
         for process in self.processes.alive().values():
@@ -140,9 +186,12 @@ class RealCluster(Cluster):
 
     def _config(self, name: str) -> dict[str, configs.Table]:
         tables = dict(super()._config(name))
-        if name in self.description.agents:
-            number = list(self.description.agents).index(name)
-            first = FIRST_UID + number * configs.UIDS_PER_AGENT if self.per_task_users else 0
+        if name in self.description.replicas:
+            tables["timing"] = {**tables["timing"], **self.leases.federation}
+        elif name in self.description.regions:
+            tables["timing"] = {**tables["timing"], **self.leases.region}
+        else:
+            first = self._user_ids.first_uid(name) if self.per_task_users else 0
             tables[""] = {**tables[""], "uid_base": first, "task_path": ""}
             shared = [*self.description.host_paths, f"{self.layout.root}:rw"]
             if ml_python := os.environ.get("INTERTIE_TEST_ML_PYTHON"):
@@ -158,7 +207,7 @@ class RealCluster(Cluster):
 
 def count_metric(port: int, label: str) -> float:
     """Sum the samples with the label value `label` that a service exports on `port`."""
-    with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as response:
+    with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=WAIT_TIMEOUT_S) as response:
         lines = response.read().decode().splitlines()
     samples = (line for line in lines if "_created{" not in line)  # Those are timestamps.
     return sum(float(line.split()[-1]) for line in samples if f'"{label}"' in line)
@@ -224,21 +273,6 @@ class User:
         await eventually(check, within_s, 0.1, what=what)
         return seen[0]
 
-    async def wait_for_nodes(self, count: int) -> None:
-        """Wait until the regions' summaries list `count` nodes.
-
-        A summary follows a node's arrival with a delay. Until then, a task with variants can get
-        one that is not its first choice.
-        """
-
-        async def check() -> bool:
-            summaries = [each.summary async for each in self.client.list_regions() if each.summary]
-            classes = [each for summary in summaries for each in summary.classes]
-            assert sum(each.nodes for each in classes if not each.is_secondary) == count, classes
-            return True
-
-        await eventually(check, WAIT_TIMEOUT_S, 0.1, what=f"{count} nodes in the summaries")
-
     async def wait_running(self, task: Task, within_s: float = WAIT_TIMEOUT_S) -> Run:
         """Wait until the task's process runs, and return the run."""
         found = await self.wait_until(task, is_running, "a running process", within_s)
@@ -288,7 +322,7 @@ class User:
             task = await self.client.get_task(name)
             if not task.is_final and task.state is not TaskState.CANCELLING:
                 await self.client.cancel_task(name, "the test is over")
-        await self.client.wait_all(self.names, timeout_s=30)
+        await self.client.wait_all(self.names, timeout_s=WAIT_TIMEOUT_S)
 
 
 def last_run(task: Task) -> Run:
@@ -317,23 +351,10 @@ def make_cluster(agents: int = 2) -> RealCluster:
 @contextlib.asynccontextmanager
 async def connect(cluster: RealCluster) -> AsyncIterator[User]:
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
-        await _until_attached(cluster)
+        await asyncio.to_thread(wait_ready, cluster)
         user = User(client)
         yield user
         await user.clear()
-
-
-async def _until_attached(cluster: RealCluster) -> None:
-    """Wait until every node is reachable from the region."""
-    async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
-
-        async def check() -> bool:
-            nodes = [node async for node in pool.list_nodes()]
-            reached = {n.id for n in nodes if n.reachability is Reachability.REACHABLE}
-            assert reached >= set(cluster.description.agents), reached
-            return True
-
-        await eventually(check, WAIT_TIMEOUT_S, 0.1, what="all nodes attached")
 
 
 def separate_regions(cluster: Cluster, tap: Path | None = None) -> None:

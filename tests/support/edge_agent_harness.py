@@ -1,7 +1,6 @@
 """Run real agents and supervisors against a scripted region."""
 
 import asyncio
-import itertools
 import json
 import os
 import signal
@@ -14,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from devcluster.configs import UIDS_PER_AGENT
 from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.app import Application
 from edge_agent.config import Config
@@ -33,6 +33,7 @@ from serverlib.config import load
 from tests.support.fakes.region_server import ScriptedRegion, start_command
 from tests.support.pki import FederationPki
 from tests.support.processes import alive
+from tests.support.user_ids import UserIdRanges
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
 PYTHON = "/usr/bin/python3"
@@ -162,7 +163,7 @@ class Site:
         self.pki = pki
         self.region = ScriptedRegion(pki, root / "blobs")
         self.agents: list[Agent] = []
-        self._uids = itertools.count(60_000, 1_000)
+        self.user_ids = UserIdRanges()
         self._ids = SystemIds()
 
     def agent(self, name: str = "n1", state: str = "", **settings: Any) -> Agent:
@@ -175,7 +176,8 @@ class Site:
             "trust_domain": self.pki.trust_domain,
             "state_dir": str(directory),
             "identity_dir": str(self.pki.directory(f"eu:node/{name}")),
-            "uid_base": next(self._uids),
+            "uid_base": self.user_ids.first_uid(str(len(self.agents))),
+            "uid_count": UIDS_PER_AGENT,
             "sandbox.guests_without_sandbox": True,
             "sandbox.gang_host_network": True,
             "sandbox.veth": False,

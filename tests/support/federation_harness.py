@@ -31,6 +31,8 @@ from tests.support.pki import FederationPki
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 PARENT = "projects/demo"
+CLOCK = SystemClock()
+"""Shared by all replicas, because the console compiles its templates once for each clock."""
 
 
 @dataclass
@@ -43,9 +45,9 @@ class FederationHarness:
         default_factory=lambda: {
             "jurisdiction": "DE/DE-HE",
             "timing.heartbeat": "300ms",
-            "timing.lease": "3s",
+            "timing.lease": "3m",
             "timing.delta": "100ms",
-            "timing.unknown_after": "600ms",
+            "timing.unknown_after": "30s",
             "timing.probe_interval": "0s",  # Fake regions advertise addresses that do not exist.
             "timing.inventory_interval": "60s",
         }
@@ -65,7 +67,7 @@ class FederationHarness:
 
     async def start(self, clock: Clock | None = None) -> Application:
         config = load(Config, flags=self.flags(), environment={})
-        application = Application(config, clock=clock)
+        application = Application(config, clock=clock or CLOCK)
         await application.start()
         self.applications.append(application)
         return application

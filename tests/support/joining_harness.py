@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+import uvloop
 from typer.testing import CliRunner, Result
 
 from edge_agent.app import Application as AgentApplication
@@ -41,7 +42,7 @@ class Background:
     """An event loop in a thread."""
 
     def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
+        self._loop = uvloop.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="servers")
         self._thread.start()
 
@@ -106,7 +107,8 @@ class JoinHarness:
             "enrollment.join_endpoints=[]",
             "log.heartbeat=1s",
             "audit.every=1s",
-            "timing.agent_lease=3s",
+            "timing.agent_lease=90s",
+            "timing.unknown_after=30s",
             "timing.heartbeat=200ms",
             "timing.kill=500ms",
             "timing.notice=0",

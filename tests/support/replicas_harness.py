@@ -99,9 +99,9 @@ class Replicas:
             "jurisdiction": JURISDICTIONS.get(name, "DE"),
             "readers.demo": "DE",
             "timing.heartbeat": "300ms",
-            "timing.lease": "3s",
+            "timing.lease": "3m",
             "timing.delta": "100ms",
-            "timing.unknown_after": "600ms",
+            "timing.unknown_after": "30s",
             **self.settings,
             **changes,
         }

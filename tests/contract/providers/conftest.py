@@ -17,7 +17,7 @@ from tests.support.kubernetes.image import PAUSE_IMAGE
 from tests.support.providers import Backend, command_provider, new_scope
 from tests.support.slurm import Slurm, running_slurm
 
-KINDS = ["command", *(pytest.param(k, marks=pytest.mark.heavy) for k in ("slurm", "kubernetes"))]
+KINDS = ["command", *(pytest.param(k, marks=pytest.mark.hosts) for k in ("slurm", "kubernetes"))]
 
 
 @pytest.fixture(params=KINDS)

@@ -13,7 +13,7 @@ from tests.support.providers import new_scope, request
 from tests.support.slurm import GRACE_TIME_S, KILL_WAIT_S, Slurm
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.hosts
 
 
 def open_slurm(slurm: Slurm, **changes: Any) -> SlurmProvider:

@@ -33,6 +33,7 @@ from tests.support.bank import (
 )
 from tests.support.clock import FakeClock
 from tests.support.faulty_store import Fault, FaultyStore
+from tests.support.properties import examples
 
 T = TypeVar("T")
 accounts = st.sampled_from(["ann", "bob", "cid", "dan", "eve"])
@@ -284,5 +285,5 @@ class BankOnAFaultyStore(RuleBasedStateMachine):
             self.time_passes(1_000)
 
 
-BankOnAFaultyStore.TestCase.settings = settings(max_examples=150, stateful_step_count=40)
+BankOnAFaultyStore.TestCase.settings = settings(max_examples=examples(150), stateful_step_count=40)
 TestABankOnAFaultyStoreLosesNothingAndDoublesNothing = BankOnAFaultyStore.TestCase

@@ -20,6 +20,7 @@ from intertie.base.interfaces import (
 from serverlib.store.chained import ChainedStore
 from serverlib.store.memory import MemoryStore
 from serverlib.store.open import open_store
+from tests.support.properties import examples
 from tests.support.realtime_twin_store import RealTimeDatabase
 
 _NAMES = st.sampled_from(["", "a", "b", "c", "ä"])
@@ -99,7 +100,7 @@ async def _contents(store: Store) -> object:
     return listed, scanned, events, await store.last_seq(0), await store.last_seq(1)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(steps=_STEPS)
 @example(steps=_TWO_EVENTS)
 async def test_sqlite_matches_the_reference(steps: list[Step]) -> None:
@@ -108,7 +109,7 @@ async def test_sqlite_matches_the_reference(steps: list[Step]) -> None:
 
 
 @settings(
-    max_examples=25,
+    max_examples=examples(25),
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
@@ -119,7 +120,7 @@ async def test_postgres_matches_the_reference(postgres: LocalPostgres, steps: li
     await _compare(open_store(postgres.url()), steps)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(steps=_STEPS)
 @example(steps=_TWO_EVENTS)
 async def test_simulated_database_matches_the_reference(

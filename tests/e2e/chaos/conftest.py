@@ -20,7 +20,7 @@ from tests.support.chaos_cluster import (
     ProxyMesh,
     cleanup_on_exit,
 )
-from tests.support.cluster import RealCluster
+from tests.support.cluster import DEV_LEASES, RealCluster
 from tests.support.disks.small import SmallDisk
 
 
@@ -40,6 +40,7 @@ def make_chaos_cluster() -> Iterator[Callable[..., ChaosCluster]]:
             history.mkdir()
             chaos_cluster = ChaosCluster(cluster, history, ProxyMesh(cluster))
             cluster.changes = changes
+            cluster.leases = DEV_LEASES
             paths = [str(INSTRUMENTED), os.environ.get("PYTHONPATH", "")]
             cluster.processes.environment = {
                 "INTERTIE_HISTORY": str(history),

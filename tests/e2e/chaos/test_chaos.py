@@ -51,7 +51,11 @@ AGENTS = int(os.environ.get("INTERTIE_CHAOS_AGENTS", "1"))
 CONCURRENT_FAULTS = 2
 """Number of faults that are injected concurrently."""
 SETTLE_S = 240.0
-pytestmark = [pytest.mark.alone, pytest.mark.timeout(CHAOS_S + 2 * SETTLE_S + 240)]
+pytestmark = [
+    pytest.mark.heavy,
+    pytest.mark.alone,
+    pytest.mark.timeout(CHAOS_S + 2 * SETTLE_S + 240),
+]
 
 REGIONS = ("north", "middle", "south")
 DURATIONS_S = (0.5, 3.0, 9.0, 25.0)

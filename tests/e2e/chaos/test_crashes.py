@@ -24,7 +24,7 @@ from tests.support.cluster import RealCluster, User
 from tests.support.process_log import LOG_SCRIPT
 from tests.support.waiting import let_pass
 
-pytestmark = [pytest.mark.alone, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.short_leases, pytest.mark.alone, pytest.mark.timeout(240)]
 
 SEED = int(os.environ.get("INTERTIE_TEST_SEED", "20261130"))
 KINDS = ("federation", "region", "agent", "supervisor", "node", "etcd")

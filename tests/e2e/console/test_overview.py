@@ -10,7 +10,7 @@ import pytest
 from playwright.async_api import expect
 
 from devcluster.plan import read_plan
-from devcluster.readiness import wait_connected
+from devcluster.readiness import wait_ready
 from intertie.base.values import changed
 from intertie.model.spec import (
     Accelerators,
@@ -56,7 +56,7 @@ def four_regions() -> Iterator[RealCluster]:
         cluster.describe(None, plan, None)
         cluster.simulate_gpus("L40S:2,L40S:2,A100:4,A100:4,H100:8,H100:8,H100:4,H100:4")
         cluster.up(plan=plan)
-        wait_connected(cluster)
+        wait_ready(cluster)
         yield cluster
     finally:
         cluster.end()

@@ -9,14 +9,14 @@ import pytest
 
 from intertie.model.states import TaskState
 from intertie.sdk.connection import Timeouts
-from tests.support.cluster import RealCluster, connect
+from tests.support.cluster import SHORT_LEASES, RealCluster, connect
 from tests.support.disks.failing import FailingDisk
 from tests.support.native import NoCompilerError
 from tests.support.waiting import let_pass
 
 HANG_S = int(os.environ.get("INTERTIE_TEST_HANG_S", "12"))
 """Duration of one sync, longer than any lease in this test."""
-pytestmark = [pytest.mark.alone, pytest.mark.timeout(180 + 4 * HANG_S)]
+pytestmark = [pytest.mark.heavy, pytest.mark.alone, pytest.mark.timeout(180 + 4 * HANG_S)]
 TASKS = 20
 
 
@@ -29,6 +29,7 @@ def disk(tmp_path_factory: pytest.TempPathFactory) -> FailingDisk:
 def own_cluster(new_cluster: Callable[[], RealCluster], disk: FailingDisk) -> RealCluster:
     """Start a private federation whose disks can fail."""
     cluster = new_cluster()
+    cluster.leases = SHORT_LEASES
     try:
         cluster.processes.environment = disk.environment
     except NoCompilerError:

@@ -13,6 +13,8 @@ from tests.support.cluster import RealCluster, User, connect, last_run
 from tests.support.disks.small import SmallDisk
 from tests.support.waiting import let_pass
 
+pytestmark = pytest.mark.heavy
+
 SIZE = 24 << 20
 STORES = ("federation", "region")
 
@@ -73,7 +75,6 @@ async def test_full_federation_disk_stops_only_acknowledgements(disks: SmallDisk
         assert (await user.wait_running(task)).token == run.token
 
 
-@pytest.mark.heavy
 async def test_full_region_disk_starts_nothing_and_loses_nothing(disks: SmallDisks) -> None:
     async with connect(disks.cluster) as user:
         task = await user.submit("sleep 1000")

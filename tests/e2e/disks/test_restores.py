@@ -12,7 +12,7 @@ import pytest
 
 from intertie.model.states import TaskState
 from intertie.model.task import Task
-from tests.support.cluster import RealCluster, User, connect
+from tests.support.cluster import SHORT_LEASES, RealCluster, User, connect
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.alone
@@ -102,6 +102,7 @@ async def test_tasks_run_once_and_are_billed_after_region_and_federation_restore
     new_cluster: Callable[[], RealCluster],
 ) -> None:
     cluster = new_cluster()
+    cluster.leases = SHORT_LEASES
     try:
         cluster.up(1)
         async with connect(cluster) as user:

@@ -36,7 +36,7 @@ from tests.support.waiting import eventually_sync
 from tools.environment import ML_VENV
 
 pytestmark = [
-    pytest.mark.heavy,
+    pytest.mark.hosts,
     pytest.mark.timeout(1800),  # The first test may have to build the image.
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can start Kubernetes and Slurm"),
 ]

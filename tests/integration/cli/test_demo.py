@@ -41,6 +41,7 @@ def processes_below(root: Path) -> list[bytes]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.heavy
 def test_interrupt_stops_all_processes(cluster: Cluster, number: signal.Signals) -> None:
     argv = [sys.executable, "-m", "examples.demo", "--state", str(cluster.layout.root)]
     with subprocess.Popen(argv, cwd=ROOT, stdout=subprocess.PIPE, text=True) as demo:

@@ -73,6 +73,7 @@ def test_identity_from_other_federation_fails_with_remedy(
 
 
 @pytest.mark.parametrize("service", ["federation", "region"])
+@pytest.mark.heavy
 def test_serve_check_propagates_exit_code(service: str, tmp_path: Path) -> None:
     config = tmp_path / "bad.toml"
     config.write_text("colour = 'red'\n")

@@ -195,9 +195,8 @@ def busybox_image(directory: Path, owner: int, user: str) -> Image:
     )
 
 
-@pytest.mark.parametrize(
-    ("user", "name"), [("", "root"), pytest.param("app", "app", marks=pytest.mark.heavy)]
-)
+@pytest.mark.parametrize(("user", "name"), [("", "root"), ("app", "app")])
+@pytest.mark.heavy
 async def test_image_is_writable_for_one_run_and_is_not_root_on_the_host(
     node: Node, user: str, name: str
 ) -> None:
@@ -221,6 +220,7 @@ async def test_image_is_writable_for_one_run_and_is_not_root_on_the_host(
 
 
 @pytest.mark.parametrize("node", ["rootless"], indirect=True)
+@pytest.mark.heavy
 async def test_change_of_user_fails_with_its_cause_without_a_range(node: Node) -> None:
     image = busybox_image(node.site.root / "image", unprivileged.NOBODY, "")
     await asyncio.to_thread(
@@ -235,6 +235,7 @@ async def test_change_of_user_fails_with_its_cause_without_a_range(node: Node) -
 
 
 @pytest.mark.parametrize("node", ["rootless"], indirect=True)
+@pytest.mark.heavy
 async def test_links_in_an_image_cannot_uncover_the_agents_files(node: Node) -> None:
     # /intertie leads to /real only until the run is mounted there, so later mounts would miss it.
     root = node.site.root / "image"
@@ -247,6 +248,7 @@ async def test_links_in_an_image_cannot_uncover_the_agents_files(node: Node) -> 
 
 
 @pytest.mark.parametrize("node", ["rootless"], indirect=True)
+@pytest.mark.heavy
 async def test_task_with_the_agents_user_cannot_change_the_cache(node: Node) -> None:
     blob = await node.site.region.blobs.put(b"good")
     files = node.site.files(("weights", blob, 4, 0o444))
@@ -260,9 +262,8 @@ def processes_in(namespace: str) -> list[int]:
     return [int(link.parts[2]) for link in links if os.path.realpath(link).endswith(namespace)]
 
 
-@pytest.mark.parametrize(
-    "node", ["root", pytest.param("rootless", marks=pytest.mark.heavy)], indirect=True
-)
+@pytest.mark.parametrize("node", ["root", "rootless"], indirect=True)
+@pytest.mark.heavy
 async def test_container_dies_when_supervisor_and_watchdog_are_killed(node: Node) -> None:
     command = node.start("setsid sleep 999 & readlink /proc/self/ns/pid; sleep 999")
     namespace = (await node.site.wait_output("n1", command, b"\n")).decode().strip()
@@ -277,6 +278,7 @@ async def test_container_dies_when_supervisor_and_watchdog_are_killed(node: Node
     await eventually(lambda: not any(map(alive, pids)), what="the container dies")
 
 
+@pytest.mark.heavy
 async def test_entered_process_is_confined_like_the_command(node: Node) -> None:
     site, wrapper = node.site, unprivileged.COMMAND if node.agent.state.stat().st_uid else ()
     facts = "id; pwd; echo $A; ulimit -n; grep -e Seccomp: -e CapEff /proc/self/status; "

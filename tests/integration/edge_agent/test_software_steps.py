@@ -167,6 +167,7 @@ async def test_an_index_is_pinned_as_a_whole_and_cached(node: Node, registry: Re
     assert registry.downloads("multi") == downloads > 0
 
 
+@pytest.mark.heavy
 async def test_bad_images_are_the_users_error(node: Node, registry: Registry) -> None:
     foreign = registry.push("bad:foreign", marker(""), architecture=FOREIGN)
     registry.push_index("bad:index", {FOREIGN: foreign})
@@ -231,6 +232,7 @@ async def test_a_full_cache_is_not_the_users_error(node: Node, registry: Registr
     assert (failure.value.reason, node.cached_mib) == (Reason.CACHE_FULL, 0)
 
 
+@pytest.mark.heavy
 async def test_a_private_image_needs_credentials_even_if_cached(node: Node, tmp_path: Path) -> None:
     with running_registry(tmp_path, private=True) as registry:
         image = f"{registry.address}/private@{registry.push('private', marker('secret'))}"
@@ -267,6 +269,7 @@ class CuttingProxy:
                 self.forwarded += len(data)
 
 
+@pytest.mark.heavy
 async def test_a_broken_download_resumes_with_its_complete_layers(
     node: Node, registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -314,6 +317,7 @@ def index(tmp_path: Path) -> Iterator[str]:
         yield url
 
 
+@pytest.mark.heavy
 async def test_a_project_uses_the_operators_index(node: Node, tmp_path: Path, index: str) -> None:
     project = '[project]\nname = "app"\nversion = "1"\ndependencies = ["alpha"]\n'
     write_files(tmp_path, {"pyproject.toml": project, "alpha/README": ""})
@@ -332,6 +336,7 @@ async def test_a_project_uses_the_operators_index(node: Node, tmp_path: Path, in
         assert await node.shell(prepared, "alpha") == f"alpha {version}\n"
 
 
+@pytest.mark.heavy
 async def test_the_build_of_a_task_without_a_network_reaches_only_the_index(
     node: Node, tmp_path: Path, index: str
 ) -> None:
@@ -424,6 +429,7 @@ async def test_a_build_cannot_earn_another_attempt(node: Node, code: str) -> Non
         await node.stage(work=build_backend(code), python=LOCAL)
 
 
+@pytest.mark.heavy
 async def test_only_a_lasting_outage_of_the_index_gets_another_attempt(node: Node) -> None:
     failures = 1
 
@@ -446,6 +452,7 @@ async def test_only_a_lasting_outage_of_the_index_gets_another_attempt(node: Nod
     assert failure.value.reason is Reason.UNREACHABLE
 
 
+@pytest.mark.heavy
 async def test_a_build_and_the_wait_for_it_end_with_the_runs_timeout(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -488,6 +495,7 @@ async def test_an_environment_reuses_the_packages_of_its_image(
     assert await node.shell(prepared, "launch; old") == "extra 1.0\nold 2.0\n"
 
 
+@pytest.mark.heavy
 async def test_an_image_without_glibc_cannot_have_an_environment(
     node: Node, registry: Registry
 ) -> None:

@@ -108,6 +108,7 @@ async def test_supervisor_crash_kills_runs_and_reports_them_lost(site: Site, age
     assert (await site.region.ended(again)).exit_code == 0
 
 
+@pytest.mark.heavy
 async def test_agent_and_supervisor_crash_reports_runs_lost(site: Site) -> None:
     agent = await spawned(site)
     command = site.command(COUNT, shell=True)

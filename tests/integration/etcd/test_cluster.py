@@ -14,7 +14,7 @@ from tests.support.etcd_server import EtcdNode, EtcdServers
 from tests.support.etcd_watcher import EtcdWatcher
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, let_pass
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.heavy, pytest.mark.alone]
 
 CLOCK = SystemClock()
 Connect = Callable[..., EtcdClient]
@@ -113,7 +113,6 @@ async def test_clients_recover_when_the_leader_is_frozen(
     assert statuses == [RegistrationStatus.HELD, RegistrationStatus.CLOSED]
 
 
-@pytest.mark.heavy
 async def test_fifty_sessions_survive_the_loss_of_the_leader(
     three_etcds: EtcdServers, connect: Connect, root: str
 ) -> None:

@@ -16,7 +16,7 @@ from tests.support.etcd_server import EtcdServers
 from tests.support.fault_proxy import FaultProxy
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.heavy, pytest.mark.alone]
 
 Connect = Callable[..., EtcdClient]
 

@@ -17,7 +17,7 @@ from tests.support.etcd_server import EtcdServers
 from tests.support.fault_proxy import FaultProxy
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.heavy, pytest.mark.alone]
 
 CLOCK = SystemClock()
 TTL_S = 2

@@ -14,7 +14,7 @@ from tests.support.etcd_watcher import EtcdWatcher
 from tests.support.fault_proxy import FaultProxy
 from tests.support.waiting import eventually, let_pass
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.heavy, pytest.mark.alone]
 
 Connect = Callable[..., EtcdClient]
 

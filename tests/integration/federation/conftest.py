@@ -21,9 +21,13 @@ def pki(tmp_path: Path) -> FederationPki:
 
 
 @pytest.fixture
-async def harness(tmp_path: Path, pki: FederationPki) -> AsyncIterator[FederationHarness]:
+async def harness(
+    tmp_path: Path, pki: FederationPki, has_short_leases: bool
+) -> AsyncIterator[FederationHarness]:
     pki.directory("federation/r1", path=tmp_path / "identity-r1")
     harness = FederationHarness(pki, tmp_path / "state")
+    if has_short_leases:
+        harness.overrides |= {"timing.lease": "3s", "timing.unknown_after": "600ms"}
     yield harness
     await harness.close()
 

@@ -79,6 +79,7 @@ async def test_stalled_and_surplus_connections_are_closed(
     assert await send_and_stall(web, "GET / HTTP/1.0\r\n\r\n") == b""
 
 
+@pytest.mark.heavy
 async def test_a_project_has_one_form_in_memory_at_a_time(
     tasks: TaskServiceStub, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -101,6 +102,7 @@ async def test_a_project_has_one_form_in_memory_at_a_time(
     assert "must not contain NUL" in (await web.get("/tasks?name=a%00b")).text
 
 
+@pytest.mark.heavy
 async def test_a_huge_listing_of_outputs_is_left_to_the_command_line(
     tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
 ) -> None:

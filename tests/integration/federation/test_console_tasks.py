@@ -7,6 +7,7 @@ import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
@@ -211,6 +212,7 @@ async def test_usage_combines_the_ranks_of_a_run(
         ]
 
     monkeypatch.setattr(Client, "task_stats", stats)
+    monkeypatch.setattr(Client, "task_stats_history", AsyncMock(return_value=[]))
     name = (await tasks.CreateTask(make_create())).name
     await wait_for_state(tasks, name, "RUNNING")
     page = (await web.get(f"/{name}/usage")).text

@@ -118,7 +118,6 @@ async def scene(harness: FederationHarness, request: pytest.FixtureRequest) -> A
     route = getattr(request, "param", "relay")
     if route == "console":
         harness.overrides["console.listen"] = "127.0.0.1:0"
-    harness.overrides |= {"timing.lease": "60s", "timing.unknown_after": "30s"}
     harness.overrides["timing.heartbeat"] = "5s"
     replica = await harness.start()
     liar = DishonestRegion(harness.channel(replica.address, "eu:scheduler"))

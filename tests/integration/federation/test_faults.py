@@ -42,7 +42,7 @@ async def all_names(tasks: TaskServiceStub) -> set[str]:
             return found
 
 
-@pytest.mark.parametrize("after", [1, 4])
+@pytest.mark.parametrize("after", [1, pytest.param(4, marks=pytest.mark.heavy)])
 async def test_sigkill_during_batches_loses_no_acknowledged_task(
     harness: FederationHarness, after: int
 ) -> None:
@@ -165,7 +165,6 @@ async def test_regions_reconnect_after_a_store_outage(
 ) -> None:
     here = type(harness)(harness.pki, small_disk / "state")
     here.overrides["identity_dir"] = harness.state.parent / "identity-r1"
-    here.overrides["timing.unknown_after"] = "60s"  # Tolerate slow heartbeats on a busy machine.
     replica = await here.start()
     try:
         tasks = here.tasks(replica.address)

@@ -204,6 +204,7 @@ async def test_restored_tasks_wait_for_regions_that_joined_after_the_backup(
 
 
 @pytest.mark.heavy
+@pytest.mark.short_leases
 async def test_circuit_breaker_opens_during_an_etcd_outage(
     harness: FederationHarness, etcd: EtcdServers
 ) -> None:

@@ -4,6 +4,8 @@ import asyncio
 import getpass
 from pathlib import Path
 
+import pytest
+
 from federation.adapters.restore.__main__ import main as restore
 from federation.adapters.restore.new_generation import start_generation
 from federation.app import Application
@@ -66,6 +68,7 @@ def replace_id(request: pb.RetryTaskRequest, id_: str) -> pb.RetryTaskRequest:
     return pb.RetryTaskRequest(name=request.name, reason=request.reason, request_id=id_)
 
 
+@pytest.mark.short_leases
 async def test_force_fence_requires_an_admin_and_an_unreachable_region(
     harness: FederationHarness, replica: Application, tasks: TaskServiceStub, eu: FakeRegion
 ) -> None:
@@ -141,6 +144,7 @@ def test_restore_is_audited_with_actor_and_reason(tmp_path: Path) -> None:
     assert (act.subject, act.reason, act.outcome) == ("generations/2", "the disk died", "OK")
 
 
+@pytest.mark.short_leases
 async def test_planned_stop_extends_leases(replica: Application, eu: FakeRegion) -> None:
     await eventually(lambda: eu.received_of(LeaseGrant))
     await replica.stop()

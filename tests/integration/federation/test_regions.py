@@ -52,6 +52,7 @@ async def test_task_runs_in_a_region_and_is_closed(tasks: TaskServiceStub, eu: F
     await eventually(lambda: created.name in eu.closed)
 
 
+@pytest.mark.short_leases
 async def test_lease_has_the_configured_length(eu: FakeRegion) -> None:
     granted = await eventually(lambda: eu.received_of(LeaseGrant))
     leases = [(grant.seq, grant.lease_ms) for grant in granted if isinstance(grant, LeaseGrant)]
@@ -126,6 +127,7 @@ async def test_run_missing_from_the_inventory_becomes_unknown(
     assert "MISSING" in [event.reason for event in events.events]
 
 
+@pytest.mark.short_leases
 async def test_movable_task_is_rescheduled_once_after_the_lease_expires(
     harness: FederationHarness, tasks: TaskServiceStub, replica: Application, eu: FakeRegion
 ) -> None:

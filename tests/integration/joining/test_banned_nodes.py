@@ -75,6 +75,7 @@ def test_federation_ban_reaches_the_region_and_survives_a_restart(
     assert again.bans.ids == {f"spiffe://eu.{TD}/node/n1"}
 
 
+@pytest.mark.heavy
 def test_operator_can_ban_only_members_of_the_region(
     harness: JoinHarness, region: Application
 ) -> None:

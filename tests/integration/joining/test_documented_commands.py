@@ -156,6 +156,7 @@ def hosts() -> Iterator[Hosts]:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.heavy
 def test_documented_commands_work_in_order(hosts: Hosts) -> None:
     done = list(steps())
     assert len(done) > 15

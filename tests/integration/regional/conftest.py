@@ -22,10 +22,10 @@ from tests.support.regional_harness import REGION, RegionHarness
 
 
 @pytest.fixture
-async def harness(tmp_path: Path) -> AsyncIterator[RegionHarness]:
+async def harness(tmp_path: Path, has_short_leases: bool) -> AsyncIterator[RegionHarness]:
     clock = SystemClock()
     pki = federation_pki(tmp_path / "pki", regions=[REGION, "us"])
-    federation = FakeFederation(clock)
+    federation = FakeFederation(clock, lease_ms=20_000 if has_short_leases else 180_000)
     witness = FakeWitness(f"{pki.trust_domain}/witness", clock)
     blobs = BlobStore(str(tmp_path / "federation-blobs"))
     identity = IdentityDirectory(pki.directory("federation/r1"), pki.trust_domain)
@@ -37,6 +37,8 @@ async def harness(tmp_path: Path) -> AsyncIterator[RegionHarness]:
     port = server.listen("127.0.0.1:0")
     await server.start()
     created = RegionHarness(tmp_path, pki, federation, witness, blobs, server, f"127.0.0.1:{port}")
+    if has_short_leases:
+        created.overrides |= {"timing.agent_lease": "3s", "timing.unknown_after": "1s"}
     try:
         yield created
     finally:

@@ -34,6 +34,7 @@ def _session(
     return session, taken
 
 
+@pytest.mark.short_leases
 async def test_second_process_of_a_replica_is_rejected_with_an_alarm() -> None:
     etcd = MemoryEtcd(SystemClock())
     first, first_taken = _session(etcd, "r1")
@@ -111,6 +112,7 @@ async def test_lost_log_key_is_not_silently_replaced(
     assert "log.key" in str(refusal.value)
 
 
+@pytest.mark.short_leases
 async def test_stale_session_is_waited_out_and_a_live_one_is_a_rival() -> None:
     etcd, key = MemoryEtcd(SystemClock()), "replicas/r/session"
     await etcd.txn((), (WriteKey(key, b"crashed", (await etcd.grant(2)).lease),))

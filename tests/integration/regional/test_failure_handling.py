@@ -3,6 +3,8 @@
 import uuid
 from typing import Any
 
+import pytest
+
 from intertie.api.federation.v1 import states_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.errors import Reason
@@ -38,6 +40,7 @@ async def test_node_is_quarantined_and_released(harness: RegionHarness, spec: Ta
     assert (await refusal_of(pool.QuarantineNode(missing))).reason is Reason.NOT_FOUND
 
 
+@pytest.mark.short_leases
 async def test_operator_can_force_fence_a_run_of_an_unreachable_node(
     harness: RegionHarness, spec: TaskSpec
 ) -> None:

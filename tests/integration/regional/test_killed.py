@@ -84,6 +84,7 @@ async def test_pending_usage_survives(harness: RegionHarness, spec: TaskSpec) ->
 
 
 @pytest.mark.heavy
+@pytest.mark.short_leases
 async def test_tasks_end_once_with_complete_usage_across_repeated_kills(
     harness: RegionHarness, spec: TaskSpec
 ) -> None:

@@ -47,6 +47,7 @@ async def _attach(harness: RegionHarness, identity: str, *messages: FromAgent) -
     return error(Reason.UNREACHABLE, "ended without an error")
 
 
+@pytest.mark.short_leases
 async def test_duplicate_node_id_is_rejected_while_the_first_agent_is_alive(
     harness: RegionHarness,
 ) -> None:

@@ -20,6 +20,7 @@ def postgres() -> Iterator[LocalPostgres]:
         yield server
 
 
+@pytest.mark.short_leases
 async def test_scheduler_renews_no_lease_while_its_database_is_unreachable(
     postgres: LocalPostgres, harness: RegionHarness
 ) -> None:

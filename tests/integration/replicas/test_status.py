@@ -12,16 +12,17 @@ from intertie.identity.ca_files import write_authority
 from intertie.model.condition import Condition
 from intertie.wire.status import STATUS
 from tests.support.replicas_harness import Replicas
-from tests.support.waiting import eventually
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 
 async def conditions(replicas: Replicas, name: str) -> Mapping[str, Condition]:
     """Return the leader's own conditions, requested through the named replica."""
     stub = StatusServiceStub(replicas.channel(replicas.address(name), "admin/root"))
-    status = STATUS.from_pb(await stub.GetStatus(GetStatusRequest(), timeout=10))
+    status = STATUS.from_pb(await stub.GetStatus(GetStatusRequest(), timeout=WAIT_TIMEOUT_S))
     return {each.name: each for each in status.conditions if each.subject == status.id}
 
 
+@pytest.mark.heavy
 async def test_status_reports_replicas_shards_and_dependencies(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:

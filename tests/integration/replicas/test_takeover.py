@@ -37,6 +37,7 @@ async def test_killed_leader_is_replaced_in_time_and_loses_no_task(
 
 
 @pytest.mark.alone
+@pytest.mark.heavy
 async def test_stopped_leader_is_replaced_immediately(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
@@ -55,6 +56,7 @@ async def test_stopped_leader_is_replaced_immediately(
     assert set(load.acked) <= set(await replicas.names(leader))
 
 
+@pytest.mark.heavy
 async def test_frozen_leader_wakes_up_as_a_standby(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
@@ -112,6 +114,7 @@ async def test_runs_survive_a_failover(replicas: Replicas, pair: tuple[str, str]
     assert len(epochs) == 1, "the run was given out again"
 
 
+@pytest.mark.heavy
 async def test_etcd_outage_does_not_block_submissions(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:
@@ -128,6 +131,7 @@ async def test_etcd_outage_does_not_block_submissions(
     assert len(await replicas.names(leader)) == 19
 
 
+@pytest.mark.heavy
 async def test_standalone_replica_cannot_use_a_shared_database(
     replicas: Replicas, pair: tuple[str, str]
 ) -> None:

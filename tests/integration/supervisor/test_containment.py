@@ -65,6 +65,7 @@ def test_daemon_survives_end_of_other_run(harness: SupervisorHarness) -> None:
     assert alive(pid)
 
 
+@pytest.mark.heavy
 def test_thousand_children_are_killed(harness: SupervisorHarness) -> None:
     client = harness.up()
     code = (
@@ -178,6 +179,7 @@ def test_oversized_file_fails_run_with_more_memory_than_disk(harness: Supervisor
     assert client.ended(spec.run).by == "DISK"
 
 
+@pytest.mark.heavy
 def test_gigabyte_of_output_stays_within_log_limit(auto_harness: SupervisorHarness) -> None:
     client = auto_harness.up()
     spec = auto_harness.spec(

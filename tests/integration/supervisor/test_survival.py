@@ -350,7 +350,16 @@ def test_task_cannot_use_supervisor_socket(harness: SupervisorHarness) -> None:
         (b'{"id":1,"op":"hello","versions":[1,1]}\n', protocol.UNSUPPORTED_VERSION),
         (b"x" * (protocol.MAX_REQUEST_BYTES + 2), protocol.MALFORMED),
     ],
-    ids=["text", "array", "no id", "no hello", "unknown op", "newer version", "too long"],
+    ids=[
+        "text",
+        "array",
+        "no id",
+        "no hello",
+        "unknown op",
+        "newer version",
+        "older version",
+        "too long",
+    ],
 )
 def test_invalid_request_is_rejected_without_crash(
     auto_harness: SupervisorHarness, line: bytes, reason: str

@@ -50,7 +50,7 @@ class Kubernetes:
     def __init__(self, directory: Path) -> None:
         if os.geteuid() != 0:
             pytest.skip("only root can start a Kubernetes cluster")
-        assert (PROGRAMS / "kubelet").exists(), "Kubernetes is not installed: run make test-all"
+        assert (PROGRAMS / "kubelet").exists(), "Kubernetes is not installed: run make test-hosts"
         number = next(n for n in range(200, 250) if not Path(f"/sys/class/net/k8s{n}").exists())
         self.directory = directory
         self.kubeconfig = directory / "kubeconfig"

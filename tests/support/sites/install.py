@@ -4,6 +4,7 @@ The result is cached in `.tools/sites/` until a source file changes. The depende
 the wheels declare, linked from the checkout's environment instead of downloaded.
 """
 
+import compileall
 import fcntl
 import functools
 import hashlib
@@ -74,6 +75,7 @@ def _install(directory: Path, wheels: list[Path], extras: dict[str, tuple[str, .
     options = ("--no-deps", "--offline", "--no-cache", "--python", directory / "bin" / "python")
     _run(sys.executable, "-m", "uv", "pip", "install", *options, *wheels)
     (packages,) = directory.glob("lib/python*/site-packages")
+    compileall.compile_dir(packages, quiet=1)  # as pip does; a sandbox cannot write bytecode
     own = {each.name: each for each in metadata.distributions(path=[str(packages)])}
     needed = _dependencies((own[name], wanted) for name, wanted in extras.items())
     entries = set()

@@ -14,6 +14,7 @@ from intertie.rules.audit.entry import AuditHead
 from serverlib.store.chained import ChainedStore
 from serverlib.store.memory import MemoryStore
 from tests.support.audit import CHANGES, Export, LogHistory
+from tests.support.properties import examples
 
 _CHANGES = st.sampled_from(
     ["remove", "repeat", "swap", "body", "key", "scope", "link", "unlink", "seq", "shard"]
@@ -43,7 +44,7 @@ def _valid_export(*, is_cut: bool) -> Export:
     return export
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(what=_CHANGES, place=st.floats(0, 1, exclude_max=True), is_cut=st.booleans())
 def test_any_single_change_is_detected(what: str, place: float, is_cut: bool) -> None:
     export = _valid_export(is_cut=is_cut)

@@ -1,55 +1,111 @@
-"""Counts, output and exit status of the check runner."""
+"""The check runner, with real pytest processes, and the division of the tests into suites."""
 
-import argparse
+import itertools
+import re
 import sys
 from pathlib import Path
 
 import pytest
 
-from tools.check import counts, run_one, summarise, summary_line
-from tools.checklist import PARTS, SUITES, Check
+from tools.check import CheckRunner, print_slowest, print_time, summarise
+from tools.checklist import GUARANTEES, SUITES, Check
 from tools.environment import ROOT
 
+Capture = pytest.CaptureFixture[str]
+COUNTING = """
+from pathlib import Path
 
-def python_check(program: str, **settings: bool | int) -> Check:
-    return Check("sample", "a sample", (sys.executable, "-c", program), **settings)  # type: ignore[arg-type]  # settings are of mixed types
-
-
-TESTS = Check("tests", "tests", ("true",), counts_tests=True)
-
-
-def test_the_counts_of_pytest_are_read_from_its_last_line() -> None:
-    output = "3 passed in 1.00s\n== 2 failed, 40 passed, 1 skipped, 3 errors in 61.20s (0:01:01) =="
-    assert counts(TESTS, output, ok=False) == (40, 5, 1)
+def test_it():
+    with Path(__file__).with_suffix(".runs").open("a") as runs:
+        runs.write("x")
+        assert runs.tell() > {failures}, "too early"
+"""
 
 
-def test_a_crash_of_pytest_counts_as_one_failure() -> None:
-    assert counts(TESTS, "INTERNALERROR", ok=False) == (0, 1, 0)
-    assert summary_line("INTERNALERROR") == ""
+class Project:
+    """A directory with tests, in which the runner works."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+
+    def tests(self, files: dict[str, str]) -> Check:
+        for name, text in files.items():
+            (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.root / name).write_text(text)
+        environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        command = (sys.executable, "-m", "pytest", "--rootdir=.")
+        return Check("tests", "tests", command, tuple(files), environment=environment)
+
+    def run(self, *checks: Check, commit: str = "c1", resume: bool = False) -> int:
+        results = CheckRunner(self.root / "logs", commit).run_all(checks, resume=resume)
+        print_slowest(results)
+        return summarise(results)
+
+    def runs(self, file: str) -> int:
+        return len((self.root / file).with_suffix(".runs").read_text())
 
 
-def test_a_check_that_counts_no_tests_is_one_test() -> None:
-    assert counts(python_check(""), "17 passed in 1.00s", ok=True) == (1, 0, 0)
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
+    monkeypatch.setattr("tools.check.ROOT", tmp_path)
+    return Project(tmp_path)
 
 
-def test_a_failing_command_fails_its_check_and_keeps_its_output() -> None:
-    result = run_one(python_check("import sys; print('why'); sys.exit(3)"))
-    assert not result.ok
-    assert result.output == "why\n"
+def shell(name: str, script: str, limit_s: int = 60) -> Check:
+    return Check(name, "a sample", ("sh", "-c", script), limit_s=limit_s)
 
 
-def test_a_check_over_its_timeout_is_stopped() -> None:
-    result = run_one(python_check("import signal; signal.pause()", limit_s=1))
-    assert not result.ok
-    assert "ran longer than 1 s" in result.output
+def test_a_failing_command_fails_the_suite(project: Project, capsys: Capture) -> None:
+    assert project.run(shell("good", "true"), shell("bad", "echo why; exit 1")) == 1
+    lines = capsys.readouterr().out.splitlines()
+    assert "    why" in lines
+    assert lines[-1] == "1 passed, 1 failed"
 
 
-def test_the_closing_line_is_a_plain_count(capsys: pytest.CaptureFixture[str]) -> None:
-    good, bad = run_one(python_check("")), run_one(python_check("raise SystemExit(1)"))
-    assert summarise([good, good]) == 0
-    assert capsys.readouterr().out == "2 passed, 0 failed\n"
-    assert summarise([good, bad]) == 1
-    assert capsys.readouterr().out.splitlines()[-1] == "1 passed, 1 failed"
+def test_a_check_over_its_timeout_is_stopped(project: Project, capsys: Capture) -> None:
+    assert project.run(shell("hangs", "exec sleep 600", limit_s=1)) == 1
+    assert "ran longer than 1 s" in capsys.readouterr().out
+
+
+def test_a_test_that_passes_the_second_time_is_flaky(project: Project, capsys: Capture) -> None:
+    others = "import pytest\ndef test_a(): pass\ndef test_b(): pytest.skip('needs root')"
+    check = project.tests({"test_a.py": others, "test_b.py": COUNTING.format(failures=1)})
+    assert project.run(check) == 0
+    output = capsys.readouterr().out
+    assert "too early" in output.partition("FLAKY test_b.py::test_it\n")[2]
+    assert "SKIPPED [1] test_a.py: needs root" in output
+    assert " s  test_a.py::test_a" in output.partition("slowest")[2]
+    assert output.splitlines()[-1] == "1 passed, 0 failed, 1 skipped, 1 FLAKY"
+
+
+def test_a_check_of_the_guarantees_is_not_repeated(project: Project) -> None:
+    file = "tests/e2e/chaos/test_a.py"
+    assert project.run(project.tests({file: COUNTING.format(failures=1)})) == 1
+    assert project.runs(file) == 1
+
+
+def test_a_repeat_does_not_hide_a_crash_of_pytest(project: Project) -> None:
+    crash = "import os\ndef test_it(): os._exit(1)"
+    check = project.tests({"test_a.py": COUNTING.format(failures=1), "test_b.py": crash})
+    assert project.run(check) == 1
+
+
+def test_a_resumed_run_skips_only_what_has_passed(project: Project, capsys: Capture) -> None:
+    files = {"test_a.py": COUNTING.format(failures=0), "test_b.py": COUNTING.format(failures=2)}
+    once, tests = shell("once", "mkdir once"), project.tests(files)
+    assert project.run(once, tests) == 1
+    assert project.run(once, tests, commit="c2", resume=True) == 0
+    assert list(map(project.runs, files)) == [1, 3]
+    output = capsys.readouterr().out
+    assert "passed earlier, at commit c1" in output
+    assert output.splitlines()[-1] == "3 passed, 0 failed"
+    assert project.run(once) == 1, "a new run starts from the beginning"
+
+
+def test_an_overrun_of_the_budget_is_reported(capsys: Capture) -> None:
+    print_time("test", seconds=60, cpu_s=100)
+    print_time("test", seconds=60, cpu_s=10_000)
+    assert ["OVER" in line for line in capsys.readouterr().out.splitlines()] == [False, True]
 
 
 def test_every_check_has_a_unique_name() -> None:
@@ -57,41 +113,27 @@ def test_every_check_has_a_unique_name() -> None:
         assert len({check.name for check in checks}) == len(checks)
 
 
-def test_skipped_tests_are_listed_with_their_reasons(capsys: pytest.CaptureFixture[str]) -> None:
-    line = "SKIPPED [2] tests/test_a.py:7: needs root"
-    program = f"print({line!r}); print('1 passed, 2 skipped in 1.00s')"
-    summarise([run_one(python_check(program, counts_tests=True))])
-    assert capsys.readouterr().out.splitlines() == [line, "1 passed, 0 failed, 2 skipped"]
+def selects(check: Check, marks: set[str]) -> bool:
+    terms = check.command[-1].split(" and ")
+    return all((term.removeprefix("not ") in marks) != term.startswith("not ") for term in terms)
 
 
-def files_under(*paths: str) -> set[Path]:
-    found: set[Path] = set()
-    for path in map(ROOT.joinpath, paths):
-        assert path.exists()
-        found.update(path.rglob("test_*.py") if path.is_dir() else [path])
-    return found
+def test_every_test_belongs_to_exactly_one_part() -> None:
+    assert {each.name for each in SUITES["test"]} <= {each.name for each in SUITES["test-all"]}
+    checks = (*SUITES["test-all"], *SUITES["test-hosts"])
+    for path in ROOT.glob("tests/**/*.py"):
+        is_alone = re.search(r"mark\.alone", path.read_text()) is not None
+        if not path.name.startswith("test_"):
+            assert not is_alone, "only marks in test files are found"
+            continue
+        containing = [check for check in checks if str(path.relative_to(ROOT)) in check.tests]
+        for marks in itertools.product(["", "heavy"], ["", "hosts"], ["", "alone" * is_alone]):
+            assert sum(selects(check, set(marks)) for check in containing) == 1, (path, marks)
 
 
-def selected_files(check: Check, markers: set[str]) -> set[Path]:
-    """Return the files in which the check's command runs a test that has these markers."""
-    parser = argparse.ArgumentParser()
-    parser.add_argument("-m", default="")
-    parser.add_argument("--ignore", action="append", default=[])
-    options, rest = parser.parse_known_args(check.command[check.command.index("pytest") + 1 :])
-    for term in filter(None, options.m.split(" and ")):
-        if (term.removeprefix("not ") in markers) == term.startswith("not "):
-            return set()
-    paths = [argument for argument in rest if argument.startswith("tests")] or ["tests"]
-    return files_under(*paths) - files_under(*options.ignore)
-
-
-@pytest.mark.parametrize("markers", [set(), {"heavy"}, {"alone"}, {"heavy", "alone"}])
-def test_every_test_belongs_to_exactly_one_part(markers: set[str]) -> None:
-    checks = [check for part in PARTS.values() for check in part if check.counts_tests]
-    selected = [file for check in checks for file in selected_files(check, markers)]
-    assert sorted(selected) == sorted(files_under("tests"))
-
-
-def test_the_parts_include_the_other_checks_of_make_test() -> None:
-    names = {check.name for part in PARTS.values() for check in part}
-    assert {check.name for check in SUITES["test"] if not check.counts_tests} <= names
+def test_no_test_that_the_guarantees_cite_is_repeated() -> None:
+    assert [path for path in GUARANTEES if not (ROOT / path).exists()] == []
+    page = (ROOT / "docs/internals/guarantees.md").read_text()
+    cited = re.findall(r"tests/(?!simulator)\w+/[\w/]+(?:\.py)?", page)
+    assert cited
+    assert [path for path in cited if not f"{path}/".startswith(GUARANTEES)] == []

@@ -1,8 +1,10 @@
 """A development federation and the gangs that it runs listen on the same machine."""
 
+import subprocess
+import sys
 from pathlib import Path
 
-from devcluster.ports import FIRST_PORT, LAST_PORT, free_ports
+from devcluster.ports import LAST_PORT, free_ports
 from intertie.model.egress import RENDEZVOUS_PORTS
 
 
@@ -17,5 +19,8 @@ def test_the_kernel_cannot_give_a_free_port_to_another_socket() -> None:
     assert not [port for port in ports if first <= port <= last]
 
 
-def test_a_free_port_cannot_belong_to_a_cluster_that_has_not_started() -> None:
-    assert max(free_ports(50)) < FIRST_PORT
+def test_a_port_is_reserved_even_before_its_service_has_started() -> None:
+    ours = free_ports(250)
+    program = "from devcluster.ports import free_ports; print(*free_ports(3_000))"
+    theirs = map(int, subprocess.check_output([sys.executable, "-c", program]).split())
+    assert len({*ours, *theirs, *free_ports(250)}) == 3_500

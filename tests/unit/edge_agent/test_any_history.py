@@ -34,6 +34,7 @@ from intertie.model.spec import FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
 from tests.support.edge_agent import CoreHarness
+from tests.support.properties import examples
 
 T = TypeVar("T")
 FILE = StoredFile(path="a", sha256="ab" * 32, size=3)
@@ -234,7 +235,7 @@ class World:
         assert self.agent.rows == {}
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(steps=st.lists(st.tuples(st.sampled_from(KINDS), st.integers(0, 1_000)), max_size=60))
 def test_every_run_ends_once_and_is_purged(steps: list[tuple[str, int]]) -> None:
     world = World(CoreHarness().ready())

@@ -10,6 +10,7 @@ from tests.support.examples import CopyExample
 pytest.importorskip("sklearn", reason="the extra `examples` is not installed")
 
 
+@pytest.mark.heavy
 def test_two_ranks_train_identical_model(
     copy_example: CopyExample,
 ) -> None:

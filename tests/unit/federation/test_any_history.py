@@ -38,6 +38,7 @@ from intertie.model.task import Task
 from intertie.model.token import Token
 from serverlib.runtime.effects import Write
 from tests.support.federation import CoreHarness, make_spec, messages
+from tests.support.properties import examples
 
 REGIONS = ("eu", "us")
 LIVE = [RunState.QUEUED, RunState.STAGING, RunState.STARTING, RunState.RUNNING, RunState.STOPPING]
@@ -239,4 +240,4 @@ class AnyHistory(RuleBasedStateMachine):
 
 def test_random_histories_keep_invariants() -> None:
     run: Any = run_state_machine_as_test  # Hypothesis does not annotate it.
-    run(AnyHistory, settings=settings(max_examples=200, stateful_step_count=80))
+    run(AnyHistory, settings=settings(max_examples=examples(200), stateful_step_count=80))

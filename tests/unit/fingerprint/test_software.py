@@ -22,6 +22,12 @@ OPEN_DRIVER = (
 )
 
 
+@pytest.fixture
+def no_programs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Hide this machine's container runtimes, whose probes are slow."""
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+
 @pytest.mark.parametrize(
     ("package", "path", "content", "version"),
     [
@@ -47,6 +53,7 @@ OPEN_DRIVER = (
         ("neuware", "usr/local/neuware/version.txt", "Neuware Version 3.8.4\n", "3.8.4"),
     ],
 )
+@pytest.mark.usefixtures("no_programs")
 def test_vendor_stack_is_found_by_version_file(
     fake_root: FakeRoot, package: str, path: str, content: str, version: str
 ) -> None:
@@ -55,6 +62,7 @@ def test_vendor_stack_is_found_by_version_file(
 
 
 @pytest.mark.parametrize("package", ["nvidia_driver", "cuda", "cann", "rocm", "neuware"])
+@pytest.mark.usefixtures("no_programs")
 def test_missing_stack_is_absent_with_searched_paths(tmp_path: Path, package: str) -> None:
     probe = getattr(probe_software(tmp_path), package)
     assert isinstance(probe, NotFound)

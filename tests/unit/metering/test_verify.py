@@ -27,6 +27,7 @@ from intertie.billing.metering.verify import (
 )
 from intertie.errors import IntertieError
 from tests.support.metering import LogBuilder
+from tests.support.properties import examples
 
 NOON = 1_796_036_400_000
 HOUR = 3_600_000
@@ -96,7 +97,7 @@ def test_corrections_without_leaf_access_are_counted_as_unchecked(builder: LogBu
     assert verify(builder, leaf_at=lambda _: None).unchecked_corrections == 1
 
 
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 @given(st.data())
 def test_any_flipped_byte_is_detected(data: st.DataObject) -> None:
     builder = LogBuilder()

@@ -16,6 +16,7 @@ from regional.domain.events import EvictRun, FederationDisconnected, RemoveNode
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.usage import billing_limits
 from serverlib.runtime.effects import Tick
+from tests.support.properties import examples
 from tests.support.regional import (
     Region,
     gpus,
@@ -333,7 +334,7 @@ class History:
 
 
 @settings(
-    max_examples=150,
+    max_examples=examples(150),
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
 )

@@ -33,6 +33,7 @@ from edge_agent.supervisor.domain.events import (
 from edge_agent.supervisor.domain.table import RunTable
 from edge_agent.supervisor.report import ENDED, RUNNING, STARTING, STOPPING, StartFailure, Usage
 from edge_agent.supervisor.spec import FencingToken, Limits, StopRequest, task_of
+from tests.support.properties import examples
 
 MS = 1_000_000
 GRACE_MS = 20
@@ -268,5 +269,5 @@ class Node(RuleBasedStateMachine):
         assert RUNNING not in states
 
 
-Node.TestCase.settings = settings(max_examples=100, stateful_step_count=40, deadline=None)
+Node.TestCase.settings = settings(max_examples=examples(100), stateful_step_count=40, deadline=None)
 TestNode = Node.TestCase

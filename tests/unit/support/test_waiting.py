@@ -19,7 +19,7 @@ def counter() -> Iterator[int]:
 
 async def test_eventually_returns_the_first_true_value() -> None:
     numbers = counter()
-    assert await eventually(lambda: next(numbers), within_s=5) == 1
+    assert await eventually(lambda: next(numbers)) == 1
 
 
 async def test_eventually_awaits_a_coroutine_function() -> None:
@@ -28,7 +28,7 @@ async def test_eventually_awaits_a_coroutine_function() -> None:
     async def beyond_two() -> bool:
         return next(numbers) > 2
 
-    assert await eventually(beyond_two, within_s=5)
+    assert await eventually(beyond_two)
     assert next(numbers) == 4
 
 
@@ -39,7 +39,7 @@ async def test_eventually_retries_after_a_failed_assertion() -> None:
         assert next(numbers) == 3
         return True
 
-    assert await eventually(asserted, within_s=5)
+    assert await eventually(asserted)
 
 
 async def test_timeout_names_the_condition_and_the_last_value() -> None:
@@ -49,7 +49,7 @@ async def test_timeout_names_the_condition_and_the_last_value() -> None:
 
 async def test_other_exceptions_propagate() -> None:
     with pytest.raises(ZeroDivisionError):
-        await eventually(lambda: 1 // 0, within_s=5)
+        await eventually(lambda: 1 // 0)
 
 
 def test_eventually_sync_behaves_like_eventually() -> None:
@@ -60,7 +60,7 @@ def test_eventually_sync_behaves_like_eventually() -> None:
         assert number > 0
         return number - 1
 
-    assert eventually_sync(asserted, within_s=5) == 1
+    assert eventually_sync(asserted) == 1
     with pytest.raises(WaitTimeoutError, match="last seen: 0"):
         eventually_sync(lambda: 0, within_s=0)
 

@@ -14,6 +14,7 @@ from intertie.wire import failures, pool, tasks
 from intertie.wire.mapping import Mapper
 from serverlib.wire import agent, federation_session
 from serverlib.wire.oneof import OneOf
+from tests.support.properties import examples
 
 MAPPERS: list[Mapper[Any, Any]] = [
     value
@@ -40,7 +41,7 @@ def through_bytes(message: Message) -> Message:
 
 @pytest.mark.parametrize("mapper", MAPPERS, ids=lambda m: m.model.__name__)
 def test_value_round_trips_through_its_message(mapper: Mapper[Any, Any], values: Values) -> None:
-    @settings(max_examples=30)
+    @settings(max_examples=examples(30))
     @given(values(mapper.model))
     def round_trips(value: object) -> None:
         assert mapper.from_pb(through_bytes(mapper.to_pb(value))) == value
@@ -54,7 +55,7 @@ def test_value_round_trips_through_its_message(mapper: Mapper[Any, Any], values:
 def test_session_message_round_trips_through_its_envelope(
     union: OneOf[Any, Any], mapper: Mapper[Any, Any], values: Values
 ) -> None:
-    @settings(max_examples=30)
+    @settings(max_examples=examples(30))
     @given(values(mapper.model))
     def round_trips(value: object) -> None:
         assert union.from_pb(through_bytes(union.to_pb(value))) == value

@@ -10,6 +10,7 @@ from federation.domain.events import AdmitRegion, CancelDrain, ChangeRegion, Cre
 from federation.domain.regions.drains import RegionDrainState
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
 from tests.support.federation import CoreHarness, make_spec
+from tests.support.properties import examples
 
 REGIONS = ("eu", "us")
 WORK = ("submit", "stay", "move", "attach", "run", "end", "evicted", "wait")
@@ -176,7 +177,7 @@ class History:
 
 
 @settings(
-    max_examples=300,
+    max_examples=examples(300),
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
     deadline=None,
 )

@@ -16,6 +16,7 @@ from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Plan
 from tests.support import reference_router
 from tests.support.federation import CoreHarness, make_spec, messages, present, reply
+from tests.support.properties import examples
 
 HOUR_MS = 3_600_000
 GOOD, POOR = (200, 0, 4_000.0), (60, 20, 900.0)
@@ -48,7 +49,7 @@ def two() -> CoreHarness:
 
 
 @settings(
-    max_examples=200,
+    max_examples=examples(200),
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(

@@ -40,6 +40,7 @@ from intertie.model.spec import (
 )
 from intertie.model.states import RegionState
 from tests.support import reference_router
+from tests.support.properties import examples
 
 NAMES = ("eu", "us", "cn", "edge")
 PLACES = ("DE/DE-HE/fra1", "US/US-VA/iad1", "CN/CN-JS/suzhou-park", "CN/CN-GZ/guian")
@@ -212,7 +213,7 @@ def build(generated: Any, where: Any, known: Any, list_: PriceList) -> tuple[Any
 
 
 @settings(
-    max_examples=300,
+    max_examples=examples(300),
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(
@@ -245,7 +246,7 @@ def test_candidate_sets_and_verdicts_match_reference_router(
 
 
 @settings(
-    max_examples=100,
+    max_examples=examples(100),
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(

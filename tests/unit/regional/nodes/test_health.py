@@ -201,6 +201,7 @@ def _diagnosis(failure_class: FailureClass, source: EvidenceSource) -> Diagnosis
     return Diagnosis(failure_class=failure_class, confidence=0.9, source=source, summary="text")
 
 
+@pytest.mark.heavy
 def test_long_run_needs_72_connected_hours_across_restarts(connected: Region) -> None:
     connected.stay_connected(hours=40)
     connected.advance_ms(100 * 3_600_000)

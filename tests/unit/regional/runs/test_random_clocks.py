@@ -13,6 +13,7 @@ from intertie.billing.metering.intervals import split_intervals
 from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.pool import NodeCapability
 from intertie.model.units import HOUR_MS
+from tests.support.properties import examples
 from tests.support.regional import (
     Region,
     gpu_spec,
@@ -73,7 +74,7 @@ def _run(region: Region, log: Log, start: StartRun, draw: Callable[..., int]) ->
 
 
 @settings(
-    max_examples=100,
+    max_examples=examples(100),
     suppress_health_check=[HealthCheck.too_slow],
 )
 @given(data=st.data())

@@ -7,6 +7,7 @@ from intertie.model.agent_session import StartRun
 from intertie.model.federation_session import RunClosed
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from regional.domain.runs.run import RegionRun
+from tests.support.properties import examples
 from tests.support.regional import (
     Region,
     new_region,
@@ -63,7 +64,7 @@ class Pool:
 
 
 @settings(
-    max_examples=150,
+    max_examples=examples(150),
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
 )
