@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 import grpc.aio
 
 from edge_agent.run_files.direct import DirectStore, StoreRequestError
-from edge_agent.run_files.progress import report_blocked, report_received
+from edge_agent.run_files.progress import report_blocked, report_fetching, report_received
 from edge_agent.run_files.workers import MAX_TRANSFERS, current_workers
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
@@ -25,7 +25,6 @@ from intertie.base.background import in_order
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, IntertieError, Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES
-from intertie.model.units import format_size
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from serverlib.store.durable import write_all
 
@@ -211,8 +210,7 @@ class RegionBlobs:
                 if response is None:
                     return
                 if response.fetched_bytes:
-                    fetched = format_size(response.fetched_bytes)
-                    report_blocked(f"the region has fetched {fetched} of a file")
+                    report_fetching(response.fetched_bytes)
                 if not response.url:
                     yield response.data
                 for offset in range(request.offset, response.size_bytes, CHUNK_BYTES):

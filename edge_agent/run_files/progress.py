@@ -50,10 +50,16 @@ class ProgressReporter:
 
 
 class TransferWatch:
-    """Follows the blob transfers of one run. `report` shows its user why they cannot go on."""
+    """Follows the blob transfers of one run.
 
-    def __init__(self, report: Callable[[str], None]) -> None:
+    `report` shows its user why they cannot go on, and `progress` how far the region has come.
+    """
+
+    def __init__(
+        self, report: Callable[[str], None], progress: ProgressSink = lambda _: None
+    ) -> None:
         self.report = report
+        self.progress = progress
         self._has_received = False
 
     def on_received(self) -> None:
@@ -75,6 +81,12 @@ def report_received() -> None:
     """Note that data for the current run has arrived, at the node or at its region."""
     if (watch := current_watch.get()) is not None:
         watch.on_received()
+
+
+def report_fetching(done_bytes: int) -> None:
+    """Show how much of a file for the current run its region has fetched."""
+    if (watch := current_watch.get()) is not None:
+        watch.progress(StagingProgress(ProgressStep.FETCHING, done_bytes=done_bytes))
 
 
 def report_blocked(reason: str) -> None:

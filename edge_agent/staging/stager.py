@@ -99,7 +99,7 @@ class Stager:
         try:
             with reporter as progress:
                 waiting = StagingProgress(ProgressStep.WAITING_FOR_REGION)
-                watch = TransferWatch(lambda why: progress(changed(waiting, detail=why)))
+                watch = TransferWatch(lambda why: progress(changed(waiting, detail=why)), progress)
                 current_watch.set(watch)
                 return await with_time_limit(
                     self._stage(request, progress, post),

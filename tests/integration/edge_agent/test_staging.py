@@ -1,8 +1,12 @@
 """Staging of files and checkpoints, and the failures that prevent a start."""
 
+import asyncio
+from collections.abc import Callable
+
 from intertie.model.evidence import Evidence
 from intertie.model.inputs import BLOB
 from intertie.model.manifest import Manifest, encode_manifest
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import DataItem, FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
@@ -128,6 +132,18 @@ async def test_run_can_be_stopped_during_staging(site: Site, agent: Agent) -> No
     end = await site.region.ended(command)
     assert Evidence.STOPPED in end.evidence
     assert RunState.RUNNING not in site.region.record(command).states
+
+
+async def test_a_fetch_by_the_region_is_reported_as_a_number(site: Site, agent: Agent) -> None:
+    async def fetch_half(_: str, report: Callable[[int], None]) -> None:
+        report(5)
+        await asyncio.Event().wait()
+
+    site.region.blob_service._fetch_missing = fetch_half
+    command = site.command("/bin/true", **site.files(("a", "cd" * 32, 10, 0o644)))
+    site.region.send("n1", command)
+    expected = StagingProgress(ProgressStep.FETCHING, done_bytes=5)
+    await eventually(lambda: expected in [u.progress for u in site.region.record(command).updates])
 
 
 async def test_residency_violation_is_rejected(site: Site, agent: Agent) -> None:

@@ -164,7 +164,7 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
             home_region=self._region,
         )
         pb_grpc.add_AgentSessionServiceServicer_to_server(self, server)
-        blobs = BlobServicer(
+        blobs = self.blob_service = BlobServicer(
             self.blobs,
             SharedBlobs(self.blobs, SystemClock()),
             check_restore=self._on_restore,
