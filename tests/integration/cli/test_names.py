@@ -82,6 +82,18 @@ def test_a_name_cannot_be_the_id_of_a_task(harness: CliHarness) -> None:
     assert "name: would be taken for the ID of another task" in result.stderr
 
 
+def test_an_ssh_entry_is_not_redirected_to_another_task(
+    harness: CliHarness, tmp_path: Path
+) -> None:
+    harness.submit("box-1")
+    harness.submit("box--1")
+    configure = ("task", "ssh-config", "--out", str(tmp_path / "config"))
+    harness.ok(*configure, "box-1")
+    harness.ok(*configure, "box-1")
+    assert "already leads to another task" in harness.cli(*configure, "box--1").stderr
+    harness.ok(*configure, "box--1", "--host", "box-1.intertie")
+
+
 def test_the_name_of_a_deleted_workspace_reaches_no_other(
     harness: CliHarness, tmp_path: Path
 ) -> None:

@@ -67,8 +67,15 @@ def ssh_config(
     """
     call_api(open_client(ctx, project), lambda client: resolve_live(client, task_id))
     alias = host or _default_alias(task_id, rank)
+    options = _options(ctx, project, task_id, rank)
     with _files() as files:
-        files.write_entry(alias, _options(ctx, project, task_id, rank))
+        if not host and files.leads_elsewhere(alias, options):
+            raise error(
+                Reason.ALREADY_EXISTS,
+                f"The host {alias} already leads to another task or project.",
+                remedy=f"Choose another name with --host, or replace it with --host {alias}.",
+            )
+        files.write_entry(alias, options)
         files.include_in(out.expanduser())
     lines = [f"{out} now includes the host {alias}. Connect with: ssh {alias}"]
     print_result({"host": alias, "config": str(out.expanduser())}, output, lines)

@@ -86,6 +86,12 @@ class SshFiles:
         write_private(path, ("\n    ".join([f"Host {alias}", *options]) + "\n").encode())
         return path
 
+    def leads_elsewhere(self, alias: str, options: Sequence[str]) -> bool:
+        """Return whether the host has an entry that pins the key of another task than `options`."""
+        path = self._directory / f"{alias}.conf"
+        (pin,) = (line for line in options if line.startswith("UserKnownHostsFile"))
+        return path.exists() and pin not in path.read_text(encoding="utf-8")
+
     def include_in(self, config: Path) -> None:
         """Make an ssh_config file include all entries. They go first, where they always apply."""
         config = config.resolve()  # It may be a link into a repository of dotfiles.
