@@ -54,8 +54,13 @@ def parsed(name: str) -> ast.Module:
     return ast.parse((ROOT / name).read_text(encoding="utf-8"), filename=name)
 
 
+@cache
+def nodes(name: str) -> list[ast.AST]:
+    return list(ast.walk(parsed(name)))
+
+
 def functions(name: str) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in ast.walk(parsed(name)):
+    for node in nodes(name):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node
 
@@ -131,7 +136,7 @@ def test_production_code_is_not_compressed() -> None:
     violations = [
         f"{name}:{node.lineno}"
         for name, _ in python_files(*PRODUCTION)
-        for node in ast.walk(parsed(name))
+        for node in nodes(name)
         if isinstance(node, ast.IfExp | ast.Assign) and is_compressed(node)
     ]
     assert_none(violations, "write an if statement, and give each assignment its own line")
@@ -209,7 +214,7 @@ def test_tests_wait_for_conditions_and_never_sleep() -> None:
         f"{name}:{call.lineno}"
         for name, _ in python_files("tests")
         if not name.startswith("tests/support/")  # implements waiting and simulates delays
-        for call in ast.walk(parsed(name))
+        for call in nodes(name)
         if isinstance(call, ast.Call)
         and ast.unparse(call.func) in {"time.sleep", "asyncio.sleep", "sleep"}
         and not (call.args and ast.unparse(call.args[0]) in {"0", "0.0"})

@@ -154,6 +154,16 @@ _SITE = Check(
 
 _PARTS: Parts = {
     "e2e": ("all services as real processes, in one shared federation", ("tests/e2e/",)),
+    "agent": (
+        "real agents and supervisors",
+        ("tests/integration/edge_agent/", "tests/integration/supervisor/"),
+    ),
+    "servers": (
+        "a real federation or region",
+        ("tests/integration/federation/", "tests/integration/regional/"),
+    ),
+    "integration": ("all other tests of one real service", ("tests/integration/",)),
+    "unit": ("one module or domain", ("tests/unit/",)),
     "e2e-devices": (
         "federations with simulated devices or pilots",
         (
@@ -165,16 +175,6 @@ _PARTS: Parts = {
         "federations with several regions, or with sources of data and software",
         _files("e2e", "checkpoint_waits copies data data_path software two_regions"),
     ),
-    "agent": (
-        "real agents and supervisors",
-        ("tests/integration/edge_agent/", "tests/integration/supervisor/"),
-    ),
-    "servers": (
-        "a real federation or region",
-        ("tests/integration/federation/", "tests/integration/regional/"),
-    ),
-    "integration": ("all other tests of one real service", ("tests/integration/",)),
-    "unit": ("one module or domain", ("tests/unit/",)),
     "contract": ("each implementation of an interface", ("tests/contract/",)),
     "simulation": ("federations in virtual time", ("tests/simulation/",)),
     "other": ("separate hosts, comparisons with other tools, and architecture", ("tests/",)),
