@@ -7,7 +7,7 @@ import re
 import signal
 import urllib.request
 import warnings
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from types import FrameType
 from unittest import mock
 
@@ -102,6 +102,14 @@ def pytest_timeout_set_timer() -> Generator[None, object, object]:
 
     signal.signal(signal.SIGALRM, leave_the_loop)
     return result
+
+
+@pytest.fixture(autouse=True)
+def no_open_transports() -> Iterator[None]:
+    """Fail after a test that leaks one. If uvloop's warning raised, closing the loop would hang."""
+    with warnings.catch_warnings(record=True) as recorded:
+        yield
+    assert not [str(each.message) for each in recorded]
 
 
 @pytest.fixture

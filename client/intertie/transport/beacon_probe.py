@@ -20,6 +20,10 @@ class _EchoReceiver(asyncio.DatagramProtocol):
         self._now_ns = now_ns
         self.at_ns: asyncio.Future[int | None] = asyncio.get_running_loop().create_future()
 
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # uvloop does not close the transport if the probe is cancelled while it is being opened.
+        self.at_ns.add_done_callback(lambda _: transport.close())
+
     def datagram_received(self, data: bytes, addr: object) -> None:
         del addr  # the socket is connected
         if is_echo(data, self._nonce) and not self.at_ns.done():
@@ -37,17 +41,17 @@ async def measure_rtt_us(
     """Return the round-trip time to `host:port` in microseconds, or None if no echo arrives."""
     host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
+    reply = _EchoReceiver(nonce, now_ns)
     try:
         async with asyncio.timeout(timeout_s):
-            transport, reply = await loop.create_datagram_endpoint(
-                lambda: _EchoReceiver(nonce, now_ns), remote_addr=(host.strip("[]"), int(port))
+            transport, _ = await loop.create_datagram_endpoint(
+                lambda: reply, remote_addr=(host.strip("[]"), int(port))
             )
-            try:
-                sent_ns = now_ns()
-                transport.sendto(probe(nonce))
-                at_ns = await reply.at_ns
-            finally:
-                transport.close()
+            sent_ns = now_ns()
+            transport.sendto(probe(nonce))
+            at_ns = await reply.at_ns
     except (OSError, TimeoutError):  # unknown host, no route, or timeout
         return None
+    finally:
+        reply.at_ns.cancel()
     return None if at_ns is None else (at_ns - sent_ns) // NS_PER_US

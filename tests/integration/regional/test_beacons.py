@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.errors import IntertieError, Reason
 from intertie.model.federation_session import Beacon as Named
@@ -20,7 +21,7 @@ from serverlib.rpc.beacon_echo import BeaconServer, TokenBucket
 from tests.support.clock import ShiftedClock
 from tests.support.configs import region_config
 from tests.support.regional_harness import RegionHarness
-from tests.support.waiting import eventually
+from tests.support.waiting import WAIT_TIMEOUT_S, eventually, let_pass
 
 NONCE = bytes(range(16))
 QUICK = ProbeSettings(interval_ms=100, timeout_ms=200, window=5, max_age_ms=60_000)
@@ -69,18 +70,25 @@ async def test_unanswered_probe_is_lost() -> None:
     assert await measure_rtt_us("no-such-host.invalid:9", NONCE, now_ns, 5.0) is None
 
 
+async def test_a_cancelled_probe_leaves_no_socket() -> None:
+    for steps in [*range(10)] * 30:
+        probing = asyncio.create_task(measure_rtt_us("127.0.0.1:9", NONCE, now_ns, 5.0))
+        for _ in range(steps):
+            await let_pass(0, "the probe takes one more step before it is cancelled")
+        await cancel_and_wait(probing)  # The fixture `no_open_transports` finds a leak.
+
+
 async def test_echo_with_a_wrong_nonce_is_ignored(beacon: BeaconServer) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as liar:
         liar.bind(("127.0.0.1", 0))
-        liar.setblocking(False)
+        liar.settimeout(WAIT_TIMEOUT_S)
         asked = asyncio.create_task(
             measure_rtt_us(f"127.0.0.1:{liar.getsockname()[1]}", NONCE, now_ns, 0.5)
         )
-        loop = asyncio.get_running_loop()
-        _, sender = await loop.sock_recvfrom(liar, 100)
+        _, sender = await asyncio.to_thread(liar.recvfrom, 100)
         forged = echo(probe(bytes(16)))
         assert forged is not None
-        await loop.sock_sendto(liar, forged, sender)
+        liar.sendto(forged, sender)
         assert await asked is None
     assert beacon.port
 
@@ -112,6 +120,7 @@ def test_rate_limiter_allows_a_burst_of_one_second() -> None:
     assert sum(rate.take(3_600_000_000_000) for _ in range(9)) == 4
 
 
+@pytest.mark.filterwarnings("ignore:unclosed resource")  # uvloop leaks it if the bind fails.
 async def test_port_in_use_is_reported(beacon: BeaconServer) -> None:
     with pytest.raises(IntertieError, match=r"beacon\.listen") as caught:
         await BeaconServer(SystemClock(), f"127.0.0.1:{beacon.port}", 4).start()
