@@ -20,7 +20,7 @@ def test_the_kernel_cannot_give_a_free_port_to_another_socket() -> None:
 
 
 def test_a_port_is_reserved_even_before_its_service_has_started() -> None:
-    ours = free_ports(250)
+    ours = free_ports(250) + free_ports(250)
     program = "from devcluster.ports import free_ports; print(*free_ports(3_000))"
     theirs = map(int, subprocess.check_output([sys.executable, "-c", program]).split())
-    assert len({*ours, *theirs, *free_ports(250)}) == 3_500
+    assert len({*ours, *theirs}) == 3_500
