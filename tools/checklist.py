@@ -176,8 +176,8 @@ _PARTS: Parts = {
         _files("e2e", "checkpoint_waits copies data data_path software two_regions"),
     ),
     "contract": ("each implementation of an interface", ("tests/contract/",)),
-    "simulation": ("federations in virtual time", ("tests/simulation/",)),
     "other": ("separate hosts, comparisons with other tools, and architecture", ("tests/",)),
+    "simulation": ("federations in virtual time", ("tests/simulation/",)),
 }
 _HEAVY_PARTS: Parts = {
     "heavy-examples": (

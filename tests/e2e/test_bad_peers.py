@@ -67,6 +67,7 @@ def create_newer_store(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(MODULES))
+@pytest.mark.heavy
 def test_state_directory_of_a_newer_version_is_refused_unchanged(
     cluster: RealCluster, tmp_path: Path, name: str
 ) -> None:
@@ -134,6 +135,7 @@ def short_path() -> Iterator[Path]:
         yield Path(path)
 
 
+@pytest.mark.heavy
 async def test_second_agent_with_the_same_node_id_is_refused(
     user: User, cluster: RealCluster, short_path: Path
 ) -> None:
@@ -165,6 +167,7 @@ async def test_second_agent_with_the_same_node_id_is_refused(
     assert (await user.wait_running(task)).token == taken.token
 
 
+@pytest.mark.heavy
 async def test_second_scheduler_of_a_region_is_refused(
     user: User, cluster: RealCluster, tmp_path: Path
 ) -> None:

@@ -39,6 +39,7 @@ async def test_generated_calls_are_answered(cluster: RealCluster, user: User) ->
     assert (await user.wait(await user.submit("true"))).state is TaskState.SUCCEEDED
 
 
+@pytest.mark.heavy
 async def test_generated_trees_end_without_an_internal_error(
     cluster: RealCluster, user: User
 ) -> None:

@@ -175,6 +175,7 @@ async def test_a_python_environment_is_read_only(
     assert await output(user, await submit(user, text, tmp_path)) == "alpha 1.0\n" * 2
 
 
+@pytest.mark.heavy
 async def test_a_project_runs_with_its_built_files_and_its_warnings(
     site: SoftwareCluster, user: User, tmp_path: Path
 ) -> None:

@@ -278,6 +278,7 @@ async def test_task_bound_to_an_unreachable_region_waits_for_it(
     assert {run.region for run in ended.runs} == {"cn-south"}
 
 
+@pytest.mark.heavy
 async def test_region_joins_a_running_federation_after_approval(
     cluster: Cluster, client: Client
 ) -> None:

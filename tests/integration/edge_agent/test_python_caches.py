@@ -28,6 +28,7 @@ def node(tmp_path: Path) -> Iterator[BuildNode]:
 
 
 @pytest.mark.parametrize("has_sandbox", [True, pytest.param(False, marks=heavy)])
+@pytest.mark.heavy
 async def test_a_change_of_the_code_keeps_the_dependencies(
     node: BuildNode, *, has_sandbox: bool
 ) -> None:

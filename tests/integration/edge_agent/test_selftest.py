@@ -97,6 +97,7 @@ def test_devices_that_the_agents_user_cannot_open_are_withheld(host: Host) -> No
 
 
 @pytest.mark.parametrize("prefix", [(), unprivileged.COMMAND], ids=["root", "rootless"])
+@pytest.mark.heavy
 def test_hooks_can_mount_for_an_image_that_is_not_root(host: Host, prefix: Sequence[str]) -> None:
     install_hook(host, f"{PRIVILEGED_HOOK}touch {host.root}/ran/hook\n")
     (host.root / "ran").mkdir()
@@ -108,6 +109,7 @@ def test_hooks_can_mount_for_an_image_that_is_not_root(host: Host, prefix: Seque
     assert (host.root / "ran/hook").stat().st_uid != 0, "a hook is never the host's root"
 
 
+@pytest.mark.heavy
 def test_a_failing_hook_shows_its_output_and_affects_only_images_with_devices(host: Host) -> None:
     install_hook(host, FAILING_HOOK)
 
@@ -170,6 +172,7 @@ def test_a_state_directory_on_a_noexec_file_system_runs_no_tasks(host: Host) -> 
     assert parts["sandbox"] == ""
 
 
+@pytest.mark.heavy
 def test_rdma_needs_unlimited_locked_memory(host: Host) -> None:
     host.device_files("infiniband/uverbs0", "infiniband/rdma_cm")
     limited = ("prlimit", "--memlock=1048576", *unprivileged.COMMAND)

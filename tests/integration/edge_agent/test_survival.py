@@ -24,6 +24,7 @@ async def spawned(site: Site, **settings: Any) -> Agent:
     return agent
 
 
+@pytest.mark.heavy
 async def test_run_survives_agent_crash(site: Site) -> None:
     agent = await spawned(site)
     command = site.command(COUNT, shell=True)

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.identity.authority import create_regional
@@ -44,6 +46,7 @@ def test_node_and_operator_return_with_their_own_keys(harness: JoinHarness, tmp_
     assert returned == {f"spiffe://eu.{TD}/node/n1", f"spiffe://eu.{TD}/operator/owner"}
 
 
+@pytest.mark.heavy
 def test_banned_node_cannot_return_and_logs_how_to_join_again(
     harness: JoinHarness, tmp_path: Path, log_file: Path
 ) -> None:

@@ -84,6 +84,7 @@ async def test_frozen_leader_wakes_up_as_a_standby(
     assert await replicas.leader() == standby
 
 
+@pytest.mark.heavy
 async def test_runs_survive_a_failover(replicas: Replicas, pair: tuple[str, str]) -> None:
     leader, standby = pair
     region = replicas.region(replicas.all_addresses())

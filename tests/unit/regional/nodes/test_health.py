@@ -213,6 +213,7 @@ def test_long_run_needs_72_connected_hours_across_restarts(connected: Region) ->
     assert connected.core.pool.nodes["n1"].hardware.tags["long_run"] == "true"
 
 
+@pytest.mark.heavy
 def test_one_project_cannot_quarantine_a_node(connected: Region, spec: TaskSpec) -> None:
     connected.stay_connected(hours=72)
     connected.connect_federation()
