@@ -13,7 +13,7 @@ from intertie.model.agent_session import CheckpointOffer, FromAgent, FromRegionT
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import RunCondition, StagingProgress
-from intertie.model.task import StoredFile
+from intertie.model.task import SaveState, StoredFile
 from intertie.model.token import Token
 from serverlib.runtime.effects import Erase, Write
 
@@ -229,6 +229,12 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     valid_from_ns: int = 0
     valid_until_ns: int = 0
     """When the directory had this content (boot_ns). 0 leaves that end open."""
+    state: SaveState = SaveState.COMPLETE
+    full_manifest: str = ""
+    full_size: int = 0
+    """The manifest with all files, if `manifest` leaves out those of an unfinished save."""
+    outputs_only: bool = False
+    save_period_ms: int = 0
 
 
 class SnapshotBlocked(Value, frozen=True, kw_only=True):
@@ -434,4 +440,9 @@ def checkpoint_offer(
         written_boot_ms=written_boot_ms,
         final=final,
         logs_only=saved.logs_only,
+        state=saved.state,
+        full_manifest=saved.full_manifest,
+        full_size=saved.full_size,
+        outputs_only=saved.outputs_only,
+        save_period_ms=saved.save_period_ms,
     )

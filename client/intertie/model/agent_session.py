@@ -15,7 +15,7 @@ from intertie.model.pool import NodeCapability
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.spec import DataItem, Link, OutputSpec, RunSpec, ServiceSpec, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.model.task import CheckpointRef, StoredFile
+from intertie.model.task import CheckpointRef, SaveState, StoredFile
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
 
@@ -150,6 +150,12 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     valid_from_ms: int = 0
     valid_until_ms: int = 0
     """When the directory had this content, on the region's clock. 0 leaves that end open."""
+    state: SaveState = SaveState.COMPLETE
+    full_manifest: str = ""
+    full_size: int = 0
+    """The manifest with all files, if `manifest` leaves out those of an unfinished save."""
+    outputs_only: bool = False
+    save_period_ms: int = 0
 
 
 class AgentByteChunk(Value, frozen=True, kw_only=True):
@@ -252,6 +258,10 @@ class StartRun(Value, frozen=True, kw_only=True):
     restores_own: bool = False
     workspace: WorkspaceSpec | None = None
     checkpoint_shards: tuple[str, ...] = ()
+    checkpoint_paths: tuple[str, ...] = ()
+    checkpoint_ignore: tuple[str, ...] = ()
+    """Both are normalized patterns for `OutputPatterns`. The path `.` is the work directory."""
+    has_checkpoint_section: bool = False
     links: tuple[Link, ...] = ()
 
 

@@ -31,6 +31,10 @@ VERSION, CHUNKED_VERSION = 1, 2
 MAX_FILES = 100_000
 MAX_BYTES = 32 << 20
 """Maximum size of an encoded manifest. The chunks of 1 TiB take 8.4 MiB."""
+OUTPUTS_PREFIX = ".intertie-outputs/"
+WORK_PREFIX = ".intertie-work/"
+"""A snapshot has the checkpoint directory at its top. The output directory and the saved parts of
+the work directory are below these prefixes."""
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _KEYS = frozenset(FileRef.__struct_fields__)

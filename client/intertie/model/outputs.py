@@ -130,6 +130,17 @@ class OutputPatterns:
             )
 
 
+def normalized_pattern(pattern: str) -> str:
+    """Return `out` for `./out` or `out/`, and `.` for `./`. An invalid path stays invalid."""
+    return (pattern.rstrip("/") or pattern).removeprefix("./")
+
+
+def ignore_pattern(pattern: str) -> str:
+    """Normalize an entry of `checkpoint.ignore`. As in git, a lone name matches at any depth."""
+    is_anchored = "/" in pattern.rstrip("/")
+    return ("" if is_anchored else "**/") + normalized_pattern(pattern)
+
+
 def unmatched_patterns(patterns: Sequence[str], paths: Iterable[str]) -> tuple[int, ...]:
     """Return the indexes of the patterns that select no path. Raises TOO_LARGE after much work."""
     matcher, unmatched = OutputPatterns(patterns, MAX_MATCH_STEPS), set(range(len(patterns)))

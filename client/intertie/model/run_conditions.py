@@ -23,11 +23,16 @@ class ConditionKind(StrEnum):
     HOME_NOT_SAVED = "HOME_NOT_SAVED"
     HOME_INCOMPLETE = "HOME_INCOMPLETE"
     HOME_SAVED = "HOME_SAVED"
+    CHECKPOINT_BEHIND = "CHECKPOINT_BEHIND"
 
 
 FINAL_KINDS = frozenset({ConditionKind.HOME_INCOMPLETE, ConditionKind.HOME_SAVED})
 """The kinds that an ended run keeps."""
-NODE_KINDS = FINAL_KINDS | {ConditionKind.CHECKPOINT_FAILING, ConditionKind.IDLE}
+NODE_KINDS = FINAL_KINDS | {
+    ConditionKind.CHECKPOINT_FAILING,
+    ConditionKind.CHECKPOINT_BEHIND,
+    ConditionKind.IDLE,
+}
 """The kinds that a node may report."""
 
 

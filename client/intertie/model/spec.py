@@ -291,6 +291,8 @@ class CheckpointSpec(Value, frozen=True, kw_only=True):
     copies: int | None = None
     restore: RestoreScope = RestoreScope.ALL
     shards: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ()
+    ignore: tuple[str, ...] = ()
 
 
 class OutputSpec(Value, frozen=True, kw_only=True):

@@ -64,6 +64,7 @@ class Match:
 
 _ALIASES: Mapping[str, str] = {
     "size": "size_bytes",
+    "full_size": "full_size_bytes",
     "memory": "memory_bytes",
     "disk": "disk_bytes",
     "shm": "shm_bytes",

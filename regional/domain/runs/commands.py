@@ -9,6 +9,7 @@ from intertie.model.dependencies import with_consumer
 from intertie.model.images import pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.names import TaskName
+from intertie.model.outputs import ignore_pattern, normalized_pattern
 from intertie.model.spec import CheckpointSpec, DataItem, Kind, RestoreScope, RunSpec
 from intertie.model.states import Outcome
 from intertie.model.validate.defaults import (
@@ -79,6 +80,9 @@ def start_command(
         workspace=spec.workspace,
         restores_own=checkpoint.restore is RestoreScope.OWN,
         checkpoint_shards=checkpoint.shards,
+        checkpoint_paths=tuple(map(normalized_pattern, checkpoint.paths)),
+        checkpoint_ignore=tuple(map(ignore_pattern, checkpoint.ignore)),
+        has_checkpoint_section=spec.checkpoint is not None,
         links=spec.connect,
     )
 

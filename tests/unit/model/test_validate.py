@@ -122,6 +122,13 @@ def test_all_violations_are_reported_together() -> None:
         (spec(tolerance=Tolerance(move_after=-1)), "tolerance.move_after", "negative"),
         (spec(checkpoint=CheckpointSpec(interval=-1)), "checkpoint.interval", "negative"),
         (spec(checkpoint=CheckpointSpec(size=-1)), "checkpoint.size", "between 0"),
+        (
+            spec(checkpoint=CheckpointSpec(paths=("./", "./a/", "../b"))),
+            "checkpoint.paths[2]",
+            "..",
+        ),
+        (spec(checkpoint=CheckpointSpec(paths=("~/out",))), "checkpoint.paths[0]", "~"),
+        (spec(checkpoint=CheckpointSpec(ignore=("a/", "/"))), "checkpoint.ignore[1]", "relative"),
         (spec(estimate=Estimate(duration=-1)), "estimate.duration", "negative"),
         (spec(estimate=Estimate(on="\0")), "estimate.on", "NUL"),
         (with_resources(cpu=0), "resources.cpu", "0 is not between 0.01"),

@@ -1,9 +1,11 @@
 """Validation of names, labels, tolerance, checkpoint, budget and estimate."""
 
 import re
+from collections.abc import Sequence
 from functools import lru_cache
 
 from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT, TASK_ID
+from intertie.model.outputs import normalized_pattern
 from intertie.model.spec import CheckpointSpec, Estimate, RestoreScope, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect
 from intertie.model.texts import relative_path_error, text_error
@@ -146,15 +148,37 @@ def _check_budget(spec: TaskSpec, violations: Violations) -> None:
 def _check_shards(checkpoint: CheckpointSpec, violations: Violations) -> None:
     if checkpoint.shards and checkpoint.restore is not RestoreScope.OWN:
         violations.contradiction("checkpoint.shards", "requires checkpoint.restore: own")
-    if len(" ".join(checkpoint.shards)) > limits.MAX_SHARD_PATTERNS_LENGTH:
+    _check_patterns("checkpoint.shards", checkpoint.shards, "", violations)
+
+
+def _check_saved_paths(checkpoint: CheckpointSpec, violations: Violations) -> None:
+    paths = ["*" if path == "." else path for path in map(normalized_pattern, checkpoint.paths)]
+    remedy = (
+        "Name a path inside the work directory, such as `out`, or let the program write to "
+        "$INTERTIE_CHECKPOINT_DIR, which is always saved."
+    )
+    _check_patterns("checkpoint.paths", paths, remedy, violations)
+    ignore = [normalized_pattern(pattern) for pattern in checkpoint.ignore]
+    remedy = "Name a path inside a saved directory, such as `cache` or `logs/*.tmp`."
+    _check_patterns("checkpoint.ignore", ignore, remedy, violations)
+
+
+def _check_patterns(
+    field: str, patterns: Sequence[str], remedy: str, violations: Violations
+) -> None:
+    if len(" ".join(patterns)) > limits.MAX_SHARD_PATTERNS_LENGTH:
         message = f"the paths have over {limits.MAX_SHARD_PATTERNS_LENGTH} characters"
-        violations.too_large("checkpoint.shards", message, remedy="Use globs.")
+        violations.too_large(field, message, remedy="Use globs.")
         return
-    for i, pattern in enumerate(checkpoint.shards):
+    for i, pattern in enumerate(patterns):
         if problem := relative_path_error(pattern):
-            violations.add(f"checkpoint.shards[{i}]", problem)
+            violations.add(f"{field}[{i}]", problem, remedy=remedy)
         elif "$" in pattern or "{" in pattern:
-            violations.add(f"checkpoint.shards[{i}]", "cannot expand variables or {a,b}: use *")
+            violations.add(
+                f"{field}[{i}]", "cannot expand variables or {a,b}: use *", remedy=remedy
+            )
+        elif pattern.partition("/")[0] == "~" or pattern.startswith("!"):
+            violations.add(f"{field}[{i}]", f"cannot start with {pattern[0]}", remedy=remedy)
 
 
 def _check_checkpoint(spec: TaskSpec, violations: Violations) -> None:
@@ -162,6 +186,7 @@ def _check_checkpoint(spec: TaskSpec, violations: Violations) -> None:
     if checkpoint is None:
         return
     _check_shards(checkpoint, violations)
+    _check_saved_paths(checkpoint, violations)
     check_duration("checkpoint.interval", checkpoint.interval, violations)
     check_duration("checkpoint.settle", checkpoint.settle, violations)
     check_duration("checkpoint.write_time", checkpoint.write_time, violations)

@@ -96,7 +96,10 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
         "python": _any_python,
     },
     DataItem: {"uri": _any_uri, "path": None},
-    CheckpointSpec: {"uri": lambda uri: uri and ANY_BUCKET, "shards": None},
+    CheckpointSpec: {
+        "uri": lambda uri: uri and ANY_BUCKET,
+        **dict.fromkeys(("shards", "paths", "ignore")),
+    },
     PayloadRef: {"salt": None},
 }
 """The other fields, each with a function that returns its placeholder, or None for its default.

@@ -22,6 +22,7 @@ class ConditionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CONDITION_KIND_HOME_NOT_SAVED: _ClassVar[ConditionKind]
     CONDITION_KIND_HOME_INCOMPLETE: _ClassVar[ConditionKind]
     CONDITION_KIND_HOME_SAVED: _ClassVar[ConditionKind]
+    CONDITION_KIND_CHECKPOINT_BEHIND: _ClassVar[ConditionKind]
 
 class ProgressStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -45,6 +46,7 @@ CONDITION_KIND_DELAYS_GANG: ConditionKind
 CONDITION_KIND_HOME_NOT_SAVED: ConditionKind
 CONDITION_KIND_HOME_INCOMPLETE: ConditionKind
 CONDITION_KIND_HOME_SAVED: ConditionKind
+CONDITION_KIND_CHECKPOINT_BEHIND: ConditionKind
 PROGRESS_STEP_UNSPECIFIED: ProgressStep
 PROGRESS_STEP_RESOLVING: ProgressStep
 PROGRESS_STEP_WAITING_FOR_REGION: ProgressStep
