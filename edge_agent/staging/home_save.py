@@ -21,10 +21,10 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.chunks import CHUNK_BYTES, digest_of_chunks
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, encode_manifest
-from intertie.model.outputs import BUNDLE_PREFIX
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
+from intertie.tree.bundle import bundle_path
 from intertie.tree.reader import RefusedError, TreeReader
 
 _PASSES = 3
@@ -112,9 +112,8 @@ class HomeSaver:
             elif first.size <= CHUNK_BYTES:
                 bundle, is_exact = await asyncio.to_thread(reader.bundle, group)
                 await self._blobs.send_chunk(bundle)
-                digest = bundle.sha256
-                ref = FileRef(path=BUNDLE_PREFIX + digest, sha256=digest, size=bundle.size)
-                parts[key] = _Part(ref)
+                path = bundle_path(bundle.sha256, bundle.data)
+                parts[key] = _Part(FileRef(path=path, sha256=bundle.sha256, size=bundle.size))
             elif original := inodes.get(first.hardlink):
                 parts[key] = _Part(changed(original.ref, path=first.path), original.chunks)
             else:

@@ -186,6 +186,8 @@ class Stager:
                     raise
                 _log.warning("snapshot not restored", task=run.command.task, why=exc.message)
                 warnings.append(f"snapshot {snapshot.step} could not be restored: {exc.message}")
+                if run.command.has_other_copy:
+                    break  # The federation tries that copy before any work is given up.
             else:
                 return changed(restored, warnings=(*warnings, *restored.warnings))
         raise error(Reason.NOT_FOUND, " ".join(warnings))

@@ -257,6 +257,7 @@ class FederationCore:
             self.projects,
             self.quotas,
             self.funds,
+            self.checkpoints,
             is_resyncing=self._region_resync.is_active,
             may_assign=self._enqueuer.may_assign,
             spec_digest=spec_digest,

@@ -51,6 +51,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     image_digests: Mapping[int, str] = field(default_factory=dict)
     queue: QueueInfo = QueueInfo()
     payer: str = ""
+    has_other_copy: bool = False
     session: int = 0
 
     def to_assignment(self, spec: bytes) -> Assignment:
@@ -76,6 +77,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             excluded=tuple(sorted(excluded)),
             checkpoint=task.checkpoint,
             checkpoint_origin=task.checkpoint_origin if task.checkpoint else None,
+            has_other_copy=self.has_other_copy,
             places=self.places,
             relays=task.relays,
             deadline_ms=self.deadline_ms,

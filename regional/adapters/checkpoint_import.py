@@ -167,7 +167,8 @@ class CheckpointImport:
                     raise
                 _log.warning("snapshot not fetched", task=run.task, error=exc.message)
                 reasons.append(exc.reason)
-                if exc.reason in (Reason.TOO_LARGE, Reason.RESIDENCY_VIOLATION):
+                is_intact = exc.reason in (Reason.TOO_LARGE, Reason.RESIDENCY_VIOLATION)
+                if is_intact or run.request.has_other_copy:
                     break
             else:
                 return ImportEnded(key=run.key, snapshot=snapshot)

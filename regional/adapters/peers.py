@@ -17,6 +17,7 @@ from intertie.api.regional.v1.payload_service_pb2 import GetPayloadRequest
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error
+from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import Scope
 from intertie.model.manifest import MAX_BYTES
 from intertie.model.task import CheckpointOrigin, StoredFile
@@ -111,10 +112,10 @@ class Peers:
         request = pb.ListProducersRequest(name=name, consumer=run.task, page_token=token)
         return cast(pb.ListProducersResponse, await self._call("ListProducers", request))
 
-    async def outputs(self, run: RegionRun, origin: CheckpointOrigin) -> tuple[StoredFile, ...]:
-        """List the outputs of the run `origin` of an upstream task, for all its ranks."""
+    async def report(self, run: RegionRun, origin: CheckpointOrigin) -> RunUpdate:
+        """Return the report of the run `origin` of an upstream task, which lists its outputs."""
         target = Target(origin.region, Scope.TASK, origin.task, run.task)
-        return (await self.gateways.report(target, origin.run)).outputs
+        return await self.gateways.report(target, origin.run)
 
     async def copy_output(
         self,
@@ -123,7 +124,7 @@ class Peers:
         file: StoredFile,
         on_offset: Callable[[int], None],
     ) -> None:
-        """Copy one of the files that `outputs` lists, even if this region has that digest."""
+        """Copy one of the files that `report` lists, even if this region has that digest."""
         target = Target(origin.region, Scope.TASK, origin.task, run.task)
         request = pb.ReadTaskOutputRequest(
             name=origin.task, run=origin.run, path=file.path, rank=file.rank, consumer=run.task

@@ -131,10 +131,6 @@ class RunReader:
             if not chunk.data:
                 await asyncio.sleep(PAUSE_S)
 
-    async def outputs(self, task: str, n: int) -> tuple[StoredFile, ...]:
-        """Return the outputs of all ranks of a run, for use within the region. Raises NOT_FOUND."""
-        return (await self.report(task, n)).outputs
-
     async def report(self, task: str, n: int) -> RunUpdate:
         """Return the report of a run as a holder of its results gets it. Raises NOT_FOUND."""
         if self._copies and (copied := await self._copies.report(task, n)) is not None:

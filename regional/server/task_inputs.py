@@ -13,6 +13,8 @@ from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceServicer
 from intertie.api.federation.v1.task_service_pb2 import ListProducersResponse, ProducerRuns
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri, without_consumer
+from intertie.model.federation_session import RunUpdate
+from intertie.model.listings import check_listing
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, decode_manifest
 from intertie.model.outputs import merge_cost, merge_outputs
 from intertie.model.spec import FileRef
@@ -32,8 +34,8 @@ MAX_MERGE_BYTES = 256 << 20
 MAX_RECEIVED = 100_000
 """How many copied outputs are remembered. An older one is copied again."""
 
-LocalOutputs = Callable[[str, int], Awaitable[Sequence[StoredFile]]]
-"""Returns the outputs of a run of this region, given its task and number."""
+LocalReport = Callable[[str, int], Awaitable[RunUpdate]]
+"""Returns the report of a run of this region, given its task and number."""
 
 
 class InputPeers(Protocol):
@@ -43,8 +45,8 @@ class InputPeers(Protocol):
         """Return one page of the runs that hold an upstream task's outputs."""
         ...
 
-    async def outputs(self, run: RegionRun, origin: CheckpointOrigin) -> Sequence[StoredFile]:
-        """List the outputs of one of those runs."""
+    async def report(self, run: RegionRun, origin: CheckpointOrigin) -> RunUpdate:
+        """Return the report of one of those runs, which lists its outputs."""
         ...
 
     async def copy_output(
@@ -83,7 +85,7 @@ class InputServicer(InputServiceServicer):
         self,
         region: str,
         ranks: Ranks,
-        local: LocalOutputs,
+        local: LocalReport,
         peers: InputPeers,
         blobs: BlobStore,
         grant: Callable[[str, Iterable[str]], None] = lambda _node, _digests: None,
@@ -173,13 +175,16 @@ class InputServicer(InputServiceServicer):
         slices, cost = Slices(), 0
         for location in producer.runs:
             origin = CheckpointOrigin(task=producer.task, run=location.n, region=location.region)
-            listing = await self._list(run, name, origin)
-            _check_size(listing, producer, origin)
-            for stored in listing:
+            report = await self._report(run, name, origin)
+            if location.listing_sha256:
+                check_listing(report, location.listing_sha256, origin.region)
+            _check_size(report.outputs, producer, origin)
+            for stored in report.outputs:
                 entries: Sequence[FileRef] = [_file_ref(stored)]
                 if is_bundle(entries[0]):
                     await self._copy(run, name, origin, stored)
-                    entries, _ = await read_bundle_header(self._blobs.read(stored.sha256))
+                    stream = self._blobs.read(stored.sha256)
+                    entries, _ = await read_bundle_header(stream, stored.path, stored.sha256)
                 where = {"run": origin.run, "rank": stored.rank, "origin": origin, "stored": stored}
                 for entry in entries:
                     outputs.append(_Output(**_fields(entry) | where))
@@ -192,13 +197,11 @@ class InputServicer(InputServiceServicer):
             raise error(Reason.TOO_LARGE, message, remedy="Pack them into an archive.")
         return await asyncio.to_thread(merge_outputs, outputs)
 
-    async def _list(
-        self, run: RegionRun, name: str, origin: CheckpointOrigin
-    ) -> Sequence[StoredFile]:
+    async def _report(self, run: RegionRun, name: str, origin: CheckpointOrigin) -> RunUpdate:
         try:
             if origin.region == self._region:
                 return await self._local(origin.task, origin.run)
-            return await self._peers.outputs(run, origin)
+            return await self._peers.report(run, origin)
         except IntertieError as exc:
             raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
 

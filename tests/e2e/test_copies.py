@@ -294,3 +294,25 @@ async def test_trainer_loses_at_most_one_interval_and_the_delay_of_the_copy() ->
             30,
             99,
         )
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_task_with_a_damaged_copy_waits_for_the_intact_holder() -> None:
+    script = """cd $INTERTIE_CHECKPOINT_DIR
+    if [ -e state ]; then echo resumed $(cat state); exit; fi
+    echo older > state; while [ ! -e "$1" ]; do sleep 0.1; done; echo newer > state; sleep 600"""
+    async with federation(WEST, EAST) as (cluster, user):
+        go = cluster.layout.root / "go"
+        task = await user.submit(script, str(go), move=True, placement=IN_WEST, checkpoint=OFTEN)
+        await user.wait_until(task, lambda t: held(t) == {"east": 1}, "a copy")
+        go.touch()
+        await user.wait_until(task, lambda t: held(t) == {"east": 2}, "the second copy")
+        (blob,) = blob_files(cluster, "east", b"newer\n")
+        blob.write_bytes(b"wrong\n")
+
+        await asyncio.to_thread(cluster.stop_region, "west", kill=True)
+        await wait_for_event(cluster, task, "the other copy is in west")
+        await asyncio.to_thread(cluster.start_region, "west")
+        assert (await user.wait(task, 120)).state is TaskState.SUCCEEDED
+        assert await user.logs(task) == b"resumed newer\n"

@@ -26,11 +26,11 @@ from intertie.model.failure import Attestation, Diagnosis, EvidenceSource, Failu
 from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import REPORT, Gateway
 from intertie.model.manifest import Manifest, encode_manifest
-from intertie.model.outputs import BUNDLE_PREFIX
 from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.states import FailureClass, Outcome, RunState, WaitReason
 from intertie.model.task import CheckpointRef, StoredFile, Wait
+from intertie.tree.bundle import bundle_path
 from serverlib.rpc.call import Context
 from serverlib.rpc.server import Server
 from serverlib.telemetry.registry import Metrics
@@ -119,7 +119,7 @@ class DishonestRegion(FakeRegion):
         """Serve a bundle with the right digest, whatever its entries claim."""
         data = encode_manifest(Manifest(files=tuple(entries))) + b"\n" + content
         self.served[digest(data)] = data
-        return self.output(BUNDLE_PREFIX + digest(data), data)
+        return self.output(bundle_path(digest(data), data), data)
 
     async def snapshot(self, task: str, entries: Sequence[FileRef]) -> CheckpointRef:
         """Serve a manifest, and return a checkpoint that claims to be small."""

@@ -254,6 +254,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     service: ServiceSpec | None = None
     started_ms: int = 0
     hang_timeout_ms: int = 0
+    has_other_copy: bool = False
     may_idle: bool = False
     restores_own: bool = False
     workspace: WorkspaceSpec | None = None

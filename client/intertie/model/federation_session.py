@@ -336,6 +336,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     deadline_ms: int = 0
     last_seen: LastSeenRun | None = None
     checkpoint_origin: CheckpointOrigin | None = None
+    has_other_copy: bool = False
     image_digests: Mapping[int, str] = field(default_factory=dict)
     relays: tuple[str, ...] = ()
     queue: QueueInfo = QueueInfo()

@@ -15,7 +15,7 @@ from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 
 BUNDLE_PREFIX = ".intertie-bundle-"
-"""The path of a bundle is this prefix and its digest."""
+"""The path of a bundle starts with this prefix and its digest."""
 MAX_LISTING_BYTES = 64 << 10
 """Largest manifest that is not bundled, shared by the ranks of a gang: about 400 files."""
 MAX_MATCH_STEPS = 10_000_000

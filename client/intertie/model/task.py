@@ -210,6 +210,8 @@ class Run(Value, frozen=True, kw_only=True):
     nodes: tuple[str, ...] = ()
     placement_reasons: tuple[str, ...] = ()
     holders: tuple[str, ...] = ()
+    checkpoint_from: str = ""
+    """The region that had to deliver the checkpoint with which the run was assigned."""
     move_to: str = ""
     """The cheaper or greener region for which the federation has asked to stop the run."""
     move_reason: str = ""

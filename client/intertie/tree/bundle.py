@@ -1,8 +1,9 @@
 """Bundles: many files of a tree in one blob, so that small files cost about as much as a tar.
 
 A bundle is a manifest (`intertie.model.manifest`), a newline, and the content of each distinct file
-in manifest order. A list of files refers to it with the path `.intertie-bundle-DIGEST`, and the
-receiver replaces that entry with the bundle's entries.
+in manifest order. A list of files refers to it with the path `.intertie-bundle-DIGEST-HEADER`, and
+the receiver replaces that entry with the bundle's entries. HEADER is the SHA-256 of the first line.
+A reader that fetches only some of the files verifies their digests with it.
 """
 
 import asyncio
@@ -12,6 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import AsyncGenerator, Container, Mapping, Sequence
 from contextlib import aclosing
 
+from intertie.errors import Reason, error
 from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest, encode_manifest
 from intertie.model.outputs import BUNDLE_PREFIX, bundle_layout
 from intertie.model.spec import FileRef
@@ -57,7 +59,8 @@ class Bundle:
                 raise RefusedError(f"{entry.path!r} changed while it was read")
             digest.update(data)
         self.sha256 = digest.hexdigest()
-        self.ref = FileRef(path=BUNDLE_PREFIX + self.sha256, sha256=self.sha256, size=self.size)
+        path = bundle_path(self.sha256, self._header)
+        self.ref = FileRef(path=path, sha256=self.sha256, size=self.size)
 
     def read(self, offset: int, limit: int) -> bytes:
         """Return up to `limit` bytes, starting at `offset`."""
@@ -91,9 +94,15 @@ def bundle_small_files(
     return [*(b.ref for b in bundles), *(e for e in entries if e.path not in small)], bundles
 
 
+def bundle_path(sha256: str, start: bytes) -> str:
+    """Return the path that refers to a bundle, given its digest and at least its first line."""
+    header = start.partition(b"\n")[0]
+    return f"{BUNDLE_PREFIX}{sha256}-{hashlib.sha256(header).hexdigest()}"
+
+
 def is_bundle(entry: FileRef) -> bool:
     """Return whether an entry refers to a bundle."""
-    return bool(entry.sha256) and entry.path == BUNDLE_PREFIX + entry.sha256
+    return bool(entry.sha256) and entry.path.startswith(BUNDLE_PREFIX + entry.sha256)
 
 
 def decode_header(line: bytes) -> tuple[tuple[FileRef, ...], Mapping[str, int]]:
@@ -107,9 +116,15 @@ def decode_header(line: bytes) -> tuple[tuple[FileRef, ...], Mapping[str, int]]:
 
 
 async def read_bundle_header(
-    stream: AsyncGenerator[bytes, None],
+    stream: AsyncGenerator[bytes, None], path: str, sha256: str
 ) -> tuple[tuple[FileRef, ...], Mapping[str, int]]:
-    """Read the start of a bundle and close the stream. Returns and raises as `decode_header`."""
+    """Read the start of a bundle and close the stream. Returns as `decode_header`.
+
+    `path` and `sha256` are those of the entry that refers to the bundle.
+
+    Raises:
+        IntertieError: DIGEST_MISMATCH if the header is not that of the entry; as `decode_header`.
+    """
     header = bytearray()
     async with aclosing(stream):
         async for chunk in stream:
@@ -117,4 +132,10 @@ async def read_bundle_header(
             header += line
             if newline or len(header) > MAX_BYTES:
                 break
+    if await asyncio.to_thread(bundle_path, sha256, bytes(header)) != path:
+        raise error(
+            Reason.DIGEST_MISMATCH,
+            "The list of files in a bundle does not match its digest.",
+            remedy="Try again. If the error persists, report it to the region's operator.",
+        )
     return await asyncio.to_thread(decode_header, bytes(header))

@@ -108,7 +108,8 @@ class CopyController:
             return
         self._mark(after.id)
         run, state = after.run, self._states.setdefault(after.id, _CopyState())
-        is_returned = before is not None and before.region and not after.region
+        # A task that is loaded has a backoff unless it has already switched to another holder.
+        is_returned = not after.region and (after.backoff if before is None else before.region)
         if is_returned and run is not None and run.failure_class is FailureClass.CHECKPOINT:
             state.failed_run = run.n
         if state.bad_snapshot and before is not None and before.checkpoint != after.checkpoint:

@@ -4,12 +4,13 @@ A holding is a complete snapshot in one region: the primary one, or a copy.
 """
 
 from collections.abc import Callable
+from itertools import takewhile
 from typing import NamedTuple
 
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.model.spec import TaskSpec
-from intertie.model.states import RunState, TaskState
+from intertie.model.states import FailureClass, RunState, TaskState
 from intertie.model.task import CheckpointCopy, CheckpointOrigin, CheckpointRef, Run, Task
 from intertie.model.token import Token
 
@@ -89,6 +90,22 @@ def successors(task: Task, leaving: Holding) -> list[Holding]:
 def best_holding(task: Task, is_usable: Callable[[str], bool]) -> Holding | None:
     """Return the newest holding in a usable region."""
     return next((holding for holding in holdings_of(task) if is_usable(holding.region)), None)
+
+
+def untried_holders(task: Task) -> list[str]:
+    """Return the other regions with the newest snapshot, except those that just failed a run."""
+    ref, origin = task.checkpoint, task.checkpoint_origin
+    if ref is None or origin is None or not task.copies:
+        return []
+    ended = [run for run in reversed(task.runs) if run.state is RunState.ENDED]
+    failed = takewhile(lambda run: run.failure_class is FailureClass.CHECKPOINT, ended)
+    tried = {origin.region}
+    for run in failed:
+        tried.add(run.region if run.token.epoch == ref.token.epoch else run.checkpoint_from)
+    # The region that wrote the snapshot is not among the holdings while a copy replaces it.
+    holdings = (*holdings_of(changed(task, copies=())), *holdings_of(task))
+    current = [each.region for each in holdings if each.position == (ref.token, ref.step)]
+    return [region for region in current if region not in tried]
 
 
 def copy_at(task: Task, region: str) -> CheckpointCopy | None:

@@ -21,6 +21,7 @@ from federation.domain.tasks.billing.funds import Funds
 from federation.domain.tasks.billing.ledger import ReservationLedger, Shortfall, min_funded_ms
 from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.billing.quotas import QuotaTracker
+from federation.domain.tasks.checkpoint_waits import CheckpointWaits
 from federation.domain.tasks.deadlines import remaining_ms
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.queue import DelayedTask, TaskQueue
@@ -64,6 +65,7 @@ class Assigner:
         projects: Projects,
         quotas: QuotaTracker,
         funds: Funds,
+        checkpoints: CheckpointWaits,
         *,
         is_resyncing: Callable[[str], bool],
         may_assign: Callable[[Task, str], bool],
@@ -81,6 +83,7 @@ class Assigner:
         self._projects = projects
         self._quotas = quotas
         self._funds = funds
+        self._checkpoints = checkpoints
         self._is_resyncing = is_resyncing
         self._may_assign = may_assign
         self._spec_digest = spec_digest
@@ -242,6 +245,7 @@ class Assigner:
                 places=self._router.places_of(task),
                 deadline_ms=remaining_ms(task, now.utc_ms),
                 last_seen=last_seen,
+                has_other_copy=bool(self._checkpoints.other_holder(task)),
                 max_share=task.run.max_share if task.run and has_quota else 0,
                 image_digests=self._image_digests(task),
                 queue=self._projects.queue_info(task, self._router.classes.work_ms(task)),

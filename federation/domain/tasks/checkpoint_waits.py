@@ -11,6 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import takewhile
 
+from federation.domain.copies.fallback import MAX_WAIT_MS
+from federation.domain.copies.holdings import untried_holders
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
@@ -171,6 +173,17 @@ class CheckpointWaits:
             next_ms = now.utc_ms + max(0, restart_ns - now.boot_ns) // NS_PER_MS
         return CheckpointWait(_wait(task, detail, next_step, next_ms), restart_ns=restart_ns)
 
+    def other_holder(self, task: Task) -> str:
+        """Return a region whose copy is tried before a damaged snapshot is given up, or ""."""
+        for region in untried_holders(task):
+            since_ns = self._fleet.unreachable_since(region)
+            if since_ns is None:
+                return region
+            is_awaited = self._effects.now.boot_ns < since_ns + MAX_WAIT_MS * NS_PER_MS
+            if is_awaited and self._state_of(region) not in _GONE and not _may_restart(task):
+                return region
+        return ""
+
     def _state_of(self, region: str) -> RegionState | None:
         record = self._registry.records.get(region)
         return None if record is None else record.state
@@ -182,6 +195,15 @@ class CheckpointWaits:
         if _may_restart(task):
             wait = _wait(task, run.message, "starts from the beginning", now.utc_ms)
             return CheckpointWait(wait, restart_ns=now.boot_ns)
+        holder = self.other_holder(task)
+        if holder and (since_ns := self._fleet.unreachable_since(holder)) is not None:
+            due_ns = since_ns + MAX_WAIT_MS * NS_PER_MS
+            detail = (
+                f"{run.message.rstrip('.')}; the other copy is in {holder}, which is unreachable"
+            )
+            next_step = f"continues when {holder} returns, or else tries the previous snapshot"
+            next_ms = now.utc_ms + (due_ns - now.boot_ns) // NS_PER_MS
+            return CheckpointWait(_wait(task, detail, next_step, next_ms), route_ns=due_ns)
         failed = takewhile(lambda r: r.failure_class is FailureClass.CHECKPOINT, task.runs[::-1])
         delay_ms = _FIRST_RETRY_MS << (min(len(list(failed)), task.backoff) - 1)
         due_ms = run.assigned_ms + min(delay_ms, _MAX_FETCH_RETRY_MS)

@@ -109,6 +109,7 @@ def assign(
     if generation > epoch.generation:  # Exceed every epoch issued before a restore.
         epoch = Epoch(generation, epoch.n)
     assert epoch > task.epoch, "epochs must increase (docs/internals/guarantees.md, I5)"
+    origin = task.checkpoint_origin
     run = Run(
         n=epoch.n,
         token=Token(epoch, 0),
@@ -116,6 +117,7 @@ def assign(
         jurisdiction=jurisdiction,
         variant=variant,
         assigned_ms=now_ms,
+        checkpoint_from=origin.region if origin is not None else "",
     )
     return transition(
         task,

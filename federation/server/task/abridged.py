@@ -3,6 +3,7 @@
 import msgspec
 
 from intertie.base.values import changed
+from intertie.model.listings import recorded_digest
 from intertie.model.run_conditions import FINAL_KINDS, RunCondition
 from intertie.model.task import Run, StoredFile, Task
 from intertie.model.validate.limits import MAX_BYTES
@@ -32,11 +33,12 @@ def abridged(task: Task) -> Task:
 def _without_details(run: Run) -> Run:
     # As for a task whose regions keep the details, one entry without a path has the total size.
     size = min(sum(file.size for file in run.outputs), MAX_BYTES)
+    summary = StoredFile(path="", sha256=recorded_digest(run.outputs), size=size)
     kinds = {condition.kind for condition in run.conditions}
     return changed(
         run,
         message=OMITTED,
-        outputs=(StoredFile(path="", sha256="", size=size),) if run.outputs else (),
+        outputs=(summary,) if run.outputs else (),
         logs=(),
         excluded=(),
         failures=(),

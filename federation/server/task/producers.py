@@ -5,9 +5,10 @@ from federation.server.task.reader import TaskReader
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.errors import Reason, error
 from intertie.identity.identity import Identity
+from intertie.model.listings import recorded_digest
 from intertie.model.names import TaskName
 from intertie.model.states import TaskState
-from intertie.model.task import Producer, Task
+from intertie.model.task import Producer, Run, Task
 from intertie.model.validate.requests import max_written_bytes
 
 PAGE = 200
@@ -48,6 +49,11 @@ def _producer(task: Task) -> pb.ProducerRuns:
         task=str(task.name),
         display_name=task.display_name,
         index=task.index,
-        runs=[pb.RunLocation(n=run.n, region=run.stored_at) for run in task.runs if run.outputs],
+        runs=[_location(run) for run in task.runs if run.outputs],
         max_run_bytes=max_written_bytes(task.spec) if task.spec else 0,
     )
+
+
+def _location(run: Run) -> pb.RunLocation:
+    digest = "" if run.stored_at == run.region else recorded_digest(run.outputs)
+    return pb.RunLocation(n=run.n, region=run.stored_at, listing_sha256=digest)

@@ -188,6 +188,7 @@ class Assignments:
                 places=assignment.places,
                 relays=assignment.relays,
                 checkpoint_origin=assignment.checkpoint_origin,
+                has_other_copy=assignment.has_other_copy,
                 queue=assignment.queue,
             ),
             checkpoint=assignment.checkpoint,

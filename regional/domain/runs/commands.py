@@ -10,7 +10,7 @@ from intertie.model.images import pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.names import TaskName
 from intertie.model.outputs import ignore_pattern, normalized_pattern
-from intertie.model.spec import CheckpointSpec, DataItem, Kind, RestoreScope, RunSpec
+from intertie.model.spec import CheckpointSpec, DataItem, IfUnavailable, Kind, RestoreScope, RunSpec
 from intertie.model.states import Outcome
 from intertie.model.validate.defaults import (
     CHECKPOINT_INTERVAL_MS,
@@ -84,7 +84,16 @@ def start_command(
         checkpoint_ignore=tuple(map(ignore_pattern, checkpoint.ignore)),
         has_checkpoint_section=spec.checkpoint is not None,
         links=spec.connect,
+        has_other_copy=_may_have_other_copy(run, checkpoint),
     )
+
+
+def _may_have_other_copy(run: RegionRun, spec: CheckpointSpec) -> bool:
+    """Only the federation knows the copies of a snapshot that the run has written itself."""
+    if run.checkpoint is None or run.checkpoint.token.epoch != run.token.epoch:
+        return run.request.has_other_copy
+    is_copied = not run.native and not spec.uri and spec.copies != 1
+    return is_copied and spec.if_unavailable is not IfUnavailable.RESTART
 
 
 def _inputs(run: RegionRun, items: tuple[DataItem, ...]) -> tuple[DataItem, ...]:

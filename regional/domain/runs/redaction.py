@@ -11,6 +11,7 @@ from intertie.base.values import changed
 from intertie.model.failure import Failure
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import WITHHELD
+from intertie.model.listings import listing_digest
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import StoredFile
@@ -33,11 +34,12 @@ def redacted_update(ranks: Sequence[RegionRun]) -> RunUpdate:
 
     update = build_update([_without_details(rank) for rank in ranks])
     size = sum(file.size for file in update.outputs)
+    digest = listing_digest(update.outputs, proof_salt(ranks[0]))
     return changed(
         update,
         is_redacted=update != complete,
         image_digest=mask_image_digest(spec, update.image_digest),
-        outputs=(StoredFile(path="", sha256="", size=size),) if update.outputs else (),
+        outputs=(StoredFile(path="", sha256=digest, size=size),) if update.outputs else (),
         logs=(),
         failures=tuple(changed(each, signature=keyed(each.signature)) for each in update.failures),
     )
@@ -69,7 +71,7 @@ def mask_image_digest(spec: TaskSpec, digest: str) -> str:
 
 
 def proof_salt(run: RegionRun) -> str:
-    """Return the secret that keeps the federation from guessing results from a handover's proof."""
+    """Return the secret that keeps the federation from guessing results from proofs and digests."""
     ref = run.spec.payload
     return "" if ref is None else _mac(ref.salt, "handover").hex()
 

@@ -80,6 +80,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     relays: tuple[str, ...] = ()
     checkpoint_origin: CheckpointOrigin | None = None
     """The run whose region stores the checkpoint that this run was assigned with."""
+    has_other_copy: bool = False
+    """Whether the federation can try another region if that checkpoint is damaged."""
     queue: QueueInfo = QueueInfo()
     """The inputs of the queue order, as of `queued_ms`."""
     offline: bool = False

@@ -13,6 +13,7 @@ from intertie.model.outputs import BUNDLE_PREFIX
 from intertie.model.spec import FileRef, RunSpec
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import StoredFile
+from intertie.tree.bundle import bundle_path
 from tests.integration.federation.test_console import new_link
 from tests.integration.federation.test_console_tasks import send
 from tests.support.fakes.region_client import FakeRegion
@@ -113,8 +114,8 @@ async def test_a_huge_listing_of_outputs_is_left_to_the_command_line(
     cases = [
         ("a/" * 5_000 + "a", b"", "too many output files"),
         (BUNDLE_PREFIX + DIGEST, b" " * (3 << 20), "too many output files"),
-        (BUNDLE_PREFIX + DIGEST, bundle(5_000), "too many output files"),
-        (BUNDLE_PREFIX + DIGEST, bundle(500), "200 of 500 files"),
+        (bundle_path(DIGEST, bundle(5_000)), bundle(5_000), "too many output files"),
+        (bundle_path(DIGEST, bundle(500)), bundle(500), "200 of 500 files"),
     ]
     for n, (path, data, expected) in enumerate(cases):
         name = (await tasks.CreateTask(make_create(n))).name

@@ -211,6 +211,24 @@ async def test_forged_checkpoints_are_not_written(
     assert not files_in(target.parent)
 
 
+async def test_a_bundle_with_a_changed_file_and_header_is_refused(
+    scene: Scene, tmp_path: Path
+) -> None:
+    liar = scene.liar
+    honest = liar.bundle([FileRef(path="a", sha256=digest(b"good"), size=4)], b"good")
+    forged = liar.bundle([FileRef(path="a", sha256=digest(b"evil"), size=4)], b"evil")
+    name = await scene.submit()
+    entry = FileRef(path=honest.path, sha256=honest.sha256, size=honest.size)
+    await liar.finish(name, checkpoint=await liar.snapshot(name, [entry]), outputs=(honest,))
+    await scene.reached(name, TaskState.SUCCEEDED)
+    assert [file.path for file in (await scene.client.get_checkpoint(name)).files] == ["a"]
+
+    liar.served[honest.path] = liar.served[honest.sha256] = liar.served[forged.path]
+    assert await reason_for(scene.client.get_checkpoint(name)) is Reason.DIGEST_MISMATCH
+    download = scene.client.download_outputs(name, tmp_path / "download")
+    assert await reason_for(download) is Reason.DIGEST_MISMATCH
+
+
 async def test_a_list_of_outputs_that_no_agent_would_send_fails_the_run(scene: Scene) -> None:
     liar, file = scene.liar, StoredFile(path="a", sha256="0" * 64, size=1)
     lies = [

@@ -92,7 +92,7 @@ async def read_checkpoint(
         tree[:] = filterfalse(is_bundle, tree)
         for bundle in bundles:
             stream = read_blob(connection, task, bundle.sha256, 0, objects)
-            entries, offsets = await read_bundle_header(stream)
+            entries, offsets = await read_bundle_header(stream, bundle.path, bundle.sha256)
             bundled |= {sha256: (bundle.sha256, offset) for sha256, offset in offsets.items()}
             tree.extend(entries)
             if len(tree) > max_files:

@@ -156,7 +156,7 @@ async def _expand(
                 budget.spend(len(chunk))
                 yield chunk
 
-    entries, offsets = await read_bundle_header(chunks())
+    entries, offsets = await read_bundle_header(chunks(), bundle.stored_path, bundle.sha256)
     for entry in entries:
         budget.spend_on(entry.path)
     return [changed(bundle, **asdict(e), stored_offset=offsets.get(e.sha256, 0)) for e in entries]

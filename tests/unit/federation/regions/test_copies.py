@@ -526,3 +526,40 @@ def test_one_project_cannot_occupy_all_transfers_of_a_holder() -> None:
     assert scene.harness.core.copies.transfers.has_capacity("us", "other")
     scene.harness.receive(CopyStatus(id=requests[0][1].id, done=True), "us")
     assert len(scene.requests()) == 1
+
+
+def _fail_to_restore(scene: Scene, region: str) -> None:
+    (assigned,) = scene.harness.place_after_backoff(region)
+    assert assigned.to_assignment(b"").has_other_copy
+    scene.harness.end(scene.task, Outcome.EVICTED, FailureClass.CHECKPOINT, region=region)
+
+
+@pytest.mark.parametrize(("damaged", "intact"), [("eu", "us"), ("us", "eu")])
+@pytest.mark.parametrize("then", ["returns", "returns after a restart", "stays away"])
+def test_task_waits_for_the_intact_holder_of_a_damaged_snapshot(
+    damaged: str, intact: str, then: str
+) -> None:
+    scene = Scene("us")
+    harness = scene.harness
+    for step in (1, 2):
+        scene.save(step)
+        scene.answer()
+    scene.end(Outcome.EVICTED)
+    harness.disconnect(intact)
+    _fail_to_restore(scene, damaged)
+    assert harness.place_after_backoff(damaged) == []
+    assert f"the other copy is in {intact}" in present(harness.wait_of(scene.task)).detail
+
+    if then == "returns after a restart":
+        harness.restart()
+        harness.connect(damaged)
+    if then == "stays away":
+        harness.advance(600)
+    else:
+        harness.connect(intact)
+    source = damaged if then == "stays away" else intact
+    (assigned,) = harness.place_after_backoff(source)
+    assignment = assigned.to_assignment(b"")
+    assert present(assignment.checkpoint_origin).region == source
+    assert present(assignment.checkpoint).step == 2
+    assert not assignment.has_other_copy, "the last holder may use the previous snapshot"

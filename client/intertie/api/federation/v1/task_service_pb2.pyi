@@ -104,12 +104,14 @@ class ProducerRuns(_message.Message):
     def __init__(self, task: _Optional[str] = ..., display_name: _Optional[str] = ..., index: _Optional[int] = ..., runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ..., max_run_bytes: _Optional[int] = ...) -> None: ...
 
 class RunLocation(_message.Message):
-    __slots__ = ("n", "region")
+    __slots__ = ("n", "region", "listing_sha256")
     N_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
+    LISTING_SHA256_FIELD_NUMBER: _ClassVar[int]
     n: int
     region: str
-    def __init__(self, n: _Optional[int] = ..., region: _Optional[str] = ...) -> None: ...
+    listing_sha256: str
+    def __init__(self, n: _Optional[int] = ..., region: _Optional[str] = ..., listing_sha256: _Optional[str] = ...) -> None: ...
 
 class CheckPayloadsRequest(_message.Message):
     __slots__ = ("sha256",)
