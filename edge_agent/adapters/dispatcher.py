@@ -185,7 +185,7 @@ class EffectDispatcher:
             self._post(await self._checkpoints.for_home(effect.key, effect.slot).save(effect))
             return
         saved = await self._checkpoints.for_run(effect.key, effect.slot).upload_next(effect)
-        self._post(SnapshotTaken(key=effect.key, saved=saved))
+        self._post(SnapshotTaken(key=effect.key, saved=saved, is_forced=effect.is_forced))
 
     async def _collect(self, effect: Collect) -> None:
         self._remote.limit(effect.key, _FINAL_UPLOAD_FACTOR * FINISH_MS)

@@ -2,19 +2,20 @@
 
 The first snapshot is requested when the run starts. Each later one is requested one interval after
 the last verdict. The ranks of a gang receive their verdicts together, so they also take their next
-snapshots together.
+snapshots together. `SnapshotWanted` brings the next snapshot forward.
 
 The region keeps superseded snapshots for hours. So a token bucket delays the snapshots of a run
 that would otherwise store more than a fixed multiple of its `resources.disk`.
 """
 
-from collections import Counter
+from dataclasses import dataclass
 
 from edge_agent.domain.events import (
     RunKey,
     SavedCheckpoint,
     SnapshotBlocked,
     SnapshotTaken,
+    SnapshotWanted,
     TakeSnapshot,
     checkpoint_offer,
 )
@@ -24,7 +25,7 @@ from edge_agent.domain.run import NodeRun, Phase, with_condition
 from edge_agent.domain.state import NodeRunStore, Step
 from edge_agent.domain.timers import TimerKind, TimerQueue
 from intertie.base.interfaces import NS_PER_MS
-from intertie.base.values import changed
+from intertie.base.values import Value, changed
 from intertie.model.agent_session import OUT_OF_STEP, CheckpointVerdict
 from intertie.model.run_conditions import ConditionKind
 
@@ -33,6 +34,43 @@ REFILL_NS = 600_000 * NS_PER_MS
 BURST_NS = 6 * REFILL_NS
 RETRY_NS, MAX_RETRIES = 1_000 * NS_PER_MS, 3
 """How soon and how often in a row a gang repeats snapshots that were out of step."""
+
+
+class ForcedSnapshot(Value, frozen=True, kw_only=True):
+    """The result of a forced snapshot. It has no verdict if nothing was uploaded."""
+
+    started_ns: int
+    verdict: CheckpointVerdict | None
+
+
+@dataclass(slots=True)
+class SnapshotSchedule:
+    """The snapshots of one running run. Times are on the boot clock."""
+
+    due_ns: int = 0
+    timer_ns: int = 0
+    """The last timer that was set. While it is pending, no later one is needed."""
+    refilled_ns: int = 0
+    """When the token bucket is full again."""
+    out_of_step: int = 0
+    """How many offers in a row were rejected as out of step."""
+    is_in_progress: bool = False
+    is_wanted: bool = False
+    must_force: bool = False
+    forced_ns: int | None = None
+    """When the current snapshot started, if it is forced. It is current until its verdict."""
+    last_forced: ForcedSnapshot | None = None
+
+    @property
+    def allowed_ns(self) -> int:
+        """When the token bucket allows the next snapshot."""
+        return self.refilled_ns - BURST_NS
+
+    def finish(self, verdict: CheckpointVerdict | None) -> None:
+        """Record the result of the current snapshot, if it was forced."""
+        if self.forced_ns is not None:
+            self.last_forced = ForcedSnapshot(started_ns=self.forced_ns, verdict=verdict)
+            self.forced_ns = None
 
 
 class CheckpointScheduler:
@@ -46,30 +84,54 @@ class CheckpointScheduler:
         self._outbox = outbox
         self._timers = timers
         self._region_clock = RegionClock()
-        self._in_progress: set[RunKey] = set()
-        self._refilled_ns: dict[RunKey, int] = {}
-        """When the token bucket of each run is full again (boot_ns)."""
-        self._out_of_step = Counter[RunKey]()
-        """How many offers of each run in a row were rejected as out of step."""
+        self.schedules: dict[RunKey, SnapshotSchedule] = {}
 
     def on_running(self, run: NodeRun) -> None:
         """Request the first snapshot if the run uses checkpoints."""
-        if run.checkpoint_interval_ms:
-            self.request_snapshot(run)
+        self._request_if_due(run)
 
     def on_exit(self, key: RunKey) -> None:
         """Stop tracking a run. Its final snapshot is collected with its outputs."""
-        self._in_progress.discard(key)
-        self._refilled_ns.pop(key, None)
-        self._out_of_step.pop(key, None)
+        self.schedules.pop(key, None)
 
-    def request_snapshot(self, run: NodeRun) -> None:
-        """Request a snapshot, unless one is in progress or waits for its verdict."""
-        if run.phase is not Phase.RUNNING or run.key in self._in_progress:
+    def on_wanted(self, event: SnapshotWanted) -> None:
+        """Request one more snapshot as soon as the current one and the token bucket allow it."""
+        run = self._store.runs.get(event.key)
+        if run is not None and run.phase is Phase.RUNNING:
+            schedule = self._schedule(run)
+            schedule.is_wanted = True
+            schedule.must_force |= event.is_forced
+            self._request_if_due(run)
+
+    def on_timer(self, run: NodeRun) -> None:
+        """Request a snapshot if one is due."""
+        self._request_if_due(run)
+
+    def _schedule(self, run: NodeRun) -> SnapshotSchedule:
+        return self.schedules.setdefault(run.key, SnapshotSchedule())
+
+    def _request_if_due(self, run: NodeRun) -> None:
+        if run.phase is not Phase.RUNNING or not run.checkpoint_interval_ms:
             return
-        if not self._outbox.awaits_verdict(run.key):
-            self._in_progress.add(run.key)
-            self._step.emit(self.next_request(run))
+        schedule = self._schedule(run)
+        # An ordinary request can wait for a change forever, so a forced one replaces it.
+        may_replace = schedule.must_force and schedule.forced_ns is None
+        if self._outbox.awaits_verdict(run.key) or (schedule.is_in_progress and not may_replace):
+            return
+        now_ns = self._step.now.boot_ns
+        due_ns = schedule.due_ns
+        if schedule.is_wanted:
+            due_ns = min(due_ns, schedule.allowed_ns)
+        if due_ns > now_ns:
+            if not now_ns < schedule.timer_ns <= due_ns:
+                schedule.timer_ns = due_ns
+                self._timers.add(due_ns, TimerKind.CHECKPOINT, run.key)
+            return
+        self._step.emit(changed(self.next_request(run), is_forced=schedule.must_force))
+        schedule.forced_ns = now_ns if schedule.must_force else None
+        schedule.is_in_progress = True
+        schedule.is_wanted = False
+        schedule.must_force = False
 
     def next_request(self, run: NodeRun) -> TakeSnapshot:
         """Return the request for the next snapshot of a run."""
@@ -91,7 +153,10 @@ class CheckpointScheduler:
 
     def on_snapshot(self, event: SnapshotTaken) -> None:
         """Offer a new snapshot to the region, or schedule another attempt."""
-        self._in_progress.discard(event.key)
+        schedule = self.schedules.get(event.key, SnapshotSchedule())
+        if schedule.forced_ns is not None and not event.is_forced:
+            return  # Its request was replaced, and the forced snapshot has the same step.
+        schedule.is_in_progress = False
         self._set_error(event.key, event.problem)
         run = self._store.runs.get(event.key)
         if run is None or run.phase is Phase.ENDED or run.is_live == event.is_final:
@@ -103,13 +168,17 @@ class CheckpointScheduler:
             return
         if event.saved is None or event.saved.step <= run.saved_step:
             # An old step can be the answer to an earlier core, discarded after a failed commit.
-            self._schedule_next(run)
+            schedule.finish(None)
+            if not event.is_forced:
+                schedule.due_ns = self._next_due_ns(run)
+            self._request_if_due(run)
             return
-        if run.phase is Phase.RUNNING and (disk := self._store.commands[run.key].disk):
-            start_ns = max(self._refilled_ns.get(run.key, 0), self._step.now.boot_ns)
-            self._refilled_ns[run.key] = start_ns + REFILL_NS * min(event.saved.size, disk) // disk
+        is_new = run.offer is None or run.offer.manifest != event.saved.manifest
+        if is_new and (disk := self._store.commands[run.key].disk):
+            start_ns = max(schedule.refilled_ns, self._step.now.boot_ns)
+            schedule.refilled_ns = start_ns + REFILL_NS * min(event.saved.size, disk) // disk
         updated = self.with_offer(run, event.saved)
-        if run.key in self._out_of_step and updated.offer is not None:
+        if schedule.out_of_step and updated.offer is not None:
             # The region has not committed the changes before this snapshot.
             updated = changed(updated, offer=changed(updated.offer, logs_only=False))
         self._store.put(updated)
@@ -122,14 +191,14 @@ class CheckpointScheduler:
             return
         if run.phase is not Phase.RUNNING:
             return
-        if verdict.reason == OUT_OF_STEP:
-            self._out_of_step[run.key] += 1
+        schedule = self._schedule(run)
+        schedule.finish(verdict)
+        schedule.out_of_step = schedule.out_of_step + 1 if verdict.reason == OUT_OF_STEP else 0
+        if schedule.out_of_step % (MAX_RETRIES + 1):
+            schedule.due_ns = self._step.now.boot_ns + RETRY_NS
         else:
-            self._out_of_step.pop(run.key, None)
-        if self._out_of_step[run.key] % (MAX_RETRIES + 1):
-            self._timers.add(self._step.now.boot_ns + RETRY_NS, TimerKind.CHECKPOINT, run.key)
-        else:
-            self._schedule_next(run)
+            schedule.due_ns = self._next_due_ns(run)
+        self._request_if_due(run)
 
     def on_region_time(self, sent_ns: int, region_ms: int) -> None:
         """Record the region's time from its answer to a heartbeat that was sent at `sent_ns`."""
@@ -145,8 +214,6 @@ class CheckpointScheduler:
         from_ms, until_ms = self._region_clock.period(from_ns, until_ns, self._step.now)
         return changed(run, offer=changed(offer, valid_from_ms=from_ms, valid_until_ms=until_ms))
 
-    def _schedule_next(self, run: NodeRun) -> None:
-        assert run.checkpoint_interval_ms > 0, f"{run.key} has no checkpoint interval"
+    def _next_due_ns(self, run: NodeRun) -> int:
         due_ns = self._step.now.boot_ns + run.checkpoint_interval_ms * NS_PER_MS
-        due_ns = max(due_ns, self._refilled_ns.get(run.key, 0) - BURST_NS)
-        self._timers.add(due_ns, TimerKind.CHECKPOINT, run.key)
+        return max(due_ns, self._schedule(run).allowed_ns)

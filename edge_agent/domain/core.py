@@ -27,6 +27,7 @@ from edge_agent.domain.events import (
     RunKey,
     SnapshotBlocked,
     SnapshotTaken,
+    SnapshotWanted,
     Staged,
     StagingAdvanced,
     StagingFailed,
@@ -105,7 +106,7 @@ class AgentCore:
         slots = self._slots = Slots(node.slots)
         lease = self.lease = Lease(node.margin)
         outbox = self.outbox = AgentOutbox(step, store.runs, resend_ms=node.resend_ms)
-        checkpoints = self._checkpoints = CheckpointScheduler(step, store, outbox, timers)
+        checkpoints = self.checkpoints = CheckpointScheduler(step, store, outbox, timers)
         lifecycle = self._lifecycle = RunLifecycle(step, store, outbox, checkpoints, energy)
         orphans = self.orphans = OrphanRuns(step, slots, outbox)
         processes = self._processes = ProcessReconciler(
@@ -202,9 +203,11 @@ class AgentCore:
             case StagingFailed():
                 self._commands.on_staging_failed(event)
             case SnapshotTaken():
-                self._checkpoints.on_snapshot(event)
+                self.checkpoints.on_snapshot(event)
+            case SnapshotWanted():
+                self.checkpoints.on_wanted(event)
             case SnapshotBlocked():
-                self._checkpoints.on_blocked(event)
+                self.checkpoints.on_blocked(event)
             case Collected():
                 self._lifecycle.on_collected(event)
             case _:
@@ -220,7 +223,7 @@ class AgentCore:
             case AgentLease():
                 sent_ns = self.lease.sent_ns(message.seq)
                 if sent_ns is not None and message.region_time_ms:
-                    self._checkpoints.on_region_time(sent_ns, message.region_time_ms)
+                    self.checkpoints.on_region_time(sent_ns, message.region_time_ms)
                 if self.lease.on_heartbeat_ack(message.seq, message.lease_ms):
                     self._processes.on_lease_extended()
                 if self.lease.extend_pilot_lease(message.pilot_lease_ms):
@@ -238,7 +241,7 @@ class AgentCore:
             case AckUsage():
                 self.outbox.on_usage_ack(message)
             case CheckpointVerdict():
-                self._checkpoints.on_verdict(message)
+                self.checkpoints.on_verdict(message)
             case AgentWelcome() | AgentRead() | DialBack() | PurgeCache() | CheckDevices():
                 raise AssertionError(f"the session adapter must handle {type(message).__name__}")
             case _:
@@ -253,7 +256,7 @@ class AgentCore:
                 case TimerKind.LAUNCH:
                     self._processes.try_start(run)
                 case TimerKind.CHECKPOINT:
-                    self._checkpoints.request_snapshot(run)
+                    self.checkpoints.on_timer(run)
                 case TimerKind.SAMPLE:
                     self._processes.on_sample_due(run)
                 case _:

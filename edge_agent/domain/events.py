@@ -237,6 +237,13 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     save_period_ms: int = 0
 
 
+class SnapshotWanted(Value, frozen=True):
+    """Requests a snapshot ahead of the interval. See `TakeSnapshot` for `is_forced`."""
+
+    key: RunKey
+    is_forced: bool = False
+
+
 class SnapshotBlocked(Value, frozen=True, kw_only=True):
     """A snapshot cannot be uploaded. The attempts go on."""
 
@@ -253,6 +260,8 @@ class SnapshotTaken(Value, frozen=True, kw_only=True):
     """Whether it comes from `Collect`, ahead of the outputs and logs."""
     problem: str = ""
     """What the snapshot of a home lacks, or why there is none."""
+    is_forced: bool = False
+    """As in the request."""
 
 
 class Collected(Value, frozen=True, kw_only=True):
@@ -298,6 +307,7 @@ Event = (
     | StagingFailed
     | SnapshotBlocked
     | SnapshotTaken
+    | SnapshotWanted
     | Collected
 )
 EventSink = Callable[[Event], None]
@@ -387,6 +397,11 @@ class TakeSnapshot(Value, frozen=True):
     above_step: int
     command: StartRun
     offered: str
+    is_forced: bool = False
+    """Do not wait for a change. The result has no snapshot only if nothing can be saved.
+
+    It cancels an ordinary request that is in progress, whose result is then never offered.
+    """
 
 
 class Collect(Value, frozen=True):

@@ -1,11 +1,14 @@
 """The task driver interface, modelled on Nomad's task drivers."""
 
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from edge_agent.domain.events import (
     ExtendDeadline,
     MeasureUsage,
     PurgeRun,
+    RunKey,
     StartProcess,
     StopProcess,
 )
@@ -14,7 +17,7 @@ from edge_agent.domain.events import (
 class TaskDriver(Protocol):
     """Runs the processes of tasks.
 
-    No method blocks or returns a result. A driver is created with an `EventSink` and posts its
+    Only `frozen` waits or returns a result. A driver is created with an `EventSink` and posts its
     results there. It also posts `ProcessUpdated` whenever a run starts or ends, which takes the
     place of a `wait` call. It reports an end only after all processes of the run are dead.
 
@@ -30,6 +33,15 @@ class TaskDriver(Protocol):
 
     def stats(self, request: MeasureUsage) -> None:
         """Measure the resource usage of a run. Posts `UsageMeasured` if it succeeds."""
+
+    def frozen(self, key: RunKey) -> AbstractAsyncContextManager[Callable[[], bool]]:
+        """Pause all processes of a run during a block, which starts once they are frozen.
+
+        The run continues early after five seconds, when it is stopped, or if the agent dies. So
+        the block gets a function, for any thread, that says whether the run has been frozen
+        without a gap until now. It returns False after the block, and if the freeze has failed:
+        there is no freezer, or the run is stopping, blocked in I/O, or frozen by another block.
+        """
 
     def extend_deadline(self, request: ExtendDeadline) -> None:
         """Extend the deadline of all `move` runs. It is enforced even if the agent dies."""

@@ -1,5 +1,8 @@
 """The process driver: run a task's command under the supervisor, in a sandbox if there is one."""
 
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from edge_agent.domain.events import (
@@ -23,6 +26,7 @@ from edge_agent.run_files.tree_pool import TreePool
 from edge_agent.sandbox.image import ImageError
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor import protocol
+from edge_agent.supervisor.machine.cgroup import FreezerState
 from edge_agent.supervisor.protocol import ProtocolError
 from edge_agent.supervisor.report import RunView
 from edge_agent.supervisor.spec import StartSpec
@@ -30,6 +34,9 @@ from intertie.base.logs import logger
 from intertie.errors import CallerError, IntertieError
 from intertie.model.evidence import Evidence
 
+_FREEZE_TIMEOUT_S = 2.0
+"""A process freezes only after its disk I/O, and the other processes already wait meanwhile."""
+_FREEZE_POLL_S = 0.002
 _log = logger(__name__)
 
 
@@ -49,6 +56,7 @@ class ProcessDriver(TaskDriver):
         self._specs = specs
         self._bulkhead = bulkhead
         self._post = post
+        self._frozen: set[RunKey] = set()
 
     def start(self, request: StartProcess) -> None:
         """Create the run's directories and start it, unless the supervisor has been replaced."""
@@ -78,6 +86,46 @@ class ProcessDriver(TaskDriver):
     def stats(self, request: MeasureUsage) -> None:
         """Read the run's CPU time and peak memory from the supervisor."""
         self._submit(request.key, "stats", partial(self._stats, request))
+
+    @asynccontextmanager
+    async def frozen(self, key: RunKey) -> AsyncIterator[Callable[[], bool]]:
+        """Have the supervisor freeze the run's cgroup."""
+        if key in self._frozen:  # A second freeze could hide a gap in the first one.
+            yield lambda: False
+            return
+        state: FreezerState | None = None
+
+        def is_frozen() -> bool:
+            # Ask the kernel, because a message about an early thaw would arrive too late.
+            current = state
+            return current is not None and current.is_frozen()
+
+        fields = translate.run_fields(key, key.token.epoch.n)
+        self._frozen.add(key)
+        try:
+            state = await self._freeze(fields)
+            yield is_frozen
+        finally:
+            state = None
+            self._frozen.remove(key)
+            await self._thaw(fields)
+
+    async def _freeze(self, fields: protocol.Body) -> FreezerState | None:
+        try:
+            async with asyncio.timeout(_FREEZE_TIMEOUT_S):
+                body = await self._supervisor.call(protocol.FREEZE, fields)
+                state = FreezerState(body["path"], body["line"]) if body else None
+                while state and not state.is_frozen():  # noqa: ASYNC110 - cgroup v1 has no event
+                    await asyncio.sleep(_FREEZE_POLL_S)
+                return state
+        except (IntertieError, TimeoutError) as error:
+            _log.info("cannot freeze a run", run=fields["run"], error=repr(error))
+            await self._thaw(fields)
+            return None
+
+    async def _thaw(self, fields: protocol.Body) -> None:
+        with suppress(IntertieError):  # The supervisor thaws when it loses the connection.
+            await self._supervisor.call(protocol.THAW, fields)
 
     def extend_deadline(self, request: ExtendDeadline) -> None:
         """Send the new deadline to the supervisor, which enforces it."""

@@ -54,11 +54,13 @@ class HomeSaver:
         """The large files of the last snapshot that did not change while they were read."""
 
     async def save(self, request: TakeSnapshot) -> SnapshotTaken:
-        """Save the home of a running workspace, if it has changed."""
+        """Save the home of a running workspace, if it has changed or the request is forced."""
         saved, problem = await self._try_save(request, is_final=False)
-        if saved is not None and saved.manifest == request.offered:
+        if saved is not None and saved.manifest == request.offered and not request.is_forced:
             saved = None
-        return SnapshotTaken(key=request.key, saved=saved, problem=problem)
+        return SnapshotTaken(
+            key=request.key, saved=saved, problem=problem, is_forced=request.is_forced
+        )
 
     async def save_final(
         self, request: TakeSnapshot

@@ -47,9 +47,10 @@ from edge_agent.supervisor.machine import linux, procfs
 from edge_agent.supervisor.machine.cgroup import Backend
 from edge_agent.supervisor.machine.children import Children
 from edge_agent.supervisor.machine.containment import NO_GROUPS
+from edge_agent.supervisor.machine.freezes import FrozenRuns
 from edge_agent.supervisor.machine.process import to_start_failure
 from edge_agent.supervisor.protocol import Body, Hello, ProtocolError
-from edge_agent.supervisor.report import STARTING
+from edge_agent.supervisor.report import RUNNING, STARTING
 from edge_agent.supervisor.requests import READS, parse_change, parse_start, read_key
 from edge_agent.supervisor.server import SocketServer
 from edge_agent.supervisor.spec import StartSpec
@@ -89,8 +90,13 @@ class EventLoop:
         self._backend = backend
         self._journal_id = journal.supervisor_id
         self._started_boot_ns = linux.boot_ns()
+        self._frozen = FrozenRuns()
         self._server = SocketServer(
-            self._selector, socket_path, self._request, self._children.suspend
+            self._selector,
+            socket_path,
+            self._request,
+            self._frozen.thaw_all,
+            self._children.suspend,
         )
 
     def run(self) -> None:
@@ -114,6 +120,7 @@ class EventLoop:
         return self._table.draining and not self._table.live and not self._outbox.behind
 
     def _iterate(self, ready: list[Callable[[], None]]) -> None:
+        self._frozen.expire(linux.boot_ns())
         self._children.resume_output(linux.boot_ns())
         self._handle_events()
         exits = self._children.reap()
@@ -133,7 +140,8 @@ class EventLoop:
         self._server.flush()
 
     def _next_due(self) -> int | None:
-        instants = (self._table.next_due(), self._children.next_due(), self._outbox.next_due())
+        parts = (self._table, self._children, self._outbox, self._frozen)
+        instants = (part.next_due() for part in parts)
         return min((instant for instant in instants if instant is not None), default=None)
 
     def _on_signal(self, signals: int) -> None:
@@ -171,12 +179,25 @@ class EventLoop:
         elif op == protocol.CLOSE_NETWORKS:
             self._children.networks.close()
             self._outbox.put(SendReply(tag, {}))
+        elif op == protocol.FREEZE:  # Nothing is stored, so it also works with a full disk.
+            self._server.reply(tag, self._freeze(read_key(body)))
+        elif op == protocol.THAW:
+            self._frozen.thaw(read_key(body))
+            self._server.reply(tag, {})
         elif op == "start":
             event, spec = parse_start(body, tag, os.urandom(procfs.MARK_BYTES).hex())
             self._specs.setdefault(event.admission.key, spec)
             self._events.append(event)
         else:
             self._events.append(parse_change(op, body, tag))
+
+    def _freeze(self, key: PlacementKey) -> Body:
+        run = self._table.runs.get(key)
+        if run is None or run.state != RUNNING:  # A stopping run needs its whole grace period.
+            return {}
+        group = self._children.cgroup(key)
+        state = self._frozen.freeze(key, group, linux.boot_ns()) if group else None
+        return state._asdict() if state else {}
 
     def _read(self, op: str, body: Body) -> Body:
         table = self._table
@@ -242,6 +263,8 @@ class EventLoop:
 
     def _apply_effect(self, effect: Effect) -> None:
         """Apply process effects immediately, and queue the others for the next commit."""
+        if isinstance(effect, Notice | Terminate | Sweep):
+            self._frozen.thaw(effect.key)
         if isinstance(effect, Sweep):
             self._events.append(self._sweep(effect.key))
         elif isinstance(effect, Poll | Notice | Terminate):

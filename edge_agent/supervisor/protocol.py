@@ -17,6 +17,9 @@ VERSION_OLDEST: Final = 2
 VERSION_NEWEST: Final = 2
 CLOSE_NETWORKS: Final = "close_networks"
 """A request: destroy the idle networks, and keep none until the next `hello`."""
+FREEZE: Final = "freeze"
+"""A request: start to freeze a run. The result is a `FreezerState`, or empty if it cannot be."""
+THAW: Final = "thaw"
 SHARED_TMP: Final = ("/tmp", "/var/tmp")  # noqa: S108 - mount points, not temporary files
 
 SOCKET_NAME: Final = "supervisor.sock"
@@ -35,6 +38,8 @@ OPS: Final = (
     "usage",
     "processes",
     CLOSE_NETWORKS,
+    FREEZE,
+    THAW,
 )
 NOTES: Final = ("started", "ended", "unkillable")
 

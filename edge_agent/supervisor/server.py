@@ -38,7 +38,7 @@ class PeerConnection:
 class SocketServer:
     """Accepts connections and passes their requests to `handler(tag, op, body)`.
 
-    `on_idle` is called when the last peer has disconnected.
+    `on_close` is called when any peer has disconnected, and then `on_idle` if it was the last one.
     """
 
     def __init__(
@@ -46,8 +46,10 @@ class SocketServer:
         selector: selectors.BaseSelector,
         path: str,
         handler: Callable[[int, str, Body], None],
+        on_close: Callable[[], None],
         on_idle: Callable[[], None],
     ) -> None:
+        self._on_close = on_close
         self._on_idle = on_idle
         self._selector = selector
         self._handler = handler
@@ -184,6 +186,7 @@ class SocketServer:
             self._connections.discard(connection)
             self._selector.unregister(connection.sock)
             connection.sock.close()
+            self._on_close()
             if not self._connections:
                 self._on_idle()
 

@@ -119,6 +119,20 @@ class CgroupFs:
         return pids
 
 
+class FreezerState(NamedTuple):
+    """A control file, and the line that it has while all processes of its cgroup are frozen."""
+
+    path: str
+    line: str
+
+    def is_frozen(self) -> bool:
+        """Read the file. Return False if the cgroup is gone."""
+        try:
+            return self.line in CgroupFs().read(self.path).splitlines()
+        except OSError:
+            return False
+
+
 class RunCgroup(Protocol):
     """The cgroup of one run."""
 
@@ -132,6 +146,14 @@ class RunCgroup(Protocol):
 
     def kill(self) -> list[int]:
         """Kill all processes once and return their PIDs. Repeat until the result is empty."""
+        ...
+
+    def freeze(self) -> FreezerState | None:
+        """Start to freeze all processes, without waiting. Return None if there is no freezer."""
+        ...
+
+    def thaw(self) -> None:
+        """Undo `freeze`."""
         ...
 
     def usage(self) -> Usage:

@@ -12,7 +12,13 @@ import os
 import signal
 from typing import Final
 
-from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs, CgroupMount, RunCgroup
+from edge_agent.supervisor.machine.cgroup import (
+    PREFIX,
+    CgroupFs,
+    CgroupMount,
+    FreezerState,
+    RunCgroup,
+)
 from edge_agent.supervisor.machine.cgroup_v2 import remove_tree
 from edge_agent.supervisor.report import Usage
 from edge_agent.supervisor.spec import Limits
@@ -56,43 +62,43 @@ class GroupV1:
         pids = self._fs.all_pids(self._anchor)
         if not pids:
             return pids
-        blocked = self._block_forks()
+        self._block_forks()
         pids = self._fs.all_pids(self._anchor)
         for pid in pids:
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
                 continue
-        if not blocked:
-            self._thaw()
+        self.thaw()  # A frozen process does not die, and a dead supervisor may have frozen it.
         return pids
 
-    def _block_forks(self) -> bool:
-        """Block forks. Return True if `pids.max` was used, or False if the freezer was tried."""
+    def _block_forks(self) -> None:
         path = self._paths.get("pids")
         try:
             if path is not None:
                 self._fs.write(f"{path}/pids.max", "0")
                 self.bounds = None
-                return True
+                return
         except OSError:
             pass
-        self._freeze()
-        return False
+        state = self.freeze()
+        for _ in range(_FREEZE_READS):
+            if state is None or state.is_frozen():
+                return
 
-    def _freeze(self) -> None:
+    def freeze(self) -> FreezerState | None:
+        """Start to freeze all processes. Return None if there is no freezer."""
         path = self._paths.get("freezer")
         if path is None:
-            return
+            return None
         try:
             self._fs.write(f"{path}/freezer.state", "FROZEN")
-            for _ in range(_FREEZE_READS):
-                if self._fs.read(f"{path}/freezer.state").strip() == "FROZEN":
-                    return
         except OSError:
-            return
+            return None
+        return FreezerState(f"{path}/freezer.state", "FROZEN")
 
-    def _thaw(self) -> None:
+    def thaw(self) -> None:
+        """Undo `freeze`."""
         path = self._paths.get("freezer")
         if path is None:
             return
@@ -176,8 +182,6 @@ class BackendV1:
         """Create the supervisor's directory below its own cgroup in each writable hierarchy."""
         bases = {}
         for controller in CONTROLLERS:
-            if controller == "freezer" and "pids" in bases:
-                continue
             for mount in mounts:
                 base = f"{mount.own_directory}/{PREFIX}{supervisor_id}"
                 if controller in mount.controllers and _usable(fs, base):

@@ -18,7 +18,7 @@ import os
 import signal
 from typing import Final
 
-from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs, RunCgroup
+from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs, FreezerState, RunCgroup
 from edge_agent.supervisor.report import Usage
 from edge_agent.supervisor.spec import Limits
 
@@ -57,19 +57,26 @@ class GroupV2:
         return pids
 
     def _kill_frozen(self) -> None:
-        self._try_write("cgroup.freeze", "1")
+        self.freeze()
         for pid in self._fs.all_pids(self._path):
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
                 continue
-        self._try_write("cgroup.freeze", "0")
+        self.thaw()
 
-    def _try_write(self, name: str, text: str) -> None:
+    def freeze(self) -> FreezerState | None:
+        """Start to freeze all processes. Return None before Linux 5.2, which has no freezer."""
         try:
-            self._fs.write(f"{self._path}/{name}", text)
+            self._fs.write(f"{self._path}/cgroup.freeze", "1")
         except OSError:
-            return
+            return None
+        return FreezerState(f"{self._path}/cgroup.events", "frozen 1")
+
+    def thaw(self) -> None:
+        """Undo `freeze`."""
+        with contextlib.suppress(OSError):
+            self._fs.write(f"{self._path}/cgroup.freeze", "0")
 
     def usage(self) -> Usage:
         """Return the counters. All except CPU time are None if their controller is missing."""

@@ -438,6 +438,10 @@ class Children:
         disk_bytes = child_run.meter.used_bytes if child_run.meter else None
         return usage._replace(disk_bytes=disk_bytes, egress_bytes=child_run.read_egress())
 
+    def cgroup(self, key: PlacementKey) -> RunCgroup | None:
+        """Return the cgroup of a started run, if it has one."""
+        return self._runs[key].group
+
     def pids(self, key: PlacementKey) -> list[int]:
         """Return the PIDs of a run's live processes."""
         child_run = self._runs.get(key)
