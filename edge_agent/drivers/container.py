@@ -199,7 +199,7 @@ def describe_run(
             *(oci.empty(f"{_HIDDEN}/{name}") for name in TASK_DIRECTORIES),
             oci.empty(_HIDDEN),
         ]
-    return container
+    return container._replace(restored_layer=directories.restored_layer)
 
 
 def add_listeners(container: ContainerSpec, command: StartRun, inbox: Path) -> None:

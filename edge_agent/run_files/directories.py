@@ -111,6 +111,11 @@ class RunDirectories:
         """The private state of the run's container."""
         return f"{self.root}/{LOGS}/sandbox"
 
+    @property
+    def restored_layer(self) -> str:
+        """Restored files, by their path in the image. The container's start moves them there."""
+        return f"{self.root}/{LOGS}/restored-layer"
+
     def log(self, stream: str) -> str:
         """Return the base path of a log stream's segment files."""
         return f"{self.root}/{LOGS}/{stream}"

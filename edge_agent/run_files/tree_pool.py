@@ -96,7 +96,8 @@ class TreePool:
                 for path in tree.task_owned():
                     os.chown(path, uid, uid, follow_symlinks=False)
             if self._has_quotas and not project_quota.why_unavailable(tree.root):
-                project_quota.assign(tree.task_owned())
+                os.mkdir(tree.restored_layer, PRIVATE)  # rename(2) works only within a project.
+                project_quota.assign((*tree.task_owned(), tree.restored_layer))
             # The rename is atomic, so a crash cannot leave an incomplete tree under this name.
             os.rename(tree.root, directories.root)
             self._stamps[key] = _stamps(directories)
@@ -135,6 +136,7 @@ class TreePool:
             if not _has_original_root(directories.root):
                 return False
             remove_tree(directories.sandbox)
+            remove_tree(directories.restored_layer)
             logs = f"{directories.root}/{LOGS}"
             for name in os.listdir(logs):
                 os.unlink(f"{logs}/{name}")

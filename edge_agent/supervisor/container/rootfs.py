@@ -4,6 +4,7 @@ import os
 import stat
 
 from edge_agent.supervisor.container.id_ranges import ImageIdMap
+from edge_agent.supervisor.container.restored_files import move_into_layer
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine import linux
 from edge_agent.supervisor.machine.walk import chown_tree, for_each
@@ -45,6 +46,8 @@ def build(spec: ContainerSpec, owner: int) -> None:
     _add_files(spec, spec.writable_layer)
     os.lchown(spec.writable_layer, users.root, groups.root)
     _copy_attributes(spec.image, spec.writable_layer, users, groups)
+    if os.path.isdir(spec.restored_layer):
+        move_into_layer(spec, owner, users, groups)
     # Overlay options cannot hold every path, so they name these links.
     os.symlink(spec.state_dir, "state")
     options = "upperdir=state/upper,workdir=state/work"

@@ -34,6 +34,8 @@ class ContainerSpec(NamedTuple):
     """The slirp4netns command without its descriptors and target, or empty."""
     firewall: list[str]
     """The command that installs the egress rules in the container's network namespace."""
+    restored_layer: str = ""
+    """A tree to move into the image's writable layer, if it exists."""
 
     @property
     def stop_signal(self) -> int:
