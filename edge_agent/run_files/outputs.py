@@ -1,7 +1,7 @@
 """Select and hash the outputs of an ended run. All calls but `upload_outputs` block."""
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from msgspec.structs import asdict
@@ -32,9 +32,13 @@ _MAX_LISTED = MAX_LISTING_BYTES // 16
 """More entries than this always exceed the size of a listing."""
 _DIGESTS_BYTES = 160
 """What the digest and the chunk list add to the entry of a large file."""
-_BUNDLE_ENTRY_BYTES = 256
+_BUNDLE_ENTRY_BYTES = 640
+"""For the two bundles that a rank can have."""
 _MAX_RESOLVED_LINKS = 100
 """Each costs a scan. Further links to undeclared files stay links, with a warning."""
+
+
+IsSaved = Callable[[FileRef], bool]
 
 
 @dataclass(slots=True)
@@ -51,10 +55,26 @@ class Outputs:
     warnings: list[str] = field(default_factory=list)
 
 
-def read_outputs(tree: TreeReader, start: StartRun, exported: Sequence[str] = ()) -> Outputs:
+def saved_by(start: StartRun, *, is_undeclared: bool) -> IsSaved:
+    """Return a test of whether snapshots cover an output, or an undeclared work file."""
+    paths = OutputPatterns(start.checkpoint_paths, MAX_MATCH_STEPS)
+    ignored = OutputPatterns(start.checkpoint_ignore, MAX_MATCH_STEPS)
+    covers_all = not is_undeclared or "." in start.checkpoint_paths
+
+    def is_saved(entry: FileRef) -> bool:
+        path = entry.hardlink or entry.path  # Hard links must stay in one bundle.
+        return (covers_all or bool(paths.matching(path))) and not ignored.matching(path)
+
+    return is_saved
+
+
+def read_outputs(
+    tree: TreeReader, start: StartRun, exported: Sequence[str], is_saved: IsSaved
+) -> Outputs:
     """Return the declared outputs of a run, or its whole output directory if it declares none.
 
     Files that match a pattern in `exported` are already stored elsewhere, and are left out.
+    `is_saved` says which files the run's snapshots cover.
 
     Raises:
         RefusedError: there are too many files or bytes.
@@ -87,11 +107,16 @@ def read_outputs(tree: TreeReader, start: StartRun, exported: Sequence[str] = ()
         max_listing_bytes -= large_bytes
     entries = tree.with_digests(selected)
     if is_ambiguous or _listing_bytes(entries) > max_listing_bytes:
-        bundle = Bundle(tree, entries)
-        entries, result.blobs = (bundle.ref,), [bundle]
+        groups: dict[bool, list[FileRef]] = {}
+        for entry in entries:
+            groups.setdefault(is_saved(entry), []).append(entry)
+        for saved, group in groups.items():
+            bundle = Bundle(tree, group)
+            result.blobs = [*result.blobs, bundle]
+            result.files += (StoredFile(**asdict(bundle.ref), is_saved=saved),)
     else:
         result.blobs = task_files(tree, entries)
-    result.files = tuple(StoredFile(**asdict(entry)) for entry in entries)
+        result.files = tuple(StoredFile(**asdict(e), is_saved=is_saved(e)) for e in entries)
     return result
 
 
@@ -99,7 +124,9 @@ def _listing_bytes(entries: Sequence[FileRef]) -> int:
     return len(encode_manifest(Manifest(files=tuple(entries[:_MAX_LISTED]))))
 
 
-async def upload_outputs(tree: TreeReader, outputs: Outputs, blobs: RegionBlobs) -> None:
+async def upload_outputs(
+    tree: TreeReader, outputs: Outputs, blobs: RegionBlobs, is_saved: IsSaved
+) -> None:
     """Upload the result of `read_outputs`. Large files are read once, and move as chunks.
 
     Raises:
@@ -122,7 +149,7 @@ async def upload_outputs(tree: TreeReader, outputs: Outputs, blobs: RegionBlobs)
             sources.append(chunk_list)
             inodes[inode] = sha256, chunk_list.sha256
         stored = StoredFile(**asdict(changed(entry, sha256=inodes[inode][0])))
-        outputs.files += (changed(stored, chunk_list=inodes[inode][1]),)
+        outputs.files += (changed(stored, chunk_list=inodes[inode][1], is_saved=is_saved(entry)),)
     await blobs.upload(sources)
 
 

@@ -93,7 +93,7 @@ class WorkDirectory:
         self._link(entries)
 
     def link_undeclared(
-        self, secrets: Collection[str] | None, disk_bytes: int, *, may_keep: bool
+        self, secrets: Collection[str] | None, disk_bytes: int, is_saved: Callable[[FileRef], bool]
     ) -> list[str]:
         """Add new files to an empty output directory, and return warnings that name the others.
 
@@ -101,15 +101,18 @@ class WorkDirectory:
         `link_declared`.
 
         Args:
-            secrets: The values that no kept file may contain, or None if they are unknown.
+            secrets: The values that no kept file may contain, or None to only name the files.
             disk_bytes: The run's `resources.disk`, which also limits the size of sparse files.
-            may_keep: False to only name the files.
+            is_saved: Whether the next run restores a file, which then needs no warning.
         """
         groups, too_many = self._new_by_top_level()
         hidden = _warning(self._hidden_models(), f"they are hidden; {_REMEDY}")
         if not (groups or too_many):
             return hidden
-        if not may_keep or secrets is None or not self._replaces_output_directory():
+        if secrets is None or not self._replaces_output_directory():
+            groups = {
+                name: files for name, files in groups.items() if not all(map(is_saved, files))
+            }
             return [*_warning([*self._not_in_outputs(groups), *too_many], _REMEDY), *hidden]
         kept, over_limit = list[FileRef](), list(too_many)
         left_bytes = max_bytes = min(MAX_UNDECLARED_BYTES, disk_bytes)

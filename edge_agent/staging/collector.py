@@ -15,7 +15,7 @@ from edge_agent.domain.events import Collect, Collected, EventSink, SnapshotTake
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
 from edge_agent.run_files.image_users import run_tree
-from edge_agent.run_files.outputs import Outputs, read_outputs, upload_outputs
+from edge_agent.run_files.outputs import Outputs, read_outputs, saved_by, upload_outputs
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.sources import log_pieces
@@ -27,6 +27,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.failure import Diagnosis
+from intertie.model.outputs import output_names
 from intertie.model.task import StoredFile
 from intertie.rules.failure.signature import TAIL_BYTES, digest_of_tail
 from intertie.tree.reader import RefusedError, TreeReader
@@ -85,9 +86,13 @@ class Collector:
                 self._post(SnapshotTaken(key=key, saved=saved, is_final=True))
         with self._bulkhead.catch(key, "outputs", internal_errors.append):
             found = await self._link_results(request, directories, tree.uid)
-            outputs = await self._export(tree, request)
-            if not request.command.outputs and os.path.lexists(directories.no_outputs):
+            if request.command.outputs or not os.path.lexists(directories.no_outputs):
+                outputs = await self._export(tree, request)
+            else:
+                outputs = await self._outputs(tree, request.command, is_undeclared=True)
                 outputs.errors.clear()  # The task asked for nothing, so the warning is enough.
+            if request.is_evicted:
+                outputs.warnings += _not_restored(outputs.files)
             outputs.errors += found.errors
             outputs.warnings += found.warnings
         with self._bulkhead.catch(key, "logs", internal_errors.append):
@@ -111,24 +116,28 @@ class Collector:
     ) -> Outputs:
         """Add results in the work directory to the output directory. Return only messages."""
         start = request.command
+        is_required = bool(start.outputs)
         try:
             work = await asyncio.to_thread(self._find_work, start, directories, uid)
             if work is None:
                 return Outputs()
+            secrets = None
             if start.outputs:
                 await asyncio.to_thread(work.link_declared, start.outputs)
-                return Outputs()
-            secrets = None
-            with suppress(IntertieError):
-                secrets = list((await self._secrets.get(start)).values())
-            # What an evicted run or a replica leaves is not a result, and the node is needed.
-            may_keep = not request.is_evicted and start.service is None
+                is_required = False
+            elif start.service is None:  # What a replica leaves is not a result.
+                with suppress(IntertieError):
+                    secrets = list((await self._secrets.get(start)).values())
+            is_saved = saved_by(start, is_undeclared=True)
             warnings = await asyncio.to_thread(
-                work.link_undeclared, secrets, start.disk, may_keep=may_keep
+                work.link_undeclared,
+                secrets,
+                start.disk,
+                lambda entry: not request.succeeded and is_saved(entry),
             )
         except (IntertieError, RefusedError, OSError) as error:
             message = f"files in the work directory were not kept: {error}"
-            return Outputs(errors=[message] if start.outputs else [], warnings=[message])
+            return Outputs(errors=[message] if is_required else [], warnings=[message])
         return Outputs(warnings=warnings)
 
     async def _export(self, tree: TreeReader, request: Collect) -> Outputs:
@@ -147,11 +156,18 @@ class Collector:
         return outputs
 
     async def _outputs(
-        self, tree: TreeReader, start: StartRun, exported: Sequence[str] = ()
+        self,
+        tree: TreeReader,
+        start: StartRun,
+        exported: Sequence[str] = (),
+        *,
+        is_undeclared: bool = False,
     ) -> Outputs:
+        is_saved = saved_by(start, is_undeclared=is_undeclared)
         try:
-            outputs = await asyncio.to_thread(read_outputs, tree, start, exported)
-            await upload_outputs(tree, outputs, self._blobs)
+            outputs = await asyncio.to_thread(read_outputs, tree, start, exported, is_saved)
+            await upload_outputs(tree, outputs, self._blobs, is_saved)
+            outputs.files = tuple(changed(f, is_undeclared=is_undeclared) for f in outputs.files)
         except (IntertieError, RefusedError, OSError) as error:
             if not tree.root.exists() and not start.outputs:
                 return Outputs()
@@ -176,6 +192,16 @@ class Collector:
                 StoredFile(path=stream, sha256=p.sha256, size=p.size, start=p.start) for p in pieces
             ]
         return tuple(stored)
+
+
+def _not_restored(files: Sequence[StoredFile]) -> list[str]:
+    names = output_names(file for file in files if file.is_undeclared and not file.is_saved)
+    if not names:
+        return []
+    return [
+        f"kept as outputs of this run, but the next run starts without them: {names} "
+        "(to restore them, list them in `checkpoint.paths`)"
+    ]
 
 
 def _tail_digest(directories: RunDirectories) -> str:

@@ -36,9 +36,9 @@ class CheckpointIndex:
         return self._sizes.get((task, sha256))
 
     async def load(
-        self, task: str, ref: CheckpointRef | None, *, for_copy: bool = False
+        self, task: str, *refs: CheckpointRef | None, for_copy: bool = False
     ) -> Mapping[str, int]:
-        """Return the size of each blob of both snapshots, and restart their retention period.
+        """Return the size of each blob of all snapshots, and restart their retention period.
 
         It reads only the manifests, because a request waits for it, and 1 TiB has 131,072 chunks.
 
@@ -46,7 +46,7 @@ class CheckpointIndex:
             IntertieError: NOT_FOUND if no manifest is stored here.
         """
         sizes: dict[str, int] = {}
-        manifests = {m for s in ref.snapshots for m in s.manifests} if ref else set()
+        manifests = {m for ref in refs if ref for s in ref.snapshots for m in s.manifests}
         for digest in manifests:
             try:
                 data = await self._blobs.get(digest, MAX_BYTES)

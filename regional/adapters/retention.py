@@ -74,7 +74,7 @@ class RunRetention:
         kept = {
             (run.task, run.token.epoch.n)
             for run in runs
-            if not run.native and (run.checkpoint is not None or run.resources.nodes > 1)
+            if not run.native and (run.checkpoint or run.passed_over or run.resources.nodes > 1)
         }
         try:
             kept = await self._needed(kept) if kept else kept
@@ -173,8 +173,8 @@ class BlobReferences:
             if with_inputs:
                 needed.update(uploaded_digests(run.spec))
                 needed.update([run.spec.payload.sha256] if run.spec.payload else ())
-            if run.checkpoint is not None:
-                manifests.update(*(s.manifests for s in run.checkpoint.snapshots))
+            for ref in filter(None, (run.checkpoint, run.passed_over)):
+                manifests.update(*(s.manifests for s in ref.snapshots))
         for manifest in manifests:
             needed.update(await files_of(self._blobs, manifest))
         return (needed | manifests) - {""}

@@ -28,7 +28,7 @@ from regional.adapters.chunked_outputs import OutputChunks
 from regional.adapters.copies.reader import CopyReader
 from regional.adapters.egress import RegionEgress
 from regional.domain.rows import DONE, LISTED, RUN
-from regional.domain.runs.checkpoints import newest_checkpoint
+from regional.domain.runs.checkpoints import newest_checkpoint, passed_over_of
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.redaction import proof_salt
 from regional.domain.runs.run import RegionRun
@@ -200,10 +200,13 @@ class RunReader:
         return [await self._find_run(changed(request, rank=n)) for n in range(run.resources.nodes)]
 
     async def _load_checkpoint(self, run: RegionRun, request: ReadBytes) -> Mapping[str, int]:
-        ref = newest_checkpoint(await self._ranks(run, request))
+        ranks = await self._ranks(run, request)
+        ref = newest_checkpoint(ranks)
         if ref is not None and ref.token.epoch != run.token.epoch:
             ref = None  # It came with the assignment, and may name the blobs of another project.
-        return await self._checkpoints.load(run.task, ref, for_copy=request.for_copy)
+        return await self._checkpoints.load(
+            run.task, ref, passed_over_of(ranks), for_copy=request.for_copy
+        )
 
     async def _find_file(self, request: ReadBytes) -> tuple[RegionRun, Sequence[StoredFile]]:
         """Return the run and the requested output or checkpoint blob, if it may be sent."""

@@ -59,6 +59,8 @@ class Snapshots:
             _remember(self._superseded, previous, "")
         self._superseded.pop(offer.manifest, None)
         _remember(self._newest, rank, offer.manifest)
+        if offer.full_manifest:
+            self.supersede(offer.full_manifest)  # It stays for as long as its run refers to it.
 
     def supersede(self, manifest: str) -> None:
         """Note a snapshot that a later run has replaced."""

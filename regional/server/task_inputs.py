@@ -67,6 +67,7 @@ class _Output(FileRef, frozen=True, kw_only=True):
     rank: int
     origin: CheckpointOrigin
     stored: StoredFile
+    is_undeclared: bool
 
 
 class InputServicer(InputServiceServicer):
@@ -180,6 +181,8 @@ class InputServicer(InputServiceServicer):
                 check_listing(report, location.listing_sha256, origin.region)
             _check_size(report.outputs, producer, origin)
             for stored in report.outputs:
+                if stored.is_saved and location.is_continued:
+                    continue
                 entries: Sequence[FileRef] = [_file_ref(stored)]
                 if is_bundle(entries[0]):
                     await self._copy(run, name, origin, stored)
@@ -187,7 +190,9 @@ class InputServicer(InputServiceServicer):
                     entries, _ = await read_bundle_header(stream, stored.path, stored.sha256)
                 where = {"run": origin.run, "rank": stored.rank, "origin": origin, "stored": stored}
                 for entry in entries:
-                    outputs.append(_Output(**_fields(entry) | where))
+                    outputs.append(
+                        _Output(**_fields(entry) | where, is_undeclared=stored.is_undeclared)
+                    )
                     cost += merge_cost(entry.path)
                     await slices.pause()
                 if len(outputs) > 2 * MAX_FILES:  # A task can write bundles of its own making.

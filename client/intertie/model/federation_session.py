@@ -130,6 +130,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     lost_ms: int = 0
     reclaimed_ms: int = 0
     resumed_step: int = 0
+    passed_over: CheckpointRef | None = None
     image_digest: str = ""
     checkpoint: CheckpointRef | None = None
     outputs: tuple[StoredFile, ...] = ()

@@ -12,6 +12,8 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from intertie.errors import Reason, error
 from intertie.model.spec import FileRef
+from intertie.model.states import Outcome
+from intertie.model.task import Run, StoredFile
 from intertie.model.texts import abbreviated
 
 BUNDLE_PREFIX = ".intertie-bundle-"
@@ -157,6 +159,15 @@ def missing_outputs(patterns: Sequence[str]) -> str:
     return f"the output {abbreviated(patterns)} was not written to {places}"
 
 
+def output_names(files: Iterable[StoredFile]) -> str:
+    """Name some stored outputs in a message, or return "" if there are none."""
+    names = [
+        "a tree of many files" if file.path.startswith(BUNDLE_PREFIX) else repr(file.path)
+        for file in files
+    ]
+    return abbreviated(names)
+
+
 def merge_cost(path: str) -> int:
     """Return the bytes that `merge_outputs` may build for an entry: the path of each parent."""
     return len(path) * (1 + path.count("/"))
@@ -169,6 +180,22 @@ def bundle_layout(entries: Iterable[FileRef], start: int) -> list[tuple[int, Fil
         layout.append((start, entry))
         start += entry.size
     return layout
+
+
+def continued_runs(runs: Sequence[Run]) -> set[int]:
+    """Return the numbers of the runs whose saved outputs a later run restored, and then reported.
+
+    That run's tree replaces them as a whole, so a file that it has deleted does not come back.
+    """
+    continued = set()
+    is_restored = False
+    for run in reversed(runs):
+        is_restored = is_restored and (run.checkpoint is not None or not run.outputs)
+        if is_restored:
+            continued.add(run.n)
+        if run.outputs or run.outcome is Outcome.SUCCEEDED:
+            is_restored = run.resumed_step > 0
+    return continued
 
 
 class _RunOutput(Protocol):
@@ -186,6 +213,8 @@ class _RunOutput(Protocol):
     def run(self) -> int: ...
     @property
     def rank(self) -> int: ...
+    @property
+    def is_undeclared(self) -> bool: ...
 
 
 E = TypeVar("E", bound=_RunOutput)
@@ -195,8 +224,11 @@ def merge_outputs(outputs: Sequence[E]) -> dict[str, E]:
     """Combine runs and ranks into one tree, and return its entries by their new paths.
 
     A newer run replaces what an older one left at a path. Within a run the lowest rank keeps the
-    path, and a different file of rank N moves to `rank-N/`.
+    path, and a different file of rank N moves to `rank-N/`. Files of the work directory only stand
+    in for an empty output directory, so they are left out if a later run has used that.
     """
+    last_declared = max((output.run for output in outputs if not output.is_undeclared), default=0)
+    outputs = [each for each in outputs if not each.is_undeclared or each.run >= last_declared]
     tree: dict[str, E] = {}
     directories: dict[str, E] = {}
 

@@ -50,8 +50,9 @@ def listing_error(files: Sequence[StoredFile]) -> str:
             return f"it has more than {_MAX_OUTPUTS_BYTES} bytes"
         if not (0 <= file.rank < MAX_GANG and 0 <= file.size <= MAX_BYTES):
             return f"the rank or size of {file.path[:60]!r} is out of range"
-        # A rank has at most one bundle.
-        key = file.rank, BUNDLE_PREFIX if file.path.startswith(BUNDLE_PREFIX) else file.path
+        # A rank has at most one bundle of saved outputs, and one of others.
+        bundle = f"{BUNDLE_PREFIX}saved" if file.is_saved else BUNDLE_PREFIX
+        key = file.rank, bundle if file.path.startswith(BUNDLE_PREFIX) else file.path
         if key in seen:
             return f"{key[1][:60]!r} is listed twice"
         seen.add(key)

@@ -60,6 +60,7 @@ class Snapshot(Value, frozen=True, kw_only=True):
     step: int
     manifests: tuple[str, ...]
     size: int
+    is_doubtful: bool = False
 
 
 class CheckpointRef(Value, frozen=True, kw_only=True):
@@ -75,12 +76,15 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
     committed_ms: int
     other_ranks: tuple[str, ...] = ()
     previous: Snapshot | None = None
+    is_doubtful: bool = False
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
         """The retained snapshots, newest first."""
         manifests = (self.manifest, *self.other_ranks)
-        newest = Snapshot(step=self.step, manifests=manifests, size=self.size)
+        newest = Snapshot(
+            step=self.step, manifests=manifests, size=self.size, is_doubtful=self.is_doubtful
+        )
         return (newest,) if self.previous is None else (newest, self.previous)
 
     def rolled_back(self) -> "CheckpointRef | None":
@@ -94,6 +98,7 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
             size=self.previous.size,
             token=self.token,
             committed_ms=self.committed_ms,
+            is_doubtful=self.previous.is_doubtful,
         )
 
     def restorable(self, nodes: int) -> tuple[Snapshot, ...]:
@@ -167,6 +172,10 @@ class StoredFile(Value, frozen=True, kw_only=True):
     hardlink: str = ""
     rank: int = 0
     chunk_list: str = ""
+    is_saved: bool = False
+    """Whether snapshots cover this output, so that a run that resumes starts with it."""
+    is_undeclared: bool = False
+    """Whether it is a new file of the work directory that `outputs` does not name."""
 
 
 class Run(Value, frozen=True, kw_only=True):
@@ -221,6 +230,8 @@ class Run(Value, frozen=True, kw_only=True):
     progress: StagingProgress | None = None
     is_redacted: bool = False
     """Whether the region has withheld details. `Client.with_details` reads them."""
+    passed_over: CheckpointRef | None = None
+    """Its newest files, if they are from an unfinished save and so are not restored."""
 
     @property
     def moved_to(self) -> str:

@@ -46,13 +46,14 @@ from intertie.model.lending import WhatIfReclaim
 from intertie.model.names import TaskName, full_name
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import Secret
+from intertie.model.snapshot_choice import as_of_run
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.rules.latency import Stats
 from intertie.rules.residency import Policy
 from intertie.rules.residency.payload import with_payload, without_payload
 from intertie.sdk.calls.batches import BatchSubmitter
-from intertie.sdk.calls.checkpoints import Checkpoint, as_of_run, read_checkpoint, read_content
+from intertie.sdk.calls.checkpoints import Checkpoint, read_checkpoint, read_content
 from intertie.sdk.calls.debug import (
     ExecOutput,
     Terminal,
@@ -773,14 +774,18 @@ class Client(WorkspaceCalls, ServiceCalls):
         """
         return follow(self.connection, TaskName.parse(name), streams, ranks)
 
-    async def list_outputs(self, name: str) -> AsyncIterator[TaskOutput]:
+    async def list_outputs(self, name: str, *, run: int = 0) -> AsyncIterator[TaskOutput]:
         """Yield the declared outputs of a task, of all its runs and ranks, sorted by path.
 
         The outputs of an array are those of its members, each below a directory named `INDEX`.
+        `run` selects what one run left, also if a later run has replaced it.
         """
         task = await self.get_task(name)
+        if run and all(each.n != run for each in task.runs):
+            remedy = "See `intertie task runs`. For an array, name one member."
+            raise error(Reason.NOT_FOUND, f"{task.name} has no run {run}.", remedy=remedy)
         if task.members is None:
-            for output in await list_outputs(self.connection, task):
+            for output in await list_outputs(self.connection, task, run=run):
                 yield output
             return
         async for member in self.list_members(task, created_only=True):
@@ -856,7 +861,13 @@ class Client(WorkspaceCalls, ServiceCalls):
         return path
 
     async def get_checkpoint(
-        self, name: str, *, rank: int = 0, previous: bool = False, run: int = 0
+        self,
+        name: str,
+        *,
+        rank: int = 0,
+        previous: bool = False,
+        run: int = 0,
+        passed_over: bool = False,
     ) -> Checkpoint:
         """List the files of a task's checkpoint.
 
@@ -865,14 +876,17 @@ class Client(WorkspaceCalls, ServiceCalls):
             rank: The rank whose version is used when several ranks wrote the same path.
             previous: List the snapshot before the newest one.
             run: List what this run wrote last, for example before the task restarted.
+            passed_over: List the newest files that were not restored, of `run` or of any run.
 
         Raises:
             IntertieError: NOT_FOUND if there is no such snapshot; RESIDENCY_VIOLATION if the
                 checkpoint may not be sent to this client.
         """
-        task = as_of_run(await self.get_task(name), run)
+        task = as_of_run(await self.get_task(name), run, passed_over=passed_over)
         found = await read_checkpoint(self.connection, task, rank=rank, previous=previous)
-        return changed(found, run=run)
+        if passed_over and task.checkpoint is not None:
+            run = task.checkpoint.token.epoch.n
+        return changed(found, run=run, is_passed_over=passed_over)
 
     async def download_checkpoint(
         self,
@@ -890,7 +904,11 @@ class Client(WorkspaceCalls, ServiceCalls):
             force: Overwrite existing files (docs/tasks/files.md).
             on_progress: Called with the bytes received so far.
         """
-        task = as_of_run(await self.get_task(checkpoint.task), checkpoint.run)
+        task = as_of_run(
+            await self.get_task(checkpoint.task),
+            checkpoint.run,
+            passed_over=checkpoint.is_passed_over,
+        )
         return await download_files(
             directory,
             {f: checkpoint.bundled.get(f.sha256, (f.sha256, 0)) for f in checkpoint.files},

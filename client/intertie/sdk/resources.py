@@ -145,6 +145,8 @@ class TaskOutput(Value, frozen=True, kw_only=True):
     rank: int = 0
     stored_path: str = ""
     stored_offset: int = 0
+    is_continued: bool = False
+    is_undeclared: bool = False
 
 
 class Created(Value, frozen=True, gc=True):

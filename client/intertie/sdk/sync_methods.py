@@ -303,9 +303,9 @@ class SyncMethods:
         """Stream the logs of all runs as they are written, until the task is final or held."""
         return self._loop.iterate(self._client.follow_logs(name, streams, ranks=ranks))
 
-    def list_outputs(self, name: str) -> Iterator[TaskOutput]:
+    def list_outputs(self, name: str, *, run: int = 0) -> Iterator[TaskOutput]:
         """Yield the declared outputs of a task, of all its runs and ranks, sorted by path."""
-        return self._loop.iterate(self._client.list_outputs(name))
+        return self._loop.iterate(self._client.list_outputs(name, run=run))
 
     def download_outputs(
         self,
@@ -338,11 +338,19 @@ class SyncMethods:
         )
 
     def get_checkpoint(
-        self, name: str, *, rank: int = 0, previous: bool = False, run: int = 0
+        self,
+        name: str,
+        *,
+        rank: int = 0,
+        previous: bool = False,
+        run: int = 0,
+        passed_over: bool = False,
     ) -> Checkpoint:
         """List the files of a task's checkpoint."""
         return self._loop.run(
-            self._client.get_checkpoint(name, rank=rank, previous=previous, run=run)
+            self._client.get_checkpoint(
+                name, rank=rank, previous=previous, run=run, passed_over=passed_over
+            )
         )
 
     def download_checkpoint(

@@ -79,7 +79,8 @@ def _exceeded(checkpoint: CheckpointSpec, nodes: int, offer: Offer) -> Iterator[
     if not checkpoint.uri and 0 < offer.max_project_bytes < peak_bytes:
         yield (
             f"the snapshots take up to {format_size(peak_bytes)} while the task runs, and each "
-            f"ended run keeps {format_size(_KEPT_SNAPSHOTS * checkpoint.size)}, but a project gets "
+            f"ended run keeps {format_size(_KEPT_SNAPSHOTS * checkpoint.size)} and any "
+            "unfinished save, but a project gets "
             f"no new runs once it keeps {format_size(offer.max_project_bytes)} "
             "(retention.max_project_bytes); raise checkpoint.interval, or set checkpoint.uri"
         )

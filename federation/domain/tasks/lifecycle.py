@@ -28,7 +28,7 @@ from intertie.model.validate.limits import MAX_ATTEMPTS
 from intertie.rules.failure.recovery import Action, Recovery, is_hardware_fault, max_free_attempts
 from intertie.rules.failure.remedies import remedy
 
-_MAX_CHECKPOINT_STEP = 1 << 52
+MAX_CHECKPOINT_STEP = 1 << 52
 """Nodes continue counting from this step, and a region disconnects a node that reaches 2**53."""
 
 _RESTART = Recovery(Action.RESTART)
@@ -348,7 +348,7 @@ def accept_late_checkpoint(task: Task, region: str, update: RunUpdate, now_ms: i
     was_given_up = old is None and any(run.checkpoint for run in task.runs)
     if is_replaced or was_given_up or _newest_checkpoint(task, update) != new:
         return task
-    run = changed(lost, checkpoint=new)
+    run = changed(lost, checkpoint=new, passed_over=update.passed_over)
     if update.state is RunState.ENDED:
         run = changed(run, useful_ms=update.useful_ms, lost_ms=update.lost_ms)
     if (run, new) == (lost, old):
@@ -546,6 +546,7 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         resumed_step=update.resumed_step,
         image_digest=run.image_digest or update.image_digest,
         checkpoint=update.checkpoint,
+        passed_over=update.passed_over,
         outputs=update.outputs,
         logs=update.logs,
         excluded=update.excluded,
@@ -578,7 +579,7 @@ def failures_in(run: Run, update: RunUpdate) -> tuple[Failure, ...]:
 def _newest_checkpoint(task: Task, update: RunUpdate) -> CheckpointRef | None:
     """Return the newest checkpoint across epochs: by token first, then by step (I4)."""
     new, old = update.checkpoint, task.checkpoint
-    if new is None or new.step > _MAX_CHECKPOINT_STEP:
+    if new is None or new.step > MAX_CHECKPOINT_STEP:
         return old
     if old is not None and (old.token, old.step) >= (new.token, new.step):
         return old

@@ -11,6 +11,7 @@ from federation.domain.rows import DONE, LIVE, SPEC, scope_of
 from federation.domain.tasks.index import update_index
 from intertie.base.values import changed
 from intertie.model.names import order_of_id, shard_of_id
+from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task, TaskEvent
 from serverlib.runtime.effects import Record
@@ -98,6 +99,11 @@ class TaskStore:
         update_index(before, after, self._effects)
         if before.state is not after.state or _progress(before) != _progress(after):
             self.record_event(before, after, reason, message, actor=actor)
+            notices = snapshot_notices(after)
+            known = snapshot_notices(before) if notices else []
+            for notice in notices:
+                if notice not in known:
+                    self.record_event(after, after, *notice)
 
     def update_final(self, task: Task) -> None:
         """Store a final task whose data has moved to another region."""

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 
 from federation.domain.copies.holdings import holdings_of
+from federation.domain.tasks.lifecycle import MAX_CHECKPOINT_STEP
 from federation.domain.tasks.resume import check_residency, matching_variant
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.files import CHUNK, RegionReader, read_to_end
@@ -15,6 +16,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.identity.spiffe import Role
 from intertie.model.federation_session import ReadBytes
 from intertie.model.names import TaskName
+from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from serverlib.blobs.store import check_digests
@@ -37,7 +39,8 @@ class CheckpointReader:
         check_digests([request.sha256])
         task = await self._tasks.get_for(name, identity, request.consumer)
         if request.run and task.checkpoint is None:  # The task may have given its checkpoint up.
-            task = changed(task, checkpoint=run_of(task, request.run).checkpoint)
+            run = run_of(task, request.run)
+            task = changed(task, checkpoint=run.passed_over or run.checkpoint)
         region, read = _locate(self._tasks.core.copies.fallback.readable(task))
         copy_source = self._tasks.copy_source(name, identity, request.consumer)
         if request.run:
@@ -85,15 +88,21 @@ class CheckpointReader:
         Raises:
             IntertieError: as `retain`; INVALID_FIELD for another project; RESIDENCY_VIOLATION.
         """
-        prefix = "" if "/" in spec.resume_from else f"projects/{project}/tasks/"
-        name = TaskName.parse(prefix + spec.resume_from, "resume_from")
+        reference, has_selector, selector = spec.resume_from.partition("@")
+        prefix = "" if "/" in reference else f"projects/{project}/tasks/"
+        name = TaskName.parse(prefix + reference, "resume_from")
         if name.project != project:
             raise invalid(
                 "resume_from",
                 f"{name} belongs to another project",
                 remedy=f"Name a task of project {project}.",
             )
-        source = self._tasks.core.copies.fallback.readable(await self._tasks.get(name))
+        source = await self._tasks.get(name)
+        if has_selector:
+            source = with_selected(source, selector)
+        source = self._tasks.core.copies.fallback.readable(source)
+        if source.checkpoint is not None and source.checkpoint.step > MAX_CHECKPOINT_STEP:
+            raise invalid("resume_from", "its region has reported an invalid snapshot number")
         check_residency(source, spec)
         matching_variant(source, spec)
         if _is_in_s3(source.spec) and not _is_in_s3(spec):

@@ -54,7 +54,10 @@ class TaskDeletion:
         tasks = {(task := await self._get(project, name)).id: task for name in request.tasks}
         others = [(t, spec) async for t, spec in self._tasks.specs(project) if t.id not in tasks]
         for other, spec in others:
-            needed = {*upstreams_of(spec), spec.resume_from.rpartition("/")[2]} - {""}
+            needed = {
+                *upstreams_of(spec),
+                spec.resume_from.partition("@")[0].rpartition("/")[2],
+            } - {""}
             for id_ in () if other.is_final else needed:
                 if used := tasks.get(id_) or tasks.get(array_id_of(id_)):
                     raise _refusal(used, f"{other.name} depends on it", "Wait for that task.")

@@ -17,6 +17,7 @@ from intertie.base.interfaces import Store
 from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.arrays import index_of, indexes_of, new_member
 from intertie.model.names import RunName, TaskName, order_of_id
+from intertie.model.outputs import continued_runs
 from intertie.model.tags import suggestion
 from intertie.model.task import Run, StoredFile, Task, TaskEvent
 from intertie.wire.tasks import event_to_pb, run_to_pb
@@ -200,20 +201,24 @@ class TaskLister:
         size = page_size(request.page_size, MAX_PAGE)
         bound = (str(name),)
         after = self._tokens.open_page("outputs", bound, request.page_token)
-        remaining = [events for events in outputs_of(task) if _position(events[0]) > after]
-        page = take_batch(_output_to_pb(file, run) for file, run in remaining[:size])
-        more = _position(remaining[len(page) - 1][0]) if len(remaining) > len(page) else ""
+        listed = outputs_of(task, all_runs=request.all_runs)
+        remaining = [each for each in listed if _position(*each) > after]
+        continued = continued_runs(task.runs)
+        page = take_batch(_output_to_pb(file, run, continued) for file, run in remaining[:size])
+        more = _position(*remaining[len(page) - 1]) if len(remaining) > len(page) else ""
         return pb.ListTaskOutputsResponse(
             outputs=page, next_page_token=self._tokens.seal_page("outputs", bound, more)
         )
 
 
-def _output_to_pb(file: StoredFile, run: Run) -> pb.TaskOutput:
+def _output_to_pb(file: StoredFile, run: Run, continued: set[int]) -> pb.TaskOutput:
     return pb.TaskOutput(
         path=file.path,
         sha256=file.sha256,
         size_bytes=file.size,
         run=run.n,
+        is_continued=file.is_saved and run.n in continued,
+        is_undeclared=file.is_undeclared,
         mode=file.mode,
         mtime_ns=file.mtime_ns,
         directory=file.directory,
@@ -234,14 +239,18 @@ def _uncreated_members(array: Task, before: str, limit: int) -> dict[str, Task]:
     return {order_of_id(member.id): member for member in members}
 
 
-def outputs_of(task: Task) -> Sequence[tuple[StoredFile, Run]]:
-    """Return the latest output for each path and rank, with its run, sorted by path."""
-    newest = {_position(file): (file, run) for run in task.runs for file in run.outputs}
-    return [newest[path] for path in sorted(newest)]
+def outputs_of(task: Task, *, all_runs: bool = False) -> Sequence[tuple[StoredFile, Run]]:
+    """Return the latest output for each path and rank, or all, with its run, sorted by path."""
+    files = [(file, run) for run in task.runs for file in run.outputs]
+    if not all_runs:
+        continued = continued_runs(task.runs)
+        files = [(file, run) for file, run in files if not (file.is_saved and run.n in continued)]
+        files = list({(file.path, file.rank): (file, run) for file, run in files}.values())
+    return sorted(files, key=lambda each: _position(*each))
 
 
-def _position(file: StoredFile) -> str:
-    return f"{file.path}\0{file.rank:04d}"
+def _position(file: StoredFile, run: Run) -> str:
+    return f"{file.path}\0{file.rank:04d}{run.n:010d}"
 
 
 def run_of(task: Task, n: int) -> Run:

@@ -7,6 +7,7 @@ from intertie.errors import Reason, error
 from intertie.identity.identity import Identity
 from intertie.model.listings import recorded_digest
 from intertie.model.names import TaskName
+from intertie.model.outputs import continued_runs
 from intertie.model.states import TaskState
 from intertie.model.task import Producer, Run, Task
 from intertie.model.validate.requests import max_written_bytes
@@ -45,15 +46,18 @@ async def _partial_array(tasks: TaskReader, upstream: Task, consumer: str) -> Pr
 
 
 def _producer(task: Task) -> pb.ProducerRuns:
+    continued = continued_runs(task.runs)
     return pb.ProducerRuns(
         task=str(task.name),
         display_name=task.display_name,
         index=task.index,
-        runs=[_location(run) for run in task.runs if run.outputs],
+        runs=[_location(run, continued) for run in task.runs if run.outputs],
         max_run_bytes=max_written_bytes(task.spec) if task.spec else 0,
     )
 
 
-def _location(run: Run) -> pb.RunLocation:
+def _location(run: Run, continued: set[int]) -> pb.RunLocation:
     digest = "" if run.stored_at == run.region else recorded_digest(run.outputs)
-    return pb.RunLocation(n=run.n, region=run.stored_at, listing_sha256=digest)
+    return pb.RunLocation(
+        n=run.n, region=run.stored_at, listing_sha256=digest, is_continued=run.n in continued
+    )

@@ -6,12 +6,23 @@ takes no further snapshot before it gets the verdict, which keeps the ranks in s
 """
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
+from intertie.base.values import changed
 from intertie.model.agent_session import CheckpointOffer
 from intertie.model.manifest import EMPTY_MANIFEST
 from intertie.model.states import Outcome, RunState
-from intertie.model.task import CheckpointRef, Snapshot
+from intertie.model.task import CheckpointRef, SaveState, Snapshot
 from regional.domain.runs.run import RegionRun
+
+_MOST_OF_A_PERIOD = 3 / 4
+
+
+class SnapshotChoice(NamedTuple):
+    """The run's new checkpoint, and its newer files that are not restored. Either can be None."""
+
+    checkpoint: CheckpointRef | None = None
+    passed_over: CheckpointRef | None = None
 
 
 def complete_round(ranks: Sequence[RegionRun], *, final: bool) -> list[CheckpointOffer]:
@@ -38,42 +49,98 @@ def are_in_step(offers: Sequence[CheckpointOffer]) -> bool:
     return len(offers) == 1 or all(from_ms <= end_ms for end_ms in ends_ms)
 
 
-def next_checkpoint(
-    run: RegionRun, offers: Sequence[CheckpointOffer], region: str, now_ms: int
-) -> CheckpointRef | None:
-    """Combine one snapshot from each rank into the run's next checkpoint.
+def _is_a_save_behind(offers: Sequence[CheckpointOffer]) -> bool:
+    """Return whether a rank was stopped before it began a save that another rank has finished."""
+    periodic = [
+        each for each in offers if each.final and each.save_period_ms and each.valid_from_ms
+    ]
+    for early in periodic:
+        for late in periodic:
+            short_ms, long_ms = sorted((early.save_period_ms, late.save_period_ms))
+            gap_ms = late.valid_from_ms - early.valid_from_ms
+            if short_ms >= _MOST_OF_A_PERIOD * long_ms and gap_ms > _MOST_OF_A_PERIOD * short_ms:
+                return True
+    return False
 
-    Return None to keep the current checkpoint: if a gang has saved nothing new, or if a later run
-    of the task wrote it. That can happen after the region is restored from a backup.
+
+def choose_snapshot(
+    run: RegionRun, offers: Sequence[CheckpointOffer], region: str, now_ms: int
+) -> SnapshotChoice:
+    """Combine one snapshot from each rank, and decide whether the task resumes from it.
+
+    The current checkpoint stays if the files are from the middle of a save, if a gang has saved
+    nothing new, or if a later run of the task wrote it. The last can happen after the region is
+    restored from a backup.
     """
-    manifests = tuple(offer.manifest for offer in offers)
-    step = max(offer.step for offer in offers)
     old = run.checkpoint
-    previous = None
-    if old is not None and old.token > run.token:
-        return None
-    if old is not None:
-        previous = old.snapshots[0]
-        if old.token == run.token:
-            step = max(step, old.step + 1)
-        elif old.previous is not None and old.previous.step == run.placement.resumed_step:
-            previous = old.previous  # The newer one could not be restored.
-    unchanged = previous is not None and previous.manifests == manifests
-    if len(offers) > 1 and (unchanged or set(manifests) == {EMPTY_MANIFEST}):
-        return None
-    if old is not None and all(offer.logs_only for offer in offers):
-        previous = old.previous
-    if old is not None and not is_local_checkpoint(run, region):
-        previous = _restored_snapshot(old, run.placement.resumed_step)
-    return CheckpointRef(
+    if all(offer.outputs_only for offer in offers) or (old is not None and old.token > run.token):
+        return SnapshotChoice()
+    step = max(offer.step for offer in offers)
+    if old is not None and old.token == run.token:
+        step = max(step, old.step + 1)
+    states = {offer.state for offer in offers}
+    is_torn = SaveState.INCOMPLETE in states or not are_in_step(offers) or _is_a_save_behind(offers)
+    manifests = tuple(offer.manifest for offer in offers)
+    new = CheckpointRef(
         step=step,
         manifest=manifests[0],
         other_ranks=manifests[1:],
         size=sum(offer.size for offer in offers),
         token=run.token,
         committed_ms=now_ms,
-        previous=previous,
+        is_doubtful=is_torn or SaveState.DOUBTFUL in states,
     )
+    full = tuple(offer.full_manifest or offer.manifest for offer in offers)
+    full_size = sum(offer.full_size if offer.full_manifest else offer.size for offer in offers)
+    everything = changed(
+        new, manifest=full[0], other_ranks=full[1:], size=full_size, is_doubtful=True
+    )
+    if is_torn and old is not None:
+        return SnapshotChoice(None, everything if full != old.snapshots[0].manifests else None)
+    passed_over = everything if full != manifests else None
+    if set(manifests) == {EMPTY_MANIFEST} and (len(offers) > 1 or passed_over):
+        return SnapshotChoice(None, passed_over)
+    if old is None:
+        return SnapshotChoice(new, passed_over)
+    is_same = old.snapshots[0].manifests == manifests and old.is_doubtful <= new.is_doubtful
+    if is_same and (len(offers) > 1 or passed_over):
+        return SnapshotChoice(None, passed_over)
+    previous = _restored_snapshot(old, run.placement.resumed_step)
+    if is_local_checkpoint(run, region):
+        previous = _fallback(run, old, new, logs_only=all(offer.logs_only for offer in offers))
+    return SnapshotChoice(changed(new, previous=previous), passed_over)
+
+
+def _fallback(
+    run: RegionRun, old: CheckpointRef, new: CheckpointRef, *, logs_only: bool
+) -> Snapshot | None:
+    """Return the snapshot of `old` that stays as the previous one."""
+    older = old.previous
+    if older is not None and old.token != run.token and older.step == run.placement.resumed_step:
+        return older  # The newer one could not be restored.
+    if older is not None and old.is_doubtful and not older.is_doubtful:
+        return older
+    # A node compares with its last offer, which is not the checkpoint if it was passed over.
+    last = run.passed_over
+    follows_old = last is None or (last.token, last.step) <= (old.token, old.step)
+    if logs_only and follows_old and new.is_doubtful <= old.is_doubtful:
+        return older
+    return old.snapshots[0]
+
+
+def with_choice(rank: RegionRun, choice: SnapshotChoice) -> RegionRun:
+    """Return the next revision of a rank. What an earlier placement left unfinished stays."""
+    kept = rank.passed_over
+    if kept is not None and kept.token == rank.token:
+        kept = None
+    return rank.revised(
+        checkpoint=choice.checkpoint or rank.checkpoint, passed_over=choice.passed_over or kept
+    )
+
+
+def passed_over_of(ranks: Sequence[RegionRun]) -> CheckpointRef | None:
+    """Return the run's passed-over snapshot. The row of a rank that ended early is out of date."""
+    return max(ranks, key=lambda rank: (rank.is_live, rank.result.ended_ms)).passed_over
 
 
 def has_saved_since(ranks: Sequence[RegionRun], since_ms: int) -> bool:

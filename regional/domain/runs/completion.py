@@ -12,9 +12,12 @@ from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AgentRunUpdate
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Failure
+from intertie.model.outputs import output_names
 from intertie.model.pool import WHOLE
+from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import FailureClass, Outcome, Party, RunState
+from intertie.model.texts import shortened
 from intertie.rules.failure.recovery import ELSEWHERE, Action, action_for
 from intertie.rules.failure.signature import signature
 from regional.domain.effects import EffectBuffer
@@ -159,7 +162,7 @@ class RunCompletion:
                     self.pool.locality.avoid(rank)
         if retry:
             exclude = _excludes_node(cause)
-            after = lifecycle.requeue(observed, cause, exclude=exclude)
+            after = lifecycle.requeue(_with_dropped_files(observed, cause), cause, exclude=exclude)
             self.controller.update(before, after)
         else:
             after = self._end(before, observed, cause)
@@ -167,6 +170,8 @@ class RunCompletion:
         return after
 
     def _end(self, before: RegionRun, observed: RegionRun, cause: Cause) -> RegionRun:
+        if dropped := observed.result.dropped:
+            cause = changed(cause, warning="; ".join(filter(None, (cause.warning, dropped))))
         after = lifecycle.end(
             observed,
             cause,
@@ -247,6 +252,18 @@ class RunCompletion:
         """Leave the rank on its node. The end is not acknowledged, so the node keeps its record."""
         after = run.with_condition(ConditionKind.UNKILLABLE, True, self.effects.now.utc_ms)
         self.controller.update_conditions(run, after.with_placement(unkillable=True))
+
+
+def _with_dropped_files(run: RegionRun, cause: Cause) -> RegionRun:
+    """Name the files that the rank's next placement neither restores nor keeps."""
+    names = output_names(f for f in run.result.outputs if not (f.is_saved and run.checkpoint))
+    texts = [f"not kept: {names}" if names else "", cause.warning]
+    if not any(texts):
+        return run
+    text = f"before the restart from {run.node}: " + "; ".join(
+        filter(None, (*texts, run.result.dropped))
+    )
+    return run.with_result(dropped=shortened(text, MAX_DETAIL_BYTES))
 
 
 def _may_abandon(run: RegionRun) -> bool:

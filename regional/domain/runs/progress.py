@@ -21,7 +21,13 @@ from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.rows import SHARD
 from regional.domain.runs import usage
-from regional.domain.runs.checkpoints import are_in_step, complete_round, next_checkpoint
+from regional.domain.runs.checkpoints import (
+    SnapshotChoice,
+    are_in_step,
+    choose_snapshot,
+    complete_round,
+    with_choice,
+)
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRun
 from regional.domain.runs.store import RunStore
@@ -159,19 +165,21 @@ class RunProgress:
         offers = complete_round(ranks, final=final)
         if not offers:
             return False
-        is_in_step = are_in_step(offers)
-        ref = next_checkpoint(run, offers, self.region, now.utc_ms) if is_in_step else None
-        written_ms = max(offer.written_boot_ms for offer in offers) if ref is not None else 0
+        must_repeat = not final and not are_in_step(offers)
+        choice = SnapshotChoice(passed_over=run.passed_over)
+        if not must_repeat:
+            choice = choose_snapshot(run, offers, self.region, now.utc_ms)
+        written_ms = max(offer.written_boot_ms for offer in offers) if choice.checkpoint else 0
         for rank, offer in zip(ranks, offers, strict=True):
             if not rank.is_live:
                 continue
             covered_ms = written_ms + rank.placement.overhead_ms if written_ms else 0
             covered_ms = min(covered_ms, usage.max_run_ms(rank, now, self.timing))
-            after = rank.with_placement(
+            after = with_choice(rank, choice).with_placement(
                 offer_pending=False, checkpointed_ms=max(rank.placement.checkpointed_ms, covered_ms)
-            ).revised(checkpoint=ref or rank.checkpoint)
+            )
             self.runs.save(rank, after)
-            if after.node and is_in_step:
+            if after.node and not must_repeat:
                 self._ack_offer(after, offer)
             elif after.node:
                 self._send_verdict(after.node, offer, rejection=OUT_OF_STEP)

@@ -217,6 +217,8 @@ class RunResult(Value, frozen=True, kw_only=True):
     unmatched_outputs: tuple[int, ...] = ()
     """The indexes of the declared outputs that this rank of a gang did not write."""
     logs: tuple[StoredFile, ...] = ()
+    dropped: str = ""
+    """A warning that names the files of earlier placements that were not kept."""
 
 
 class RestoreFlags(Value, frozen=True, kw_only=True):
@@ -254,6 +256,8 @@ class RegionRun(Value, frozen=True, kw_only=True):
     wait: Wait | None = None
     """Set while the node is unreachable, or while the run waits in the queue."""
     checkpoint: CheckpointRef | None = None
+    passed_over: CheckpointRef | None = None
+    """The newest files, if they are from an unfinished save and so are not restored."""
     imported: Snapshot | None = None
     """The snapshot of another region's checkpoint that this region has fetched and verified."""
     image_digest: str = ""

@@ -44,7 +44,13 @@ def _retained_by(run: RegionRun) -> tuple[Retained, ...]:
     files = {f.sha256: f.size for f in (*run.result.logs, *run.result.outputs) if f.sha256}
     own = sum(max(size, MIN_FILE_BYTES) for size in files.values())
     parts, ref = [], run.checkpoint
-    if ref is not None and not (run.spec.checkpoint and run.spec.checkpoint.uri):
+    is_in_s3 = bool(run.spec.checkpoint and run.spec.checkpoint.uri)
+    if (passed_over := run.passed_over) is not None and not is_in_s3:
+        size = passed_over.size
+        if ref is not None and (ref.token, ref.step) == (passed_over.token, passed_over.step):
+            size = max(0, size - ref.size)  # The checkpoint is a part of it.
+        own += size // run.resources.nodes
+    if ref is not None and not is_in_s3:
         size = sum(snapshot.size for snapshot in ref.snapshots)
         if ref.token.epoch == run.token.epoch:
             own += size // run.resources.nodes  # A snapshot's size covers all ranks.

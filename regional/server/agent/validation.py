@@ -219,7 +219,10 @@ def _check_offer(offer: CheckpointOffer) -> None:
     _check_token(offer.token)
     if _SHA256.fullmatch(offer.manifest) is None:
         raise _protocol_error("checkpoint_offer.manifest: is not a SHA-256 digest")
-    if not 0 <= offer.step < MAX_STEP or offer.size < 0 or offer.written_boot_ms < 0:
+    if offer.full_manifest and _SHA256.fullmatch(offer.full_manifest) is None:
+        raise _protocol_error("checkpoint_offer.full_manifest: is not a SHA-256 digest")
+    numbers = (offer.size, offer.full_size, offer.written_boot_ms, offer.save_period_ms)
+    if not 0 <= offer.step < MAX_STEP or min(numbers) < 0:
         raise _protocol_error("checkpoint_offer: a number is out of range")
 
 

@@ -5,17 +5,23 @@ from typing import Annotated
 
 import typer
 
+from intertie.base.values import changed
 from intertie.cli.clients import open_client, run
-from intertie.cli.options import Format, Output, Project, TaskId
+from intertie.cli.options import Format, Output, Project, TaskId, reject_options
 from intertie.cli.printing import Column, View, print_notice
 from intertie.cli.tasks.resolve import resolve_newest
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.formats.text import format_size
+from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.checkpoints import Checkpoint
 from intertie.sdk.protojson import json_of
 
+_SAVED_DIRECTORIES = (
+    (OUTPUTS_PREFIX, "outputs/", "$INTERTIE_OUTPUT_DIR"),
+    (WORK_PREFIX, "work/", "the work directory"),
+)
 FILES: View[FileRef] = View(
     "files",
     (
@@ -30,6 +36,26 @@ FILES: View[FileRef] = View(
 )
 
 
+def _with_visible_names(snapshot: Checkpoint) -> Checkpoint:
+    """Rename the reserved directories, which `ls` would hide and a download would distrust."""
+    tops = {file.path.partition("/")[0] + "/" for file in snapshot.files}
+    names = {}
+    for prefix, wanted, source in _SAVED_DIRECTORIES:
+        name = wanted
+        while name in tops:
+            name = f"_{name}"
+        if prefix in tops:
+            names[prefix] = name
+            print_notice(f"{name} has the saved files of {source}")
+
+    def rename(path: str) -> str:
+        top, slash, rest = path.partition("/")
+        return names.get(top + slash, top + slash) + rest
+
+    files = (changed(f, path=rename(f.path), hardlink=rename(f.hardlink)) for f in snapshot.files)
+    return changed(snapshot, files=tuple(files), shadowed=tuple(map(rename, snapshot.shadowed)))
+
+
 def checkpoint(
     ctx: typer.Context,
     task_id: TaskId,
@@ -39,6 +65,10 @@ def checkpoint(
     force: Annotated[bool, typer.Option("--force", help="Overwrite existing files.")] = False,
     previous: Annotated[
         bool, typer.Option("--previous", help="Use the snapshot before the newest.")
+    ] = False,
+    passed_over: Annotated[
+        bool,
+        typer.Option("--passed-over", help="Use the files of an unfinished save, not restored."),
     ] = False,
     run_number: Annotated[
         int | None,
@@ -55,13 +85,16 @@ def checkpoint(
 
     Example: intertie task checkpoint finetune --download ./checkpoint
     """
+    if passed_over:
+        reject_options(ctx, "--previous", why="with --passed-over")
 
     async def fetch() -> Checkpoint:
         async with open_client(ctx, project) as client:
             name = str((await resolve_newest(client, task_id)).name)
             snapshot = await client.get_checkpoint(
-                name, rank=rank, previous=previous, run=run_number or 0
+                name, rank=rank, previous=previous, run=run_number or 0, passed_over=passed_over
             )
+            snapshot = _with_visible_names(snapshot)
             if download is not None:
                 with transfer_progress("downloading") as on_progress:
                     warnings = await client.download_checkpoint(

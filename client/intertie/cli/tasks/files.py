@@ -142,6 +142,9 @@ def outputs(
             "--path", metavar="GLOB", help="Only this file, directory or glob. Repeatable."
         ),
     ] = None,
+    number: Annotated[
+        int, typer.Option("--run", min=0, help="Only what this run left; 0 combines all runs.")
+    ] = 0,
     force: Annotated[
         bool,
         typer.Option("--force", help="Overwrite existing files, and allow undeclared hidden ones."),
@@ -160,7 +163,8 @@ def outputs(
         async with open_client(ctx, project) as client:
             task = await client.with_details(await resolve_newest(client, task_id), payload=False)
             name = str(task.name)
-            selected = _select([item async for item in client.list_outputs(name)], only or [])
+            listed = [item async for item in client.list_outputs(name, run=number)]
+            selected = _select(listed, only or [])
             if not task.is_final:
                 print_notice(
                     f"notice: the task is {task.state}; a run's outputs appear when it ends"

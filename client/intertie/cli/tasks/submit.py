@@ -1,7 +1,7 @@
 """`intertie submit`: pack, upload and create a task, then optionally follow or wait for it."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -39,6 +39,7 @@ from intertie.cli.tasks.views import TASK, TASKS
 from intertie.cli.tasks.waiting import (
     combined_exit_code,
     interrupted_message,
+    run_notices,
     state_line,
     wait_for,
 )
@@ -51,13 +52,19 @@ from intertie.sdk.calls.pipelines import PIPELINE_LABEL, standalone
 from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of
+from intertie.sdk.resources import LogChunk
 
 _LAST_LOGS_TIMEOUT_S = 5
 _USE_ARRAY = "Use `array` in the task file instead of --count."
 
 ResumeFrom = Annotated[
     str,
-    typer.Option("--resume-from", metavar="TASK", help="Start from this task's checkpoint."),
+    typer.Option(
+        "--resume-from",
+        metavar="TASK",
+        help="Start from this task's checkpoint. TASK@RUN, TASK@RUN:previous and "
+        "TASK@RUN:passed-over select another snapshot.",
+    ),
 ]
 Count = Annotated[
     int, typer.Option("--count", min=1, max=100_000, help="Number of copies to submit.")
@@ -202,10 +209,11 @@ def _with_source(ctx: typer.Context, project: str, spec: TaskSpec, option: str) 
     """Replace `resume_from`, or the option that overrides it, with the task's full name."""
     if not (source := option or spec.resume_from):
         return spec
+    source, at, selector = source.partition("@")
     task = call_api(
         open_client(ctx, project), lambda client: client.find_task(source, any_user=True)
     )
-    return changed(spec, resume_from=str(task.name))
+    return changed(spec, resume_from=f"{task.name}{at}{selector}")
 
 
 def _validate(
@@ -314,14 +322,16 @@ async def _follow(client: Client, submission: Submission, ranks: range) -> list[
 
 async def _follow_all(client: Client, submission: Submission, tasks: Sequence[Task]) -> list[Task]:
     """Stream the logs of an array or a pipeline while waiting for it."""
-    logs = asyncio.create_task(
-        print_logs(
-            client,
-            tasks,
-            lambda task: client.follow_logs(str(task.name), ranks=all_ranks(task)),
-            follow=True,
-        )
-    )
+
+    async def read(task: Task) -> AsyncGenerator[LogChunk, None]:
+        async for chunk in client.follow_logs(str(task.name), ranks=all_ranks(task)):
+            yield chunk
+        if task.group and not submission.quiet:  # The watch reports only the array.
+            member = await client.get_task(str(task.name))
+            for notice in run_notices(member, member.runs):
+                print_notice(notice)
+
+    logs = asyncio.create_task(print_logs(client, tasks, read, follow=True))
     try:
         ended = await _wait(client, submission)
         # The logs of tasks that wait for a held task would never end.

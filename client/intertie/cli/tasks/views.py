@@ -15,6 +15,7 @@ from intertie.formats.text import (
 )
 from intertie.model.arrays import format_summary, parameters_of
 from intertie.model.dependencies import upstreams_of
+from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.model.variants import variant_name
@@ -82,7 +83,10 @@ def _payload_regions(task: Task) -> str:
 
 def _checkpoint(task: Task) -> str:
     checkpoint = task.checkpoint
-    return f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}" if checkpoint else ""
+    if checkpoint is None:
+        return ""
+    doubt = " (may hold an unfinished save)" if checkpoint.is_doubtful else ""
+    return f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}{doubt}"
 
 
 def _copies(task: Task) -> str:
@@ -165,6 +169,7 @@ TASK: View[Task] = View(
         Column("remedy", lambda task: task.held.remedy if task.held else ""),
         Column("image", lambda task: task.run.image_digest if task.run else ""),
         Column("checkpoint", _checkpoint),
+        Column("snapshots", lambda task: "\n".join(text for _, text in snapshot_notices(task))),
         Column("checkpoint copies", _copies),
         Column("results moved to", _results_holders),
         Column("created", lambda task: format_time(task.created_ms)),

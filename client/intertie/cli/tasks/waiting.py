@@ -13,6 +13,7 @@ from intertie.cli.tasks.views import state_reason
 from intertie.errors import Exit, IntertieError
 from intertie.formats.run_status import format_status
 from intertie.model.links import ended_with_target
+from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.states import FailureClass, RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task
 from intertie.sdk.client import Client
@@ -74,6 +75,7 @@ class StatePrinter:
         self._quiet = quiet
         self._print_final = print_final
         self._last_state: dict[str, tuple[object, ...]] = {}
+        self._notices: set[tuple[str, str]] = set()
         self.staging = StagingDisplay()
         self.polled: dict[str, Task] = {}
         """Arrays, and tasks whose checkpoint is being fetched. Their progress causes no events."""
@@ -84,7 +86,13 @@ class StatePrinter:
             if task.version < self.polled.get(task.id, task).version:
                 return
             self.polled[task.id] = task
-        if self._quiet or (task.is_final and not self._print_final):
+        if self._quiet:
+            return
+        for notice in run_notices(task, task.runs[:-1]):
+            if (task.id, notice) not in self._notices:
+                self._notices.add((task.id, notice))
+                print_notice(notice)
+        if task.is_final and not self._print_final:
             return
         run = task.run
         state_key = (
@@ -99,6 +107,17 @@ class StatePrinter:
             self._last_state[task.id] = state_key
             print_notice(state_line(task))
         self.staging.update(task.id, task.display_name or task.id, run.progress if run else None)
+
+
+def run_notices(task: Task, runs: Sequence[Run]) -> list[str]:
+    """Return the choices of snapshots, and the messages of `runs`, which name files not kept."""
+    texts = [
+        f"run {run.n}: {run.outcome} ({run.message})"
+        for run in runs
+        if run.outcome and run.started_ms and run.message and run.n > task.retried_run
+    ]
+    texts += [text for _, text in snapshot_notices(task)]
+    return [f"{task.display_name or task.id}: {text}" for text in texts]
 
 
 def _needs_polling(task: Task) -> bool:

@@ -8,7 +8,7 @@ from contextlib import aclosing
 from itertools import filterfalse
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.base.values import Value, changed, field
+from intertie.base.values import Value, field
 from intertie.errors import Reason, error, invalid
 from intertie.model.arrays import INDEX_VARIABLE, parameters_of
 from intertie.model.chunks import CHUNK_BYTES, ChunkLists
@@ -30,7 +30,8 @@ class Checkpoint(Value, frozen=True, kw_only=True):
     """The files of a snapshot, as one rank would find them in its checkpoint directory.
 
     `task` is a full name and `snapshot` a sequence number. `shadowed` lists the paths for which
-    another rank has a different version.
+    another rank has a different version. Outputs and files of the work directory are below
+    `.intertie-outputs/` and `.intertie-work/`.
     """
 
     task: str
@@ -45,24 +46,7 @@ class Checkpoint(Value, frozen=True, kw_only=True):
     """The chunks of each large file. Its digest is computed from theirs, not from its content."""
     run: int = 0
     """The run that wrote it, if it was selected by its run."""
-
-
-def as_of_run(task: Task, n: int) -> Task:
-    """Return the task with the last checkpoint that its run `n` wrote. 0 keeps the current one."""
-    if not n:
-        return task
-    written = {
-        run.n: run.checkpoint
-        for run in task.runs
-        if run.checkpoint is not None and run.checkpoint.token.epoch.n == run.n
-    }
-    if n not in written:
-        raise error(
-            Reason.NOT_FOUND,
-            f"{task.name} has no run {n} that wrote a checkpoint.",
-            remedy=f"Runs that wrote one: {', '.join(map(str, written)) or 'none'}.",
-        )
-    return changed(task, checkpoint=written[n])
+    is_passed_over: bool = False
 
 
 async def read_checkpoint(

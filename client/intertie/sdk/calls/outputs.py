@@ -13,7 +13,13 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.values import changed
 from intertie.errors import Reason, error
-from intertie.model.outputs import BUNDLE_PREFIX, OutputPatterns, merge_cost, merge_outputs
+from intertie.model.outputs import (
+    BUNDLE_PREFIX,
+    OutputPatterns,
+    continued_runs,
+    merge_cost,
+    merge_outputs,
+)
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
@@ -47,12 +53,18 @@ class _Budget:
 
 
 async def list_outputs(
-    connection: Connection, task: Task, *, only_declared: bool = True, max_bytes: float = math.inf
+    connection: Connection,
+    task: Task,
+    *,
+    run: int = 0,
+    only_declared: bool = True,
+    max_bytes: float = math.inf,
 ) -> list[TaskOutput]:
     """Return the outputs of all runs and ranks as one tree, sorted by path.
 
     `only_declared` leaves out files that the task's `outputs` does not name. Keep it if the files
-    are written to a directory.
+    are written to a directory. It also warns about files that a later run has replaced or hidden.
+    `run` selects the outputs of one run.
 
     Raises:
         IntertieError: TOO_LARGE if the listing needs more than about `max_bytes` of memory.
@@ -60,6 +72,8 @@ async def list_outputs(
     outputs, budget = list[TaskOutput](), _Budget(max_bytes)
     for output in await _stored_outputs(connection, task, budget):
         is_bundle = output.path.startswith(BUNDLE_PREFIX)
+        if (run and output.run != run) or (not run and is_bundle and output.is_continued):
+            continue
         outputs += await _expand(connection, task, output, budget) if is_bundle else [output]
     undeclared = set[str]()
     if only_declared:
@@ -68,8 +82,34 @@ async def list_outputs(
     if undeclared:
         names = abbreviated([repr(path) for path in sorted(undeclared)])
         _log.warning("ignored files that the region reports but `outputs` does not name: %s", names)
-    tree = merge_outputs([output for output in outputs if output.path not in undeclared])
+    outputs = [output for output in outputs if output.path not in undeclared]
+    tree = merge_outputs([output for output in outputs if run or not output.is_continued])
+    if only_declared and not run and len(task.runs) > 1:
+        await _warn_about_hidden(connection, task, outputs, list(tree.values()))
     return [changed(tree[path], path=path) for path in sorted(tree)]
+
+
+async def _warn_about_hidden(
+    connection: Connection, task: Task, outputs: Sequence[TaskOutput], shown: Sequence[TaskOutput]
+) -> None:
+    """Name the files of earlier runs that the tree lacks, unless a later run continued them."""
+    versions = {(output.path, output.sha256, output.symlink) for output in shown}
+    paths = {output.path for output in shown}
+    spec = await read_spec(connection, task)
+    exported = OutputPatterns([output.path or "*" for output in spec.outputs if output.uri])
+    hidden: dict[int, set[str]] = {}
+    for output in outputs:
+        if output.directory or (output.path, output.sha256, output.symlink) in versions:
+            continue
+        if not (output.is_continued and (output.path in paths or exported.matching(output.path))):
+            hidden.setdefault(output.run, set()).add(repr(output.path))
+    for n, names in sorted(hidden.items()):
+        _log.warning(
+            "a later run has replaced or left out files of run %d: %s; to get them: %s",
+            n,
+            abbreviated(sorted(names)),
+            f"intertie task outputs {task.id} --run {n} --download DIR",
+        )
 
 
 async def download_outputs(
@@ -129,21 +169,25 @@ async def _patterns(connection: Connection, task: Task) -> list[str]:
 async def _stored_outputs(connection: Connection, task: Task, budget: _Budget) -> list[TaskOutput]:
     """List outputs at the federation, or at the regions if they keep the task's details."""
     if task.spec is None or task.spec.payload is None:
-        request = pb.ListTaskOutputsRequest(parent=str(task.name))
+        request = pb.ListTaskOutputsRequest(parent=str(task.name), all_runs=True)
         outputs = []
         async for page in connection.pages(TaskServiceStub, "ListTaskOutputs", request):
             for listed in page.outputs:
                 budget.spend_on(listed.path)
                 outputs.append(TASK_OUTPUT.from_pb(listed))
         return outputs
-    newest: dict[tuple[str, int], TaskOutput] = {}
+    outputs = []
+    continued = continued_runs(task.runs)
     for run in (run for run in task.runs if run.outputs):
         for file in (await read_report(connection, task, run)).outputs:
             budget.spend_on(file.path)
             entry = {name: getattr(file, name) for name in FileRef.__struct_fields__}
             output = TaskOutput(**entry, run=run.n, rank=file.rank, stored_path=file.path)
-            newest[file.path, file.rank] = output
-    return list(newest.values())
+            is_continued = file.is_saved and run.n in continued
+            outputs.append(
+                changed(output, is_continued=is_continued, is_undeclared=file.is_undeclared)
+            )
+    return outputs
 
 
 async def _expand(

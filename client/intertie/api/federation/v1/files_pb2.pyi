@@ -20,7 +20,7 @@ SAVE_STATE_DOUBTFUL: SaveState
 SAVE_STATE_INCOMPLETE: SaveState
 
 class StoredFile(_message.Message):
-    __slots__ = ("path", "sha256", "size_bytes", "start", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "chunk_list")
+    __slots__ = ("path", "sha256", "size_bytes", "start", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "chunk_list", "is_saved", "is_undeclared")
     PATH_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -32,6 +32,8 @@ class StoredFile(_message.Message):
     HARDLINK_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
     CHUNK_LIST_FIELD_NUMBER: _ClassVar[int]
+    IS_SAVED_FIELD_NUMBER: _ClassVar[int]
+    IS_UNDECLARED_FIELD_NUMBER: _ClassVar[int]
     path: str
     sha256: str
     size_bytes: int
@@ -43,10 +45,12 @@ class StoredFile(_message.Message):
     hardlink: str
     rank: int
     chunk_list: str
-    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., start: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., chunk_list: _Optional[str] = ...) -> None: ...
+    is_saved: bool
+    is_undeclared: bool
+    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., start: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., chunk_list: _Optional[str] = ..., is_saved: bool = ..., is_undeclared: bool = ...) -> None: ...
 
 class CheckpointRef(_message.Message):
-    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous")
+    __slots__ = ("step", "manifest", "size_bytes", "token", "committed_ms", "other_ranks", "previous", "is_doubtful")
     STEP_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -54,6 +58,7 @@ class CheckpointRef(_message.Message):
     COMMITTED_MS_FIELD_NUMBER: _ClassVar[int]
     OTHER_RANKS_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    IS_DOUBTFUL_FIELD_NUMBER: _ClassVar[int]
     step: int
     manifest: str
     size_bytes: int
@@ -61,17 +66,20 @@ class CheckpointRef(_message.Message):
     committed_ms: int
     other_ranks: _containers.RepeatedScalarFieldContainer[str]
     previous: Snapshot
-    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ...) -> None: ...
+    is_doubtful: bool
+    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ..., is_doubtful: bool = ...) -> None: ...
 
 class Snapshot(_message.Message):
-    __slots__ = ("step", "manifests", "size_bytes")
+    __slots__ = ("step", "manifests", "size_bytes", "is_doubtful")
     STEP_FIELD_NUMBER: _ClassVar[int]
     MANIFESTS_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    IS_DOUBTFUL_FIELD_NUMBER: _ClassVar[int]
     step: int
     manifests: _containers.RepeatedScalarFieldContainer[str]
     size_bytes: int
-    def __init__(self, step: _Optional[int] = ..., manifests: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    is_doubtful: bool
+    def __init__(self, step: _Optional[int] = ..., manifests: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_doubtful: bool = ...) -> None: ...
 
 class CheckpointOrigin(_message.Message):
     __slots__ = ("task", "run", "region", "variant", "in_s3")

@@ -104,14 +104,16 @@ class ProducerRuns(_message.Message):
     def __init__(self, task: _Optional[str] = ..., display_name: _Optional[str] = ..., index: _Optional[int] = ..., runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ..., max_run_bytes: _Optional[int] = ...) -> None: ...
 
 class RunLocation(_message.Message):
-    __slots__ = ("n", "region", "listing_sha256")
+    __slots__ = ("n", "region", "listing_sha256", "is_continued")
     N_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     LISTING_SHA256_FIELD_NUMBER: _ClassVar[int]
+    IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
     n: int
     region: str
     listing_sha256: str
-    def __init__(self, n: _Optional[int] = ..., region: _Optional[str] = ..., listing_sha256: _Optional[str] = ...) -> None: ...
+    is_continued: bool
+    def __init__(self, n: _Optional[int] = ..., region: _Optional[str] = ..., listing_sha256: _Optional[str] = ..., is_continued: bool = ...) -> None: ...
 
 class CheckPayloadsRequest(_message.Message):
     __slots__ = ("sha256",)
@@ -451,17 +453,19 @@ class ReadTaskLogsResponse(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ...) -> None: ...
 
 class ListTaskOutputsRequest(_message.Message):
-    __slots__ = ("parent", "page_size", "page_token")
+    __slots__ = ("parent", "page_size", "page_token", "all_runs")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ALL_RUNS_FIELD_NUMBER: _ClassVar[int]
     parent: str
     page_size: int
     page_token: str
-    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+    all_runs: bool
+    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., all_runs: bool = ...) -> None: ...
 
 class TaskOutput(_message.Message):
-    __slots__ = ("path", "sha256", "size_bytes", "run", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "stored_path", "stored_offset")
+    __slots__ = ("path", "sha256", "size_bytes", "run", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "stored_path", "stored_offset", "is_continued", "is_undeclared")
     PATH_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -474,6 +478,8 @@ class TaskOutput(_message.Message):
     RANK_FIELD_NUMBER: _ClassVar[int]
     STORED_PATH_FIELD_NUMBER: _ClassVar[int]
     STORED_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
+    IS_UNDECLARED_FIELD_NUMBER: _ClassVar[int]
     path: str
     sha256: str
     size_bytes: int
@@ -486,7 +492,9 @@ class TaskOutput(_message.Message):
     rank: int
     stored_path: str
     stored_offset: int
-    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., run: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., stored_path: _Optional[str] = ..., stored_offset: _Optional[int] = ...) -> None: ...
+    is_continued: bool
+    is_undeclared: bool
+    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., run: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., stored_path: _Optional[str] = ..., stored_offset: _Optional[int] = ..., is_continued: bool = ..., is_undeclared: bool = ...) -> None: ...
 
 class ListTaskOutputsResponse(_message.Message):
     __slots__ = ("outputs", "next_page_token")
