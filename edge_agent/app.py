@@ -36,7 +36,7 @@ from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.settings import AgentSettings
 from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
-from edge_agent.drivers.container import results_directory
+from edge_agent.drivers.container import results_directory, work_directory
 from edge_agent.drivers.devices import numa_cpus
 from edge_agent.drivers.process import ProcessDriver
 from edge_agent.drivers.start_spec import StartSpecBuilder, TaskSettings
@@ -381,7 +381,6 @@ class Application:
         self.session.on_purge = partial(self._purge, store, cache)
         secrets = RunSecrets(partial(fetch_secrets, connection))
         transfers = Transfers(self.sandbox, secrets, settings.transfer_stall_ms)
-        checkpoints = CheckpointUploader(directories, blobs, transfers, self._clock, self._bulkhead)
         inputs = InputStep(
             self.directory_cache,
             cache,
@@ -395,12 +394,23 @@ class Application:
         diagnoser = self._start_diagnosis(secrets, commit_loop.post)
         self.session.health = DeviceHealth(settings, self.monitor, self.session.reply)
         specs = StartSpecBuilder(directories, task_settings, self.sandbox)
+        driver = ProcessDriver(self.supervisor, trees, specs, self._bulkhead, commit_loop.post)
+        checkpoints = CheckpointUploader(
+            directories,
+            blobs,
+            transfers,
+            self._clock,
+            self._bulkhead,
+            work_directory,
+            driver.frozen,
+            commit_loop.post,
+        )
         self._dispatcher = EffectDispatcher(
             health=self.session.health,
             drain_links=self._make_links(connection).drain,
             secrets=secrets,
             session=self.session,
-            driver=ProcessDriver(self.supervisor, trees, specs, self._bulkhead, commit_loop.post),
+            driver=driver,
             trees=trees,
             stager=Stager(
                 directories,
@@ -412,6 +422,7 @@ class Application:
                 steps,
                 settings.staging_ms,
                 self.session.is_up.is_set,
+                work_directory,
             ),
             checkpoints=checkpoints,
             transfers=transfers,

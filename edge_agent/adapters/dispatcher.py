@@ -184,7 +184,7 @@ class EffectDispatcher:
         if effect.command.workspace is not None:
             self._post(await self._checkpoints.for_home(effect.key, effect.slot).save(effect))
             return
-        saved = await self._checkpoints.for_run(effect.key, effect.slot).upload_next(effect)
+        saved = await self._checkpoints.for_run(effect).upload_next(effect)
         self._post(SnapshotTaken(key=effect.key, saved=saved, is_forced=effect.is_forced))
 
     async def _collect(self, effect: Collect) -> None:

@@ -5,8 +5,10 @@ that was replaced can add objects, but no run resumes from them.
 """
 
 import asyncio
+import hashlib
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,18 +16,21 @@ from pathlib import Path
 from edge_agent.data.jobs import GetObjects, Object, PutObjects
 from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.cache import BlobCache
+from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.sources import Bytes, TaskFile
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.tree_pool import remove_tree
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_BYTES, Manifest
 from intertie.model.names import TaskName
 from intertie.model.variables import expand_uri
 from intertie.tree.bundle import Bundle
-from intertie.tree.reader import TreeReader
+from intertie.tree.reader import RefusedError
 from intertie.tree.s3 import decode_index, encode_index, index_uri
 
+_INLINE_BYTES = 32 << 20
 KEPT_SNAPSHOTS = 3
 KEPT_MS = 3_600_000
 """How long a snapshot stays after a newer one. The federation may not know the newer one yet."""
@@ -41,54 +46,35 @@ class _Saved:
 class S3Snapshots:
     """Uploads the snapshots of one run, and deletes those of them that nothing can resume from."""
 
-    def __init__(self, transfers: Transfers, tree: TreeReader) -> None:
+    def __init__(self, transfers: Transfers) -> None:
         self._transfers = transfers
-        self._tree = tree
         self._saved: list[_Saved] = []
 
     async def upload(
         self,
         command: StartRun,
+        tree: SnapshotReader,
         manifest: Bytes,
-        files: Sequence[TaskFile],
-        bundles: Sequence[Bundle],
+        blobs: Sequence[TaskFile | Bundle],
         now_ms: int,
         *,
         logs_only: bool,
     ) -> None:
-        """Upload a snapshot. `files` are those outside the bundles. Raises as `Transfers.run`."""
+        """Upload a snapshot. Raises as `Transfers.run`."""
         root = _root(command)
         location = f"{TaskName.parse(command.task).id}/{command.rank}"
-        objects = {
-            f.sha256: Object(
-                uri=f"{root}/{location}/{f.sha256}",
-                sha256=f.sha256,
-                size=f.size,
-                file=f.entry,
-                offset=f.start,
-            )
-            for f in files
-        } | {
-            b.sha256: Object(
-                uri=f"{root}/{location}/{b.sha256}", sha256=b.sha256, size=b.size, bundle=b.entries
-            )
-            for b in bundles
-        }
+        objects = {f"{root}/{location}/{blob.sha256}": blob for blob in blobs}
         index = Object(
             uri=index_uri(root, manifest.sha256), data=encode_index(location, manifest.data)
         )
-        uris = frozenset(each.uri for each in (*objects.values(), index))
+        uris = frozenset([*objects, index.uri])
         expired = self._count_expired(now_ms)
         saved = self._saved
         needed = uris.union(*(each.uris for each in saved[expired:]))
-        job = PutObjects(
-            objects=(*objects.values(), index),
-            root=str(self._tree.root),
-            uid=self._tree.uid,
-            skip_existing=True,
-            delete=tuple({uri for each in saved[:expired] for uri in each.uris} - needed),
-        )
-        await self._transfers.run(command, "checkpoint.uri", job)
+        delete = tuple({uri for each in saved[:expired] for uri in each.uris} - needed)
+        jobs = _put_jobs(tree, objects, index, delete)
+        while job := await asyncio.to_thread(next, jobs, None):
+            await self._transfers.run(command, "checkpoint.uri", job)
         self._saved = [*saved[expired:], _Saved(now_ms, uris, not logs_only)]
 
     def _count_expired(self, now_ms: int) -> int:
@@ -99,6 +85,38 @@ class S3Snapshots:
             if each.is_progress and now_ms - each.at_ms >= KEPT_MS
         ]
         return known[-KEPT_SNAPSHOTS] if len(known) >= KEPT_SNAPSHOTS else 0
+
+
+def _put_jobs(
+    tree: SnapshotReader,
+    blobs: Mapping[str, TaskFile | Bundle],
+    index: Object,
+    delete: tuple[str, ...],
+) -> Iterator[PutObjects]:
+    """Yield the jobs that upload blobs to their URIs. Only the last one deletes. Blocks.
+
+    A helper sees one of the task's directories. So it gets bundles and private copies as data.
+    """
+    job = PutObjects(objects=(), uid=tree.uid, skip_existing=True)
+    by_root = defaultdict[str, list[Object]](list)
+    inline: list[Object] = []
+    for uri, blob in blobs.items():
+        each = Object(uri=uri, sha256=blob.sha256, size=blob.size)
+        if isinstance(blob, TaskFile) and not tree.has_copy(blob.entry):
+            root, file = tree.locate(blob.entry)
+            by_root[str(root)].append(changed(each, file=file, offset=blob.start))
+            continue
+        data = blob.read(0, blob.size)
+        if hashlib.sha256(data).hexdigest() != blob.sha256:
+            raise RefusedError("a file changed while it was read")
+        if inline and sum(other.size for other in inline) + blob.size > _INLINE_BYTES:
+            yield changed(job, objects=tuple(inline))
+            inline = []
+        inline.append(changed(each, data=data))
+    last_root, last = by_root.popitem() if by_root else ("", [])
+    for directory, objects in by_root.items():
+        yield changed(job, root=directory, objects=tuple(objects))
+    yield changed(job, root=last_root, objects=(*last, *inline, index), delete=delete)
 
 
 @asynccontextmanager

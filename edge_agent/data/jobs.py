@@ -28,7 +28,7 @@ class Download(Value, frozen=True, kw_only=True, tag=True):
 
 
 class Object(Value, frozen=True, kw_only=True):
-    """An S3 object. An upload sends `data`, or `file`, or the bundle of the entries in `bundle`.
+    """An S3 object. An upload sends `data` or `file`.
 
     With an `offset`, it sends only `size` bytes of the file from there.
     """
@@ -39,7 +39,6 @@ class Object(Value, frozen=True, kw_only=True):
     data: bytes = b""
     file: FileRef | None = None
     offset: int = 0
-    bundle: tuple[FileRef, ...] = ()
 
 
 class GetObjects(Value, frozen=True, kw_only=True, tag=True):

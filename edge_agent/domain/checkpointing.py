@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from edge_agent.domain.events import (
     RunKey,
     SavedCheckpoint,
+    SnapshotBehind,
     SnapshotBlocked,
     SnapshotTaken,
     SnapshotWanted,
@@ -140,13 +141,17 @@ class CheckpointScheduler:
 
     def on_blocked(self, event: SnapshotBlocked) -> None:
         """Report why a running run's snapshot cannot be uploaded."""
-        self._set_error(event.key, event.reason)
+        self._set_condition(event.key, ConditionKind.CHECKPOINT_FAILING, event.reason)
 
-    def _set_error(self, key: RunKey, reason: str) -> None:
+    def on_behind(self, event: SnapshotBehind) -> None:
+        """Report which files of a running run are not yet saved."""
+        self._set_condition(event.key, ConditionKind.CHECKPOINT_BEHIND, event.detail)
+
+    def _set_condition(self, key: RunKey, kind: ConditionKind, reason: str) -> None:
         run = self._store.runs.get(key)
         if run is None or run.phase is Phase.ENDED:
             return
-        after = with_condition(run, ConditionKind.CHECKPOINT_FAILING, bool(reason), reason)
+        after = with_condition(run, kind, bool(reason), reason)
         if after != run:
             self._store.put(after)
             self._outbox.flush(after, resend=True)
@@ -157,7 +162,7 @@ class CheckpointScheduler:
         if schedule.forced_ns is not None and not event.is_forced:
             return  # Its request was replaced, and the forced snapshot has the same step.
         schedule.is_in_progress = False
-        self._set_error(event.key, event.problem)
+        self._set_condition(event.key, ConditionKind.CHECKPOINT_FAILING, event.problem)
         run = self._store.runs.get(event.key)
         if run is None or run.phase is Phase.ENDED or run.is_live == event.is_final:
             return

@@ -25,6 +25,7 @@ from edge_agent.domain.events import (
     RegionMessage,
     RegionUp,
     RunKey,
+    SnapshotBehind,
     SnapshotBlocked,
     SnapshotTaken,
     SnapshotWanted,
@@ -206,6 +207,8 @@ class AgentCore:
                 self.checkpoints.on_snapshot(event)
             case SnapshotWanted():
                 self.checkpoints.on_wanted(event)
+            case SnapshotBehind():
+                self.checkpoints.on_behind(event)
             case SnapshotBlocked():
                 self.checkpoints.on_blocked(event)
             case Collected():

@@ -251,6 +251,13 @@ class SnapshotBlocked(Value, frozen=True, kw_only=True):
     reason: str
 
 
+class SnapshotBehind(Value, frozen=True, kw_only=True):
+    """The run has files that its last snapshot lacks. An empty `detail` means that it has none."""
+
+    key: RunKey
+    detail: str
+
+
 class SnapshotTaken(Value, frozen=True, kw_only=True):
     """The result of `TakeSnapshot`. `saved` is None if nothing was uploaded."""
 
@@ -306,6 +313,7 @@ Event = (
     | ImageResolved
     | StagingFailed
     | SnapshotBlocked
+    | SnapshotBehind
     | SnapshotTaken
     | SnapshotWanted
     | Collected

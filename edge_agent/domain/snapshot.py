@@ -1,47 +1,41 @@
-"""Decide whether a checkpoint directory is safe to snapshot (docs/tasks/checkpoints.md).
+"""Decide which files of a snapshot form a complete save (docs/tasks/checkpoints.md).
 
-Frameworks do not announce that a checkpoint is complete, so this is a heuristic over what the agent
-observes. All instants are UTC milliseconds, like the timestamps of files.
+Programs do not announce that a save is complete, so this is a heuristic over what the agent
+observes. It only marks a snapshot; the region chooses which one is restored. It has three steps:
+
+1. Logs and databases are *live*. They are copied as they are, and cause no doubt.
+2. Among the other files, find those of an unfinished save.
+3. Leave these out. If the save before them is then gone, an earlier snapshot is better.
+
+All instants are UTC milliseconds, like the timestamps of files.
 """
 
+import math
 import posixpath
-import re
-from collections import Counter
-from collections.abc import Container, Sequence
-from functools import reduce
-from operator import and_
+from collections.abc import Collection, Iterable, Sequence
 
+from edge_agent.domain.file_history import Content, ObservedFile
 from edge_agent.domain.frameworks import unfinished_saves
-from intertie.base.values import Value
-from intertie.model.spec import FileRef
-from intertie.model.texts import abbreviated, with_parents
+from edge_agent.domain.saves import (
+    NumberedSave,
+    half_overwritten,
+    latest_writes,
+    name_pattern,
+    numbered_saves,
+)
+from intertie.base.values import Value, changed
+from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
+from intertie.model.task import SaveState
+from intertie.model.texts import abbreviated
 
-_LOG = re.compile(r"tfevents|\.(log|lock)$|(^|[/_])(logs?|metrics)\.(txt|csv|jsonl)$|(^|/)wandb/")
-_STEP = re.compile(r"(?:checkpoint|ckpt|step|epoch|iter)[-_=]?(\d+)|^(\d+)(?:\.tmp)?/")
-_LAST_CKPT = re.compile(r"(^|/)last(-v\d+)?\.ckpt$")
-_TEMPORARY = (".tmp", ".part", ".partial")
+MAX_PAUSE_MS = 120_000
+"""After this time, a save that only seems unfinished is used, and marked as doubtful."""
 _SIGTERM, _EXIT_SIGNALLED = 15, 128
 _SIGNAL_DELAY_MS = 50
 """A process that SIGTERM kills may still write for this long after the stop notice."""
-
-
-class ObservedFile(Value, frozen=True, kw_only=True):
-    """An entry of the directory.
-
-    `changed_ms` is its last change, 0 if unchanged since the restore. It was last seen open for
-    writing from `opened_ms` until `closed_ms` (infinite while it is open). `intact` is whether it
-    has the length that its format requires, None for an unknown format.
-    """
-
-    entry: FileRef
-    changed_ms: float
-    opened_ms: float = 0
-    closed_ms: float = 0
-    intact: bool | None = None
-
-    def open_at(self, at_ms: float) -> bool:
-        """Whether it may have been open for writing at that instant."""
-        return self.opened_ms <= at_ms <= self.closed_ms
+_BLOCK_BYTES = 4096
+"""Buffered output reaches a file in multiples of this size."""
+_SHORT = 0.9
 
 
 class RunEnding(Value, frozen=True, kw_only=True):
@@ -56,139 +50,327 @@ class RunEnding(Value, frozen=True, kw_only=True):
     stopped_ms: float | None = None
     forced: bool = False
 
+    @property
+    def is_success(self) -> bool:
+        """Whether the program finished its work."""
+        return self.code == 0 and self.stopped_ms is None and not self.forced
 
-class FileSelection(Value, frozen=True, kw_only=True):
-    """The files to save, or None if nothing may be saved. `warning` is shown to the user.
 
-    A snapshot is `provisional` if the task may still have been writing to the directory. It is kept
-    only because there is no better one.
+class DirectoryState(Value, frozen=True, kw_only=True):
+    """The files at `at_ms`, and some that were deleted, the last of them at `deleted_ms`."""
+
+    at_ms: float
+    files: Sequence[ObservedFile] = ()
+    deleted: Sequence[ObservedFile] = ()
+    deleted_ms: float = 0
+
+
+class SnapshotMarks(Value, frozen=True, kw_only=True):
+    """What the policy concludes.
+
+    Attributes:
+        state: The state of the snapshot without the paths in `unfinished`.
+        live: The paths of logs and databases.
+        reason: Why it is not simply complete, for the user.
+        period_ms: The time between the last two saves, or 0.
     """
 
-    files: tuple[ObservedFile, ...] | None
-    warning: str = ""
-    provisional: bool = False
+    state: SaveState = SaveState.COMPLETE
+    unfinished: frozenset[str] = frozenset()
+    live: frozenset[str] = frozenset()
+    reason: str = ""
+    period_ms: int = 0
 
-
-def is_log(path: str) -> bool:
-    """Return whether a file looks like a log. Logs change constantly and do not delay snapshots."""
-    return _LOG.search(path) is not None
+    @property
+    def is_settled(self) -> bool:
+        """Whether waiting could not give a better snapshot."""
+        return self.state is SaveState.COMPLETE and not self.unfinished
 
 
 class SnapshotPolicy(Value, frozen=True, kw_only=True):
     """The rules for one run.
 
     Attributes:
-        settle_ms: How long files must be unchanged before they are saved.
-        has_good: Whether a snapshot exists that is not provisional.
-        in_gang: Whether the run has other ranks. An unfinished step then cannot be omitted,
+        settle_ms: How long a save without an earlier one must be unchanged to count as complete.
+        stored: The files of the snapshot that would be restored now, except the live ones.
+        in_gang: Whether the run has other ranks. An unfinished save then cannot be left out,
             because the other ranks would keep their part of it.
         rank: The rank of this node. Only rank 0 writes the file that ends a save.
     """
 
     settle_ms: int
-    has_good: bool
+    stored: Sequence[ObservedFile] = ()
     in_gang: bool = False
     rank: int = 0
 
-    def while_running(
-        self, files: Sequence[ObservedFile], now_ms: float, removed_ms: float
-    ) -> FileSelection:
-        """Select from a live directory, from which something was last removed at `removed_ms`."""
-        return self._select(files, now_ms, removed_ms, killed=False)
+    def while_running(self, directory: DirectoryState) -> SnapshotMarks:
+        """Mark the files of a running task."""
+        return _Evaluation(self, directory, directory.at_ms).marks()
 
-    def after_exit(
-        self, files: Sequence[ObservedFile], end: RunEnding, removed_ms: float
-    ) -> FileSelection:
-        """Select from the directory of a run whose processes are all dead."""
-        if end.code == 0 and end.stopped_ms is None and not end.forced:
-            return FileSelection(files=tuple(files))
-        state = [file for file in files if not is_log(file.entry.path)]
-        if _finished_saving(state, end) and not any(f.intact is False for f in state):
-            return self._select(files, float("inf"), removed_ms, killed=False)
-        # A program that went on writing after SIGTERM was killed only at the end.
-        killed_ms = end.at_ms
-        if end.stopped_ms is not None and not _wrote_after(state, end.stopped_ms):
-            killed_ms = end.stopped_ms
-        return self._select(files, killed_ms, removed_ms, killed=True)
-
-    def _select(
-        self, files: Sequence[ObservedFile], at_ms: float, removed_ms: float, *, killed: bool
-    ) -> FileSelection:
-        since_ms = at_ms - self.settle_ms
-        state = [file for file in files if not is_log(file.entry.path)]
-        written = [file for file in state if file.changed_ms]
-        torn = {
-            file
-            for file in written
-            if file.intact is False or (file.closed_ms >= at_ms and not (killed and file.intact))
-        }
-        unfinished, lacks = self._unfinished(state, torn)
-        torn |= unfinished
-        recent = {file for file in written if max(file.changed_ms, file.closed_ms) > since_ms}
-        is_deleting = removed_ms > since_ms and not recent
-        steps = _steps(state)
-        omitted = set[ObservedFile]()
-        warning = ""
-        if len(steps) > 1:
-            newest = steps[-1]
-            is_recent = bool(newest & recent)
-            unproven = killed and is_recent and self.has_good and not any(f.intact for f in newest)
-            if newest & torn or unproven or _is_partial(newest, steps[:-1], is_recent):
-                omitted, warning = newest, f"left out the incomplete {_paths(newest)}"
-            # Earlier steps show what a complete one looks like, so none has to settle.
-            recent = recent.difference(*steps)
-        if self.in_gang and (omitted or torn):
-            warning = f"{_paths(omitted | torn)} was incomplete{lacks}"
-            return FileSelection(files=None, warning=warning)
-        if torn := torn - omitted:
-            temporary = {file for file in torn if file.entry.path.endswith(_TEMPORARY)}
-            if torn != temporary and (self.has_good or not killed):
-                return FileSelection(files=None, warning=f"{_paths(torn)} was incomplete{lacks}")
-            omitted, recent = omitted | torn, (recent | torn) - temporary
-            warning = f"left out the incomplete {_paths(omitted)}"
-        selected = tuple(file for file in files if file not in omitted)
-        # Lightning keeps the whole state in each .ckpt file. It writes `last.ckpt` second, though,
-        # and a restore has to add that file if the snapshot lacks it.
-        is_first_save = len(steps) == 1 and not removed_ms and not killed
-        if not is_first_save or any(_LAST_CKPT.search(f.entry.path) for f in selected):
-            recent = {f for f in recent if not (f.intact and f.entry.path.endswith(".ckpt"))}
-        # A link such as `last.ckpt` appears atomically, so only its target has to settle.
-        if any(f.entry.symlink for f in recent):
-            present = with_parents(f.entry.path for f in selected)
-            recent = {f for f in recent if not _links_into(f.entry, present)}
-        others = {f for f in state if f.intact or (f.entry.is_file and not killed)}
-        others = others.difference(omitted, *steps)
-        is_single_file = recent == others and len(recent) == 1 and all(f.intact for f in recent)
-        if not is_deleting and (not recent or is_single_file):
-            return FileSelection(files=selected, warning=warning)
-        if not killed:
-            return FileSelection(files=None, warning="files keep changing within checkpoint.settle")
-        unsettled = "the task was killed less than checkpoint.settle after the last change"
-        if not self.has_good:
-            warning = "; ".join(filter(None, (warning, f"it may be incomplete: {unsettled}")))
-            return FileSelection(files=selected, warning=warning, provisional=True)
-        return FileSelection(files=None, warning=unsettled)
-
-    def _unfinished(
-        self, state: Sequence[ObservedFile], torn: Container[ObservedFile]
-    ) -> tuple[set[ObservedFile], str]:
-        """Return the files of saves that have not ended, and a remark on what they lack."""
-        if self.rank:
-            return set(), ""
-        saves = unfinished_saves({f.entry: f.changed_ms for f in state if f not in torn})
-        if not saves:
-            return set(), ""
-        prefixes = tuple(posixpath.join(directory, "") for directory in saves)
-        files = {file for file in state if f"{file.entry.path}/".startswith(prefixes)}
-        return files, f" (no new {' or '.join(saves.values())})"
+    def after_exit(self, directory: DirectoryState, end: RunEnding) -> SnapshotMarks:
+        """Mark the files of a run whose processes are all dead."""
+        stopped_ms = end.at_ms if end.stopped_ms is None else end.stopped_ms
+        at_stop = _Evaluation(self, directory, stopped_ms, is_killed=True)
+        if end.is_success:
+            return SnapshotMarks(live=at_stop.live)
+        saves = at_stop.saves
+        wrote_after = end.stopped_ms is not None and _wrote_after(saves, stopped_ms)
+        if not _finished_saving(saves, end):
+            # A program that went on writing after SIGTERM was killed only at the end.
+            at_ms = end.at_ms if wrote_after else stopped_ms
+            return _Evaluation(self, directory, at_ms, at_stop.live, is_killed=True).marks()
+        # It closed its files itself. An exception can still have ended it within a save.
+        closed = changed(directory, files=[changed(f, closed_ms=0) for f in directory.files])
+        at_ms = math.inf if wrote_after else end.at_ms
+        marks = _Evaluation(self, closed, at_ms, at_stop.live).marks(has_exited=True)
+        return changed(marks, period_ms=0) if wrote_after else marks
 
 
-def _links_into(entry: FileRef, paths: Container[str]) -> bool:
-    """Whether the entry is a symbolic link to one of the paths."""
-    if not entry.symlink:
+class _Evaluation:
+    """The three steps for a directory at one instant."""
+
+    def __init__(
+        self,
+        policy: SnapshotPolicy,
+        directory: DirectoryState,
+        at_ms: float,
+        known_live: Collection[str] = (),
+        *,
+        is_killed: bool = False,
+    ) -> None:
+        self._policy = policy
+        self._directory = directory
+        self._at_ms = at_ms
+        self._is_killed = is_killed
+        self._doubts: list[ObservedFile] = []
+        self._databases = {f.path for f in directory.files if f.content is Content.DATABASE}
+        files = [f for f in directory.files if not (self._is_log(f) or f.path in known_live)]
+        self._learn(files)
+        self.saves = [file for file in files if not self._stays_open(file)]
+        if len(self.saves) < len(files):
+            self._learn(self.saves)
+        self.live = frozenset(_paths(directory.files) - _paths(self.saves))
+
+    def _learn(self, files: Sequence[ObservedFile]) -> None:
+        """Find the saves that the program repeats."""
+        present = _paths(self._directory.files)
+        pruned = [file for file in self._policy.stored if file.path not in present]
+        self._numbered = list(numbered_saves([*files, *pruned], self._at_ms))
+        self._save_of = {file.path: save for save in self._numbered for file in save.files}
+        self._in_series = _paths(f for save in self._numbered for f in (*save.files, *save.earlier))
+        closed = [f for f in files if f.entry.is_file and not self._is_open(f)]
+        self._writes = latest_writes(
+            (f.written_ms, f.entry.size) for f in (*closed, *self._policy.stored)
+        )
+        self._repeats = latest_writes((self._previous_ms(f), f.entry.size) for f in closed)
+
+    def _previous_ms(self, file: ObservedFile) -> float:
+        """Return when the same file of the save before was written."""
+        if save := self._save_of.get(file.path):
+            return save.previous_ms
+        return max(file.earlier_ms, default=-math.inf)
+
+    def _usual_size(self, file: ObservedFile) -> int:
+        if save := self._save_of.get(file.path):
+            return save.usual_sizes.get(name_pattern(file.path), 0)
+        return file.earlier_size
+
+    def _is_repeated(self, file: ObservedFile) -> bool:
+        return file.versions > 1 or file.path in self._in_series
+
+    def _is_open(self, file: ObservedFile) -> bool:
+        return file.closed_ms >= self._at_ms
+
+    def _is_recent(self, file: ObservedFile) -> bool:
+        return max(file.changed_ms, file.closed_ms) > self._at_ms - self._policy.settle_ms
+
+    # -- 1. live files -----------------------------------------------------------------------------
+
+    def _is_log(self, file: ObservedFile) -> bool:
+        """SQLite names its journals `DATABASE-wal` and so on."""
+        return file.is_log or not self._databases.isdisjoint(
+            (file.path, file.path.rpartition("-")[0])
+        )
+
+    def _stays_open(self, file: ObservedFile) -> bool:
+        """Whether a file is open for the whole run, rather than for one save."""
+        if not self._is_open(file):
+            return False
+        save = self._save_of.get(file.path)
+        is_lines = file.content is Content.LINES
+        # A status file also changes during a slow save, so only writes of the same size count.
+        size = self._usual_size(file)
+        if save and not save.is_named and is_lines and file.entry.size:
+            size = 0
+        if _has_write(self._repeats, file.opened_ms, size) and file.intact is None:
+            return True
+        if file.intact is not None or (save and save.is_named):
+            return False
+        if self._is_repeated(file):
+            return _has_write(self._writes, file.opened_ms + self._policy.settle_ms, size)
+        if self._is_killed and not file.entry.size:  # A program could take it for a save.
+            is_lines = False
+        return is_lines or file.is_edited or _has_write(self._writes, file.opened_ms, 0)
+
+    def _is_status(self, file: ObservedFile) -> bool:
+        """Whether a tiny file is rewritten much more often than the largest one."""
+        if not 0 < file.entry.size < _BLOCK_BYTES or len(file.earlier_ms) < 2:
+            return False
+        return any(size > file.entry.size and at < file.earlier_ms[0] for at, size in self._repeats)
+
+    # -- 2. unfinished saves -----------------------------------------------------------------------
+
+    def _is_torn(self, file: ObservedFile) -> bool:
+        size, usual = file.entry.size, self._usual_size(file)
+        if not file.changed_ms or not file.entry.is_file:
+            return False
+        if file.intact is False:  # If two saves have followed, the program does not need it.
+            return not _has_write(
+                self._repeats, file.opened_ms or file.changed_ms, max(size, usual)
+            )
+        if file.intact and (self._is_killed or not self._is_open(file)):
+            return False
+        # If it changed after the last scan before the kill, only its size can tell.
+        is_unobserved = self._is_killed and file.seen_ms >= self._at_ms
+        if self._is_open(file):
+            if is_unobserved and size == usual and not file.is_edited:
+                return False
+            return size < usual or not self._is_overdue([file], file.opened_ms)
+        if is_unobserved and not self._is_status(file):
+            return size < usual or (0 < usual < size and not size % _BLOCK_BYTES)
+        return self._is_recent(file) and usual > _BLOCK_BYTES and size < _SHORT * usual
+
+    def _is_overdue(self, files: Iterable[ObservedFile], since_ms: float) -> bool:
+        """Whether to stop waiting for the rest of a save. Its files then count as doubtful."""
+        is_overdue = self._at_ms - since_ms > MAX_PAUSE_MS
+        if is_overdue:
+            self._doubts += files
+        return is_overdue
+
+    def _is_partial(self, save: NumberedSave, torn: set[str]) -> bool:
+        if not torn.isdisjoint(_paths(save.files)):
+            return True
+        if not save.lacks_files:
+            return False
+        has_other_files = any(
+            f.entry.is_file and name_pattern(f.path) not in save.usual_sizes for f in save.files
+        )
+        is_certain = save.is_named and not has_other_files and self._at_ms < math.inf
+        if is_certain:
+            return True
+        has_moved_on = _has_write(self._writes, save.written_ms, sum(save.usual_sizes.values()))
+        return not (has_moved_on or self._is_overdue(save.files, save.started_ms))
+
+    def _half_overwritten(self, torn: set[str]) -> set[str]:
+        stored = _paths(self._policy.stored)
+        known = (*self.saves, *(f for f in self._directory.deleted if f.path in stored))
+        # Shards look like numbered saves until they are written again.
+        rewritten = {name_pattern(file.path) for file in known if file.versions > 1}
+        numbered = {name_pattern(path) for path in self._in_series} - rewritten
+        in_place = [file for file in known if name_pattern(file.path) not in numbered]
+        whole = (f for f in self.saves if f.entry.is_file and f.path not in torn)
+        written = [file for file in whole if self._is_repeated(file) or not self._is_recent(file)]
+        files, usual_ms = half_overwritten(written, in_place)
+        if not files or self._is_overdue(files, files[0].changed_ms + 2 * usual_ms):
+            return set()
+        return _paths(files)
+
+    def _rest_of_first_save(self, torn: set[str]) -> set[str]:
+        """Without an earlier save, the files just before a torn one are taken to belong to it."""
+        files = sorted(self._directory.files, key=lambda f: (f.written_ms, f.path in torn))
+        if not files or files[-1].path not in torn:
+            return set()
+        directory, next_ms, paths = posixpath.dirname(files[-1].path), 0.0, set[str]()
+        for file in reversed(files):
+            is_near = file.changed_ms > max(0, next_ms - self._policy.settle_ms)
+            is_first = not self._is_repeated(file) and file.path not in self.live
+            if not (is_near and is_first and posixpath.dirname(file.path) == directory):
+                break
+            paths.add(file.path)
+            next_ms = file.opened_ms or file.changed_ms
+        return paths
+
+    def _without_end_marker(self, torn: set[str]) -> set[str]:
+        if self._policy.rank:
+            return set()
+        whole = {f.entry: f.changed_ms for f in self.saves if f.path not in torn}
+        prefixes = tuple(posixpath.join(directory, "") for directory in unfinished_saves(whole))
+        return {file.path for file in self.saves if f"{file.path}/".startswith(prefixes)}
+
+    # -- 3. the result -----------------------------------------------------------------------------
+
+    def marks(self, *, has_exited: bool = False) -> SnapshotMarks:
+        """Return the result. `has_exited` is true if the program chose when to stop writing."""
+        torn = _paths(filter(self._is_torn, self.saves))
+        partial = [save for save in self._numbered if self._is_partial(save, torn)]
+        unfinished = torn.union(
+            _paths(file for save in partial for file in save.files),
+            self._half_overwritten(torn),
+            self._rest_of_first_save(torn),
+            self._without_end_marker(torn),
+        )
+        kept = [file for file in self.saves if file.path not in unfinished]
+        reason = f"{quoted(unfinished)} was incomplete" if unfinished else ""
+        marks = SnapshotMarks(unfinished=frozenset(unfinished), live=self.live, reason=reason)
+        if lost := self._lost(kept, unfinished):
+            reason = reason or f"{quoted(lost)} was deleted, and not yet replaced"
+            return changed(marks, state=SaveState.INCOMPLETE, reason=reason)
+        fallback = SaveState.INCOMPLETE if self._has_stored_save() else SaveState.DOUBTFUL
+        if self._may_be_referred_to(partial, unfinished):
+            return changed(marks, state=fallback, unfinished=frozenset())
+        if unfinished and self._policy.in_gang:
+            return changed(marks, state=fallback)
+        doubts = self._doubts if self._at_ms < math.inf else []
+        if doubts := doubts + ([] if has_exited else self._unsettled(kept)):
+            reasons = filter(None, (reason, f"{quoted(_paths(doubts))} may be incomplete"))
+            return changed(marks, state=SaveState.DOUBTFUL, reason="; ".join(reasons))
+        return changed(marks, period_ms=self._period_ms(kept))
+
+    def _lost(self, kept: Sequence[ObservedFile], unfinished: set[str]) -> set[str]:
+        """Return the stored files that the program has given up without finishing newer ones."""
+        stored = [f for f in self._policy.stored if f.entry.size and f.path not in self.live]
+        patterns = {name_pattern(file.path) for file in kept}
+        gone = {file.path for file in stored if name_pattern(file.path) not in patterns}
+        replacing = set(map(name_pattern, unfinished))
+        newest_ms = max((file.changed_ms for file in kept), default=0)
+        is_deleting = self._directory.deleted_ms > max(newest_ms, self._at_ms - MAX_PAUSE_MS)
+        if not (is_deleting and _size(kept) < _SHORT * _size(stored)):
+            gone = {path for path in gone if name_pattern(path) in replacing}
+        return gone | (_paths(stored) & unfinished)
+
+    def _has_stored_save(self) -> bool:
+        """Whether the stored snapshot has a version of a repeated file. A configuration is none."""
+        repeated = {name_pattern(f.path) for f in self.saves if self._is_repeated(f)}
+        return any(name_pattern(file.path) in repeated for file in self._policy.stored)
+
+    def _may_be_referred_to(self, partial: Sequence[NumberedSave], unfinished: set[str]) -> bool:
+        """Whether a file such as `latest` or a list of finished results may name a partial save."""
+        others = [file for file in self._directory.files if file.path not in unfinished]
+        rewritten = [f for f in others if f.versions > 1 and f.path not in self.live]
+        pointer_ms = max((f.changed_ms for f in rewritten if not self._is_status(f)), default=0)
+        rewritten_ms = max((file.changed_ms for file in rewritten), default=0)
+        any_ms = max((file.changed_ms for file in others), default=0)
+        for save in partial:
+            if pointer_ms > max(0, save.started_ms):
+                return True
+            if not save.is_named and (rewritten_ms > save.started_ms or any_ms >= save.written_ms):
+                return True
         return False
-    target = posixpath.normpath(posixpath.join(posixpath.dirname(entry.path), entry.symlink))
-    return target in paths
+
+    def _unsettled(self, kept: Sequence[ObservedFile]) -> list[ObservedFile]:
+        """Return what may be the start of a first save. Small files beside a known save are not."""
+        known_size = max((f.entry.size for f in kept if self._is_repeated(f)), default=0)
+        new = (file for file in kept if file.changed_ms and not self._is_repeated(file))
+        return [f for f in new if self._is_recent(f) and 2 * f.entry.size >= known_size]
+
+    def _period_ms(self, kept: Sequence[ObservedFile]) -> int:
+        repeated = (file for file in kept if self._previous_ms(file) > 0)
+        largest = max(repeated, key=lambda file: file.entry.size, default=None)
+        return max(0, int(largest.changed_ms - self._previous_ms(largest))) if largest else 0
+
+
+def _has_write(writes: Iterable[tuple[float, int]], after_ms: float, min_size: int) -> bool:
+    return any(at_ms > after_ms and size >= min_size for at_ms, size in writes)
 
 
 def _finished_saving(state: Sequence[ObservedFile], end: RunEnding) -> bool:
@@ -211,38 +393,15 @@ def _wrote_after(state: Sequence[ObservedFile], stopped_ms: float) -> bool:
     )
 
 
-def _steps(state: Sequence[ObservedFile]) -> list[set[ObservedFile]]:
-    """Group entries such as `checkpoint-500/*` by step number, in the order they were written."""
-    steps: dict[int, set[ObservedFile]] = {}
-    for file in state:
-        if numbers := _STEP.findall(file.entry.path + "/" * file.entry.directory):
-            steps.setdefault(int("".join(numbers[-1])), set()).add(file)
-    order = sorted(steps, key=lambda n: (max(f.changed_ms for f in steps[n]), n))
-    return [steps[n] for n in order]
+def _paths(files: Iterable[ObservedFile]) -> set[str]:
+    return {file.path for file in files}
 
 
-def _is_partial(
-    step: set[ObservedFile], earlier: Sequence[set[ObservedFile]], is_recent: bool
-) -> bool:
-    """Return whether a step lacks files or bytes that all earlier steps have."""
-
-    def names(files: set[ObservedFile]) -> Counter[str]:
-        return Counter(re.sub(r"\d+", "", f.entry.path) for f in files if f.entry.is_file)
-
-    def size(files: set[ObservedFile]) -> int:
-        return sum(file.entry.size for file in files)
-
-    missing = reduce(and_, map(names, earlier)) - names(step)
-    if is_recent:
-        return bool(missing) or size(step) < 0.9 * min(map(size, earlier))
-    # After a long pause, a step is partial only if it is a directory with a strict subset of the
-    # usual files.
-    is_subset = bool(missing) and names(step) < names(earlier[-1])
-    return is_subset and all(
-        f.changed_ms and (f.entry.directory or _STEP.search(f.entry.path.rpartition("/")[0] + "/"))
-        for f in step
-    )
+def _size(files: Iterable[ObservedFile]) -> int:
+    return sum(file.entry.size for file in files)
 
 
-def _paths(files: set[ObservedFile]) -> str:
-    return abbreviated(sorted(repr(file.entry.path) for file in files))
+def quoted(paths: Iterable[str]) -> str:
+    """Return paths of a snapshot for a message, under the names that the task knows."""
+    names = (path.removeprefix(OUTPUTS_PREFIX).removeprefix(WORK_PREFIX) for path in paths)
+    return abbreviated(sorted(map(repr, names)))

@@ -39,6 +39,7 @@ from intertie.errors import invalid
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
 from intertie.model.names import project_of
+from intertie.tree.paths import portable_name
 
 SHM_BYTES = 1 << 30
 """Size of /dev/shm for a run without a memory limit."""
@@ -95,25 +96,33 @@ def check_relative_cwd(cwd: str, directories: RunDirectories) -> None:
     )
 
 
-def results_directory(
+def work_directory(
     command: StartRun, directories: RunDirectories, uid: int | None
-) -> WorkDirectory | None:
-    """Return where the host has what a run wrote to its working directory, if anywhere. Blocks."""
+) -> WorkDirectory:
+    """Return where the host has what a staged run writes to its working directory. Blocks."""
     prepared = Prepared.read(directories)
     cwd = working_directory(command, prepared.image)
     if prepared.image is None or Path(cwd).is_relative_to(INSIDE.root):
         tree = run_tree(directories.work, uid, INSIDE.work)
         mounts = {mount.target.removeprefix(f"{INSIDE.work}/") for mount in prepared.mounts}
-        work = WorkDirectory(directories=directories, tree=tree, mounts=mounts)
-        return work if has_entries(directories.work) else None
+        return WorkDirectory(directories=directories, tree=tree, mounts=mounts)
     original = image.resolve(prepared.image.rootfs, cwd)
     relative = original.relative_to(prepared.image.rootfs)
     layer = Path(directories.sandbox, WRITABLE_LAYER).resolve()
-    root = layer / relative
-    if not root.is_dir() or root.resolve() != root:  # The run may have replaced it with a link.
-        return None
-    tree = run_tree(root, uid, cwd)
-    return WorkDirectory(directories=directories, tree=tree, original=original)
+    tree = run_tree(layer / relative, uid, cwd)
+    in_image = "".join(f"{portable_name(name)}/" for name in relative.parts)
+    return WorkDirectory(directories=directories, tree=tree, original=original, in_image=in_image)
+
+
+def results_directory(
+    command: StartRun, directories: RunDirectories, uid: int | None
+) -> WorkDirectory | None:
+    """Return the `work_directory` of an ended run, unless it has nothing in it. Blocks."""
+    work = work_directory(command, directories, uid)
+    if work.in_image is None:
+        return work if has_entries(directories.work) else None
+    root = work.tree.root  # The run may have replaced it with a link.
+    return work if root.is_dir() and root.resolve() == root else None
 
 
 def with_private_master(command: StartRun) -> StartRun:

@@ -42,7 +42,7 @@ from edge_agent.sandbox.addresses import with_own_address
 from edge_agent.sandbox.image import SandboxUser, read_file
 from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox
 from edge_agent.software.python import setup_venv_of
-from edge_agent.staging.checkpoints import Restored
+from edge_agent.staging.snapshot_restore import Restored
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.spec import Limits, StartSpec
 from intertie.base.values import changed

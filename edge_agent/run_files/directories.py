@@ -87,6 +87,11 @@ class RunDirectories:
         return f"{self.root}/{LOGS}/restored.json"
 
     @property
+    def final_snapshot(self) -> str:
+        """The agent's private record of the snapshot that it took after the run's end."""
+        return f"{self.root}/{LOGS}/final-snapshot.json"
+
+    @property
     def prepared(self) -> str:
         """The agent's private record of what the staging steps made."""
         return f"{self.root}/{LOGS}/prepared.json"

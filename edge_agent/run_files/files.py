@@ -23,6 +23,7 @@ from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.units import format_size
 from intertie.tree.bundle import decode_header, is_bundle
+from intertie.tree.paths import local_name
 from intertie.tree.writer import TreeWriter
 
 MAX_DIRECTORIES = 2 * MAX_FILES
@@ -46,6 +47,21 @@ def space_needed(label: str, writer: TreeWriter) -> int:
         raise error(Reason.TOO_LARGE, message, remedy="Pack the files into an archive.")
     count = directories + sum(not entry.directory for entry in writer.entries)
     return max(count * ENTRY_BYTES, sum(ref.size for ref in writer.files))
+
+
+def _missing_paths(root: Path, files: Iterable[FileRef]) -> set[Path]:
+    """Return the outermost paths that writing the files would create. Blocks."""
+    missing = set()
+    for file in files:
+        path = root
+        for name in local_name(file.path).split("/"):
+            path /= name
+            if path.is_symlink():
+                break
+            if not path.exists():
+                missing.add(path)
+                break
+    return missing
 
 
 class FileStager:
@@ -142,12 +158,12 @@ class FileStager:
             done += size
             self._progress(meter(done, total))
 
-        before = await asyncio.to_thread(lambda: set(root.iterdir()))
+        created = await asyncio.to_thread(_missing_paths, root, files)
         try:
             await write_chunked(writer, files, self._chunks, self._read_chunk, on_written)
         except IntertieError:
             # The caller may try another snapshot, which must not be mixed with this one.
-            for path in await asyncio.to_thread(lambda: set(root.iterdir()) - before):
+            for path in created:
                 await asyncio.to_thread(remove_tree, str(path))
             raise
 

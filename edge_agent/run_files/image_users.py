@@ -58,15 +58,19 @@ def shared_mode(mode: int) -> int:
 
 
 def share_checkpoint(directories: RunDirectories, uid: int) -> None:
-    """Give all users the owner's access to a restored checkpoint, which records no owners.
+    """Give all users the owner's access to a restored snapshot, which records no owners.
 
     The run must not have started. Blocks.
     """
+    staged_ns = 0
+    with suppress(FileNotFoundError):
+        staged_ns = Path(directories.staged).stat().st_ctime_ns
 
     def share(parent: int, entry: os.DirEntry[str]) -> None:
         status = entry.stat(follow_symlinks=False)
         # A file of another user is a hard link into the cache.
-        if status.st_uid == uid and not entry.is_symlink():
+        if status.st_uid == uid and not entry.is_symlink() and status.st_ctime_ns >= staged_ns:
             os.chmod(entry.name, shared_mode(stat.S_IMODE(status.st_mode)), dir_fd=parent)
 
-    for_each(directories.checkpoint, share)
+    for directory in (directories.checkpoint, directories.out, directories.work):
+        for_each(directory, share)

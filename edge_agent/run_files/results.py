@@ -10,12 +10,14 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.directories import RunDirectories, has_entries
+from edge_agent.supervisor.container.spec import WRITABLE_LAYER
 from edge_agent.supervisor.masking import Masker
+from intertie.model.agent_session import StartRun
 from intertie.model.manifest import tree_size
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
@@ -34,6 +36,8 @@ _SYSTEM = frozenset(
     | {"usr", "var"}
 )
 """Never results, if an image's working directory is `/`."""
+_HOME_SETTINGS = frozenset({".aws", ".cache", ".config", ".git-credentials", ".netrc", ".ssh"})
+"""The work directory is also HOME. Snapshots reach other operators, and must not carry its keys."""
 _CACHES = frozenset({".cache", ".git", ".keras", ".local", "site-packages"})
 _MODEL_SUFFIXES = (".ckpt", ".gguf", ".h5", ".keras", ".onnx", ".pt", ".pth", ".safetensors")
 _READ_BYTES = 1 << 20
@@ -66,13 +70,23 @@ class WorkDirectory:
         directories: The run's directories.
         tree: The directory. For one in an image, its part of the container's writable layer.
         original: The same directory in the image, or None.
+        in_image: For one in an image, its path there, such as `app/`; empty for `/`.
         mounts: The paths at which inputs are mounted or linked.
     """
 
     directories: RunDirectories
     tree: TreeReader
     original: Path | None = None
+    in_image: str | None = None
     mounts: Collection[str] = ()
+
+    @property
+    def place(self) -> tuple[str, str]:
+        """A part of the run's directory that the task cannot replace, and the path from there."""
+        if self.in_image is None:
+            return "work/", ""
+        layer = Path(self.directories.sandbox, WRITABLE_LAYER)
+        return f"{layer.relative_to(self.directories.root)}/", self.in_image
 
     def link_declared(self, patterns: Sequence[str]) -> None:
         """Add what `patterns` select to the output directory, unless it has the same path.
@@ -82,15 +96,38 @@ class WorkDirectory:
             IntertieError: TOO_LARGE if matching the patterns takes too long.
             OSError: A directory cannot be read or written.
         """
-        if not self._replaces_output_directory():
+        is_alone = self._replaces_output_directory()
+        self._link(self.declared(patterns, lambda *_: True, is_alone=is_alone))
+
+    def declared(self, patterns: Sequence[str], allow: Select, *, is_alone: bool) -> list[FileRef]:
+        """List the new files that `outputs` selects, and the targets of its links.
+
+        `is_alone` is true if the output directory is empty. Raises as `link_declared`.
+        """
+        if not is_alone:
             patterns = [pattern for pattern in patterns if pattern not in _WHOLE_DIRECTORY]
         if not patterns:
-            return
-        entries = self._matching(patterns)
+            return []
+        entries = self._matching(patterns, allow)
         links = (link_destination(entry) for entry in entries if entry.symlink)
         if targets := [glob.escape(path) for path in links if not _is_outside(path)]:
-            entries += self._matching(targets)
-        self._link(entries)
+            entries += self._matching(targets, allow)
+        return entries
+
+    def saved(self, paths: Sequence[str], allow: Select) -> Sequence[FileRef]:
+        """List the new files that `checkpoint.paths` selects. Raises as `link_declared`."""
+        if "." not in paths:
+            return self._matching(paths, allow) if paths else ()
+        excluded = _HOME_SETTINGS | _SYSTEM if self.in_image == "" else _HOME_SETTINGS
+        named = OutputPatterns(paths, MAX_MATCH_STEPS)
+
+        def select(path: str, is_directory: bool) -> bool:
+            if path.rpartition("/")[2] == "__pycache__" or not allow(path, is_directory):
+                return False
+            is_excluded = path.partition("/")[0] in excluded
+            return not is_excluded or named.selects(path, or_parent=is_directory)
+
+        return self._scan(select)
 
     def link_undeclared(
         self, secrets: Collection[str] | None, disk_bytes: int, is_saved: Callable[[FileRef], bool]
@@ -161,13 +198,15 @@ class WorkDirectory:
             marker.touch()
         return marker.exists()
 
-    def _matching(self, patterns: Sequence[str]) -> list[FileRef]:
+    def _matching(self, patterns: Sequence[str], allow: Select) -> list[FileRef]:
         """The work directory is also HOME, so a wildcard skips its hidden caches and keys."""
         visible = OutputPatterns(patterns, 2 * MAX_MATCH_STEPS)
         dotted = [pattern for pattern in patterns if pattern.startswith(".")]
         hidden = OutputPatterns(dotted, 2 * MAX_MATCH_STEPS)
 
         def select(path: str, is_directory: bool) -> bool:
+            if not allow(path, is_directory):
+                return False
             if path.startswith("."):
                 return bool(dotted) and hidden.selects(path, or_parent=is_directory)
             return visible.selects(path, or_parent=is_directory)
@@ -207,7 +246,10 @@ class WorkDirectory:
         with suppress(FileNotFoundError):
             staged_ns = Path(self.directories.staged).stat().st_ctime_ns
         with CpuAllowance() as cpu, ExitStack() as stack:
-            parents = stack.enter_context(ParentCache(self.tree.root))
+            tree = self._open_tree(stack)
+            if tree is None:
+                return ()
+            parents = stack.enter_context(ParentCache(tree.root))
             originals = stack.enter_context(ParentCache(self.original)) if self.original else None
 
             def is_new(path: str) -> bool:
@@ -226,8 +268,20 @@ class WorkDirectory:
                     return True
                 return is_directory
 
-            entries = self.tree.scan(select_new, pace=cpu.pace).entries
+            entries = tree.scan(select_new, pace=cpu.pace).entries
             return [entry for entry in entries if not entry.directory or is_new(entry.path)]
+
+    def _open_tree(self, stack: ExitStack) -> TreeReader | None:
+        """A running task can replace the parents of a directory in its image with links."""
+        if self.in_image is None:
+            return self.tree
+        path = "".join(self.place).removesuffix("/")
+        try:
+            parent, name = stack.enter_context(open_parent(Path(self.directories.root), path))
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        root = Path(f"/proc/self/fd/{parent}", name)
+        return replace(self.tree, root=root) if root.is_dir() and not root.is_symlink() else None
 
     def _contains(self, entry: FileRef, secrets: Collection[str]) -> bool:
         if not entry.is_file:
@@ -252,6 +306,10 @@ class WorkDirectory:
                         os.link(
                             name, name, src_dir_fd=source, dst_dir_fd=parent, follow_symlinks=False
                         )
+
+
+FindWork = Callable[[StartRun, RunDirectories, int | None], WorkDirectory]
+"""Takes a staged run, its directories and its user ID. Blocks."""
 
 
 def _status(parents: ParentCache, path: str) -> os.stat_result | None:

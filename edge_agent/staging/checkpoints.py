@@ -1,103 +1,73 @@
-"""Upload snapshots of checkpoint directories. `edge_agent.domain.snapshot` decides when."""
+"""Observe the files of each run, and store snapshots. `edge_agent.domain.snapshot` marks them."""
 
 import asyncio
 import json
 import os
+import tempfile
 import time
-from collections.abc import Sequence
-from contextlib import suppress
-from functools import partial
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from pathlib import Path
+from typing import BinaryIO
 
 import msgspec
 
 from edge_agent.data.checkpoints import S3Snapshots
 from edge_agent.data.transfers import Transfers
-from edge_agent.domain.events import RunKey, SavedCheckpoint, TakeSnapshot
+from edge_agent.domain.events import (
+    EventSink,
+    RunKey,
+    SavedCheckpoint,
+    SnapshotWanted,
+    TakeSnapshot,
+)
+from edge_agent.domain.file_history import ObservedFile
 from edge_agent.domain.snapshot import (
-    FileSelection,
-    ObservedFile,
     RunEnding,
+    SnapshotMarks,
     SnapshotPolicy,
-    is_log,
 )
 from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.chunks import ChunkReader
-from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
+from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.observer import DirectoryScan, Observer
 from edge_agent.run_files.progress import report_blocked
-from edge_agent.run_files.sources import Bytes, task_files
+from edge_agent.run_files.results import FindWork, WorkDirectory
+from edge_agent.run_files.snapshot_tree import SnapshotTree, without_outputs
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.home_save import HomeSaver
+from edge_agent.staging.snapshot_cut import SnapshotCut
+from edge_agent.staging.snapshot_restore import Restored
+from edge_agent.staging.snapshot_timing import SnapshotTiming, UnsavedReporter
+from edge_agent.staging.snapshot_upload import SnapshotUploader
 from edge_agent.supervisor.machine.process import NOTICE_FILE
-from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
-from intertie.base.values import Value, changed
+from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
-from intertie.model.chunks import CHUNK_BYTES, digest_of_chunks
-from intertie.model.manifest import (
-    EMPTY_MANIFEST,
-    MAX_BYTES,
-    MAX_FILES,
-    Manifest,
-    count_directories,
-    encode_manifest,
-    tree_size,
-)
+from intertie.model.manifest import MAX_FILES
 from intertie.model.spec import FileRef
-from intertie.model.texts import abbreviated
-from intertie.tree.bundle import Bundle, bundle_small_files
+from intertie.model.task import SaveState
 from intertie.tree.reader import RefusedError
 
 POLL_S = 0.2
-POLL_S_PER_FILE = 0.002
-"""A large tree is scanned less often, so that polling takes a few percent of a core."""
 _REST_FACTOR = 10
-"""The pause after a scan is at least this multiple of its CPU time."""
+"""The pause after work on a task's files is at least this multiple of its CPU time."""
+_THAWED_FACTOR = 100
+"""A failed attempt is repeated only after this multiple of the time for which it froze the task."""
+_MAX_FROZEN_SCAN_S = 0.5
 _MIN_CORES = 0.1
 _REPORT_AFTER = 3
 """A single attempt also fails if the task just deletes an old file."""
-_REPORT_WAIT_NS = 600_000 * NS_PER_MS
-"""The user is told when the directory has been incomplete for this long."""
+_EARLY_SNAPSHOTS = 3
 _ERRORS = (RefusedError, IntertieError, OSError)
+_NO_FILES = DirectoryScan(at_ms=0)
+
+Freeze = Callable[[RunKey], AbstractAsyncContextManager[Callable[[], bool]]]
+"""See `TaskDriver.frozen`."""
+_FinalResult = tuple[SavedCheckpoint | None, list[str]]
 
 _log = logger(__name__)
-
-
-class Restored(Value, frozen=True, kw_only=True):
-    """What staging put into the directory; kept on disk to survive a restart of the agent.
-
-    `borrowed` are files of other ranks. They stay out of this rank's snapshots unless it changes
-    them, or its stale copies would hide the owner's newer versions. An added `last.ckpt` is
-    borrowed for the same reason.
-    """
-
-    step: int = 0
-    own: tuple[FileRef, ...] = ()
-    borrowed: tuple[FileRef, ...] = ()
-    provisional: bool = False
-    warnings: tuple[str, ...] = ()
-
-    @property
-    def borrowed_bytes(self) -> int:
-        """The most space that `borrowed` take. It does not count towards `resources.disk`."""
-        entries = len(self.borrowed) + count_directories(self.borrowed)
-        return tree_size(self.borrowed) + entries * ENTRY_BYTES
-
-    def write(self, directories: RunDirectories) -> None:
-        """Store it where the task cannot change it. Blocks."""
-        Path(directories.restored).write_bytes(msgspec.json.encode(self))
-
-    @staticmethod
-    def read(directories: RunDirectories) -> "Restored":
-        """Load it; empty if nothing was restored. Blocks."""
-        try:
-            return msgspec.json.decode(Path(directories.restored).read_bytes(), type=Restored)
-        except (OSError, msgspec.DecodeError):
-            return Restored()
 
 
 class CheckpointUploader:
@@ -110,23 +80,33 @@ class CheckpointUploader:
         transfers: Transfers,
         clock: Clock,
         bulkhead: Bulkhead,
+        find_work: FindWork,
+        freeze: Freeze,
+        post: EventSink,
     ) -> None:
         self._bulkhead = bulkhead
         self._directories = directories
         self._transfers = transfers
         self._blobs = blobs
         self._clock = clock
+        self._find_work = find_work
+        self._freeze = freeze
+        self._post = post
         self._runs: dict[RunKey, Snapshotter] = {}
         self._homes: dict[RunKey, HomeSaver] = {}
 
-    def for_run(self, key: RunKey, slot: int) -> "Snapshotter":
+    def for_run(self, request: TakeSnapshot) -> "Snapshotter":
         """Return the snapshotter of a staged run. It is kept until `release`."""
-        if key not in self._runs:
-            directories, uid = self._directories.for_run(key), self._directories.uid(slot)
-            self._runs[key] = Snapshotter(
-                directories, uid, self._blobs, self._transfers, self._clock, self._bulkhead
+        if request.key not in self._runs:
+            directories = self._directories.for_run(request.key)
+            work = self._find_work(
+                request.command, directories, self._directories.uid(request.slot)
             )
-        return self._runs[key]
+            uploader = SnapshotUploader(request.command, self._blobs, S3Snapshots(self._transfers))
+            self._runs[request.key] = Snapshotter(
+                request, work, uploader, self._clock, self._bulkhead, self._freeze, self._post
+            )
+        return self._runs[request.key]
 
     def for_home(self, key: RunKey, slot: int) -> HomeSaver:
         """Like `for_run`, for a workspace."""
@@ -148,38 +128,52 @@ class CheckpointUploader:
 
 
 class Snapshotter:
-    """Observes one run's checkpoint directory and uploads snapshots of it."""
+    """Observes one run's files and uploads snapshots of them."""
 
     def __init__(
         self,
-        directories: RunDirectories,
-        uid: int | None,
-        blobs: RegionBlobs,
-        transfers: Transfers,
+        request: TakeSnapshot,
+        work: WorkDirectory,
+        uploader: SnapshotUploader,
         clock: Clock,
         bulkhead: Bulkhead,
+        freeze: Freeze,
+        post: EventSink,
     ) -> None:
-        self._bulkhead = bulkhead
-        self._blobs = blobs
+        self._key = request.key
+        self._command = command = request.command
+        self._directories = work.directories
+        self._uploader = uploader
         self._clock = clock
-        self._notice = Path(directories.control, NOTICE_FILE)
-        self._tree = run_tree(directories.checkpoint, uid, INSIDE.checkpoint)
-        self._s3 = S3Snapshots(transfers, self._tree)
-        self._restored = restored = Restored.read(directories)
-        self._borrowed = {entry.path for entry in restored.borrowed}
-        self._observer = Observer(
-            self._tree,
-            (*restored.own, *restored.borrowed),
-            clock,
-            MAX_FILES + len(restored.borrowed),
+        self._bulkhead = bulkhead
+        self._freeze = freeze
+        self._post = post
+        self._notice = Path(work.directories.control, NOTICE_FILE)
+        self._stored = stored = Restored.read(work.directories)
+        tree = SnapshotTree(command, work, MAX_FILES + len(stored.borrowed))
+        saves = without_outputs(stored.own, command)
+        history = stored.history((*stored.borrowed, *saves))
+        outputs = stored.history(set(stored.own).difference(saves))
+        borrowed = {entry.path for entry in stored.borrowed}
+        self._reader = tree.reader
+        self._saves = Observer(tree.saves, tree.reader, history, borrowed, clock)
+        self._outputs = Observer(tree.outputs, tree.reader, outputs, borrowed, clock)
+        self._policy = SnapshotPolicy(
+            settle_ms=command.checkpoint_settle_ms,
+            stored=[f for f in stored.history(saves or stored.own) if not f.is_log],
+            in_gang=command.nodes > 1,
+            rank=command.rank,
         )
-        self._digests: dict[ObservedFile, FileRef] = {}
-        self._chunks: dict[str, tuple[str, ...]] = {}
-        self._hashing_s = 0.0
-        """The CPU time of the hashing for the current attempt."""
-        self._uploaded = restored.own
-        self._packed: tuple[Sequence[FileRef], Sequence[FileRef], Sequence[Bundle]] = ((), (), ())
-        self._scans: asyncio.Queue[DirectoryScan] = asyncio.Queue(1)
+        self._safe: set[ObservedFile] = set()
+        """The files that the last snapshot has, as they were observed."""
+        self._early_left = 0 if command.nodes > 1 else _EARLY_SNAPSHOTS
+        self._inexact: set[str] = set()
+        self._is_doubtful = False
+        self._behind = UnsavedReporter(request.key, post)
+        self._is_requested = False
+        self._frozen_s = 0.0
+        self._cuts: asyncio.Queue[tuple[SnapshotCut, list[ObservedFile]]] = asyncio.Queue(1)
+        """The last poll, with the files that the last snapshot lacks."""
         self._polling: asyncio.Task[None] | None = None
 
     def close(self) -> None:
@@ -187,100 +181,172 @@ class Snapshotter:
         if self._polling is not None:
             self._polling.cancel()
 
-    async def upload_next(self, request: TakeSnapshot) -> SavedCheckpoint:
-        """Wait until the running task has a new complete state, and upload it."""
-        self._polling = self._polling or asyncio.create_task(self._watch(request.key))
-        policy, failures = self._policy(request), 0
-        self._hashing_s, cores = 0.0, max(request.command.cpu / 1000, _MIN_CORES)
-        usable_ns = self._clock.now().boot_ns
+    # -- observing ---------------------------------------------------------------------------------
+
+    async def _watch(self) -> None:
+        with self._bulkhead.catch(self._key, "snapshot"):
+            await self._poll()
+
+    async def _poll(self) -> None:
+        rest_s, failures = 0.0, 0
         while True:
-            # A task can make every attempt useless, so they get a fraction of the run's own CPU.
-            await asyncio.sleep(self._hashing_s * _REST_FACTOR / cores)
-            self._hashing_s = 0.0
-            observation = await self._scans.get()
+            await asyncio.sleep(max(POLL_S, rest_s))
+            try:
+                cut, unsaved, rest_s = await asyncio.to_thread(self._look)
+            except _ERRORS as exc:
+                failures += 1
+                rest_s = (self._saves.last_cpu_s + self._outputs.last_cpu_s) * _REST_FACTOR
+                if failures == _REPORT_AFTER:
+                    report_blocked(_with_remedy(exc))
+                continue
+            if failures >= _REPORT_AFTER:
+                report_blocked("")
+            failures = 0
+            if self._cuts.full():
+                self._cuts.get_nowait()
+            self._cuts.put_nowait((cut, unsaved))
+            if not self._is_requested and self._early_left and cut.has_new_save(self._policy):
+                self._early_left -= 1
+                self._is_requested = True
+                self._post(SnapshotWanted(self._key))
+            self._behind.update(cut, unsaved)
+
+    def _look(self) -> tuple[SnapshotCut, list[ObservedFile], float]:
+        """Return the files, those that are unsaved, and the seconds until the next poll. Blocks."""
+        saves = self._saves.scan()
+        outputs = self._outputs.recent_scan() if self._has_snapshots(saves) else _NO_FILES
+        started_s = time.thread_time()
+        cut = self._cut(saves, outputs)
+        unsaved = [file for file in cut.files() if file.changed_ms and file not in self._safe]
+        rest_s = (time.thread_time() - started_s) * _REST_FACTOR
+        return cut, unsaved, max(rest_s, self._saves.rest_s)
+
+    def _has_snapshots(self, saves: DirectoryScan) -> bool:
+        """A task without a checkpoint starts in empty directories. Another rank may have one."""
+        return bool(saves.files) or self._command.has_checkpoint_section or self._policy.in_gang
+
+    def _cut(
+        self, saves: DirectoryScan, outputs: DirectoryScan, end: RunEnding | None = None
+    ) -> SnapshotCut:
+        cut = SnapshotCut(self._reader.without_copies(), saves, outputs, SnapshotMarks())
+        if end is None:
+            cut.marks = self._policy.while_running(cut.primary)
+        else:
+            cut.marks = self._policy.after_exit(cut.primary, end)
+        return cut
+
+    # -- while the task runs -----------------------------------------------------------------------
+
+    async def upload_next(self, request: TakeSnapshot) -> SavedCheckpoint | None:
+        """Wait for a good instant with new files, and upload a snapshot.
+
+        Returns None only if the request is forced and the task has nothing to save.
+        """
+        self._polling = self._polling or asyncio.create_task(self._watch())
+        self._is_requested = True
+        timing = SnapshotTiming(request, self._clock.now().utc_ms)
+        cores = max(self._command.cpu / 1000, _MIN_CORES)
+        failures = 0
+        while True:
+            poll, unsaved = await self._cuts.get()
             if os.path.lexists(self._notice):
                 continue  # A writer may just have been killed. `upload_final` handles that.
+            if not timing.is_due(poll, has_changes=bool(unsaved or failures)):
+                continue
+            hashed_s, self._frozen_s = self._uploader.cpu_s, 0.0
             try:
-                own = self._own(observation)
-                select = partial(
-                    policy.while_running, own, observation.at_ms, observation.removed_ms
-                )
-                # Most tasks write no checkpoint, and a thread would cost more than the work.
-                selection = await asyncio.to_thread(select) if own else select()
-                if saved := await self._upload(request, selection, observation):
-                    return saved
-                if selection.files is not None:
-                    usable_ns = observation.at_ns
-                elif observation.at_ns - usable_ns > _REPORT_WAIT_NS:
-                    usable_ns = observation.at_ns
-                    report_blocked(selection.warning)
+                # The run's own directory would count the copies against its `resources.disk`.
+                with tempfile.TemporaryFile(dir=Path(self._directories.root).parent) as spool:
+                    cut = await self._capture(poll, spool)
+                    if timing.accepts(cut) and not os.path.lexists(self._notice):
+                        saved = await self._upload(request, cut)
+                        if saved is not None or request.is_forced:
+                            self._is_requested = False
+                            return saved
+                        failures = 0
+                        report_blocked("")
             except _ERRORS as exc:
                 _log.warning("snapshot failed", run=str(request.key), why=str(exc))
                 failures += 1
                 if failures >= _REPORT_AFTER:
-                    report_blocked(str(exc))
-                await asyncio.sleep(min(failures * POLL_S, 60))
-
-    async def upload_final(
-        self, request: TakeSnapshot, end: RunEnding
-    ) -> tuple[SavedCheckpoint | None, list[str]]:
-        """Upload what an ended run left, if it is complete. Also returns warnings for the user."""
-        self.close()
-        saved, warnings = None, list(self._restored.warnings)
-        try:
-            observation = await asyncio.to_thread(self._observer.scan)
-            policy, end = self._policy(request), self._with_notice(end)
-            selection = await asyncio.to_thread(
-                policy.after_exit, self._own(observation), end, observation.removed_ms
+                    report_blocked(_with_remedy(exc))
+            # A task can make every attempt useless, so they get a fraction of the run's own CPU.
+            rest_s = (self._uploader.cpu_s - hashed_s) * _REST_FACTOR / cores
+            await asyncio.sleep(
+                max(rest_s, self._frozen_s * _THAWED_FACTOR, min(failures * POLL_S, 60))
             )
-            if selection.files is None:
-                raise RefusedError(selection.warning)
-            saved = await self._upload(request, selection, observation)
-            warnings += filter(None, [selection.warning])
-            if observation.skipped:
-                warnings.append(f"not saved: {abbreviated(observation.skipped)}")
+
+    async def _capture(self, poll: SnapshotCut, spool: BinaryIO) -> SnapshotCut:
+        """Scan and copy, with the task frozen if it is using its files.
+
+        Very many outputs are listed after the thaw. They are then newer than the checkpoint, so a
+        resumed program may repeat some, but misses none.
+        """
+        is_quick = self._outputs.last_cpu_s < _MAX_FROZEN_SCAN_S
+        may_freeze = self._saves.last_cpu_s < 2 * _MAX_FROZEN_SCAN_S
+        changing = await asyncio.to_thread(lambda: poll.changing(poll.files()))
+        must_freeze = may_freeze and bool(changing)
+
+        def scan_and_copy(is_frozen: Callable[[], bool]) -> SnapshotCut:
+            saves = self._saves.scan()
+            outputs = poll.outputs
+            if is_quick and self._has_snapshots(saves):
+                outputs = self._outputs.scan()
+            cut = self._cut(saves, outputs)
+            cut.copy(cut.files() if is_quick else saves.files, spool, is_frozen)
+            return cut
+
+        started_ns = self._clock.now().boot_ns
+        try:
+            async with (
+                self._freeze(self._key) if must_freeze else nullcontext(lambda: False) as is_frozen
+            ):
+                cut = await asyncio.to_thread(scan_and_copy, is_frozen)
+        finally:
+            if must_freeze:
+                self._frozen_s = (self._clock.now().boot_ns - started_ns) / 1e9
+        if not is_quick:
+            cut.outputs = await asyncio.to_thread(self._outputs.scan)
+            cut.marks = await asyncio.to_thread(self._policy.while_running, cut.primary)
+            await asyncio.to_thread(cut.copy, cut.outputs.files, spool, lambda: False)
+        return cut
+
+    # -- after its end -----------------------------------------------------------------------------
+
+    async def upload_final(self, request: TakeSnapshot, end: RunEnding) -> _FinalResult:
+        """Upload everything that an ended run left. Also returns warnings for the user."""
+        self.close()
+        # Collecting then adds to the output directory, so a restarted agent must not look again.
+        record = Path(self._directories.final_snapshot)
+        with suppress(OSError, msgspec.DecodeError):
+            return msgspec.json.decode(
+                await asyncio.to_thread(record.read_bytes), type=_FinalResult
+            )
+        saved, warnings = None, list(self._stored.warnings)
+        try:
+            cut = await asyncio.to_thread(self._final_cut, self._with_notice(end))
+            saved = await self._upload(request, cut, is_final=True)
+            warnings += await asyncio.to_thread(
+                cut.warnings, () if self._command.rank else self._command.checkpoint_paths
+            )
         except _ERRORS as exc:
-            warnings.append(f"the last changes were not saved: {exc}")
-        return saved, [f"checkpoint: {warning}" for warning in warnings]
+            warnings.append(f"the last changes were not saved: {_with_remedy(exc)}")
+        result = saved, [f"checkpoint: {warning}" for warning in warnings]
+        if self._stored.own:
+            with suppress(OSError):
+                await asyncio.to_thread(record.write_bytes, msgspec.json.encode(result))
+        return result
 
-    async def _watch(self, key: RunKey) -> None:
-        with self._bulkhead.catch(key, "snapshot"):
-            await self._poll()
-
-    async def _poll(self) -> None:
-        files = 0
-        while True:
-            rest_s = max(files * POLL_S_PER_FILE, self._observer.last_cpu_s * _REST_FACTOR)
-            await asyncio.sleep(max(POLL_S, rest_s))
-            try:
-                observation = await asyncio.to_thread(self._observer.scan)
-            except RefusedError as exc:
-                files = MAX_FILES
-                report_blocked(str(exc))
-            except OSError:
-                pass  # Files can vanish during a scan. `upload_final` reports a lasting error.
-            else:
-                files = len(observation.files) + len(observation.skipped)
-                if self._scans.full():
-                    self._scans.get_nowait()
-                self._scans.put_nowait(observation)
-
-    def _policy(self, request: TakeSnapshot) -> SnapshotPolicy:
-        restored = self._restored
-        restored_good = bool(restored.step) and not restored.provisional
-        return SnapshotPolicy(
-            settle_ms=request.command.checkpoint_settle_ms,
-            has_good=restored_good or request.offered not in ("", EMPTY_MANIFEST),
-            in_gang=request.command.nodes > 1,
-            rank=request.command.rank,
-        )
-
-    def _own(self, observation: DirectoryScan) -> list[ObservedFile]:
-        return [f for f in observation.files if f.changed_ms or f.entry.path not in self._borrowed]
+    def _final_cut(self, end: RunEnding) -> SnapshotCut:
+        saves = self._saves.scan()
+        # Nothing continues from the outputs alone of a run that has finished.
+        is_done = end.is_success and not saves.files and not self._policy.in_gang
+        has_outputs = self._has_snapshots(saves) and not is_done
+        return self._cut(saves, self._outputs.scan() if has_outputs else _NO_FILES, end)
 
     def _with_notice(self, end: RunEnding) -> RunEnding:
         """Add the stop time from the supervisor's notice file, which the task may have replaced."""
-        control = run_tree(self._notice.parent, self._tree.uid)
+        control = run_tree(self._notice.parent, self._reader.uid)
         with suppress(*_ERRORS, ValueError, LookupError, TypeError, OverflowError, RecursionError):
             status = self._notice.lstat()
             notice = json.loads(
@@ -292,118 +358,93 @@ class Snapshotter:
             return changed(end, stopped_ms=stopped_ms, forced=end.forced or out_of_time)
         return end
 
+    # -- storing -----------------------------------------------------------------------------------
+
     async def _upload(
-        self, request: TakeSnapshot, selection: FileSelection, scan: DirectoryScan
+        self, request: TakeSnapshot, cut: SnapshotCut, *, is_final: bool = False
     ) -> SavedCheckpoint | None:
-        """Upload a selection if it has changed. A rank always uploads, because its gang waits."""
-        in_gang = request.command.nodes > 1
-        if selection.files is None or not (selection.files or in_gang):
+        """Upload a cut if it has changed. A rank always uploads, because its gang waits."""
+        uploader, in_gang = self._uploader, self._policy.in_gang
+        files = await asyncio.to_thread(cut.files)
+        if not is_final:  # The task is still writing these.
+            files = [file for file in files if file.path not in cut.marks.unfinished]
+        if not (files or in_gang):
             return None
-        if len(selection.files) > MAX_FILES:
-            raise RefusedError(f"there are more than {MAX_FILES} files")
-        files = await self._hash(selection.files, request.command)
-        if not in_gang and not request.offered and files == self._restored.own:
+        entries = await self._hash(cut, files)
+        marks = cut.marks
+        usable = tuple(entry for entry in entries if entry.path not in marks.unfinished)
+        must_offer = in_gang or request.is_forced or self._stored.step > request.above_step
+        if entries == self._stored.own and not must_offer and not self._is_confirmed(marks):
+            self._safe = set(files)
             return None
-        if files != self._packed[0]:
-            self._packed = files, *await asyncio.to_thread(bundle_small_files, self._tree, files)
-        _, listed, bundles = self._packed
-        snapshot = Manifest(
-            files=tuple(listed), provisional=selection.provisional, chunks=self._chunks
-        )
-        manifest = Bytes(await asyncio.to_thread(encode_manifest, snapshot))
-        if not in_gang and manifest.sha256 == request.offered:
-            return None
-        if manifest.size > MAX_BYTES:
-            raise RefusedError(f"the list of files exceeds {MAX_BYTES} bytes")
-        # Uploads verify digests, so a file that changes from here on fails the upload.
-        # The chunks that `_hash` has sent are read again only if the region has lost them.
-        separate = await asyncio.to_thread(
-            task_files, self._tree, listed[len(bundles) :], self._chunks
-        )
-        logs_only = await asyncio.to_thread(self._only_logs_changed, files)
-        state = (f.changed_ms for f in selection.files if not is_log(f.entry.path))
-        newest_ms = await asyncio.to_thread(lambda: int(max(state, default=0)))
-        if request.command.checkpoint_uri:
-            now_ms = self._clock.now().utc_ms
-            await self._s3.upload(
-                request.command, manifest, separate, bundles, now_ms, logs_only=logs_only
-            )
-        else:
-            await self._blobs.upload([*bundles, *separate, manifest])
-        self._uploaded = files
-        now = self._clock.now()
-        age_ms = max(0, now.utc_ms - newest_ms)
-        return SavedCheckpoint(
+        logs_only = await asyncio.to_thread(self._has_same_saves, cut, usable)
+        now_ms = self._clock.now().utc_ms
+        snapshot = await asyncio.to_thread(uploader.pack, cut.tree, usable, marks.live)
+        await uploader.upload(cut.tree, snapshot, now_ms, logs_only=logs_only)
+        newest_ms = await asyncio.to_thread(cut.saved_ms)
+        saved = SavedCheckpoint(
             step=request.above_step + 1,
-            manifest=manifest.sha256,
-            size=tree_size(files),
-            written_ns=now.boot_ns - age_ms * NS_PER_MS,
+            manifest=snapshot.manifest.sha256,
+            size=snapshot.size,
+            written_ns=cut.saves.boot_ns(min(newest_ms, cut.saves.at_ms)),
             logs_only=logs_only,
-            valid_from_ns=scan.boot_ns(max(newest_ms, scan.removed_ms)),
-            valid_until_ns=scan.at_ns,
+            valid_from_ns=cut.saves.boot_ns(newest_ms) if cut.has_save() else 0,
+            valid_until_ns=cut.saves.at_ns,
+            state=marks.state,
+            outputs_only=not (cut.saves.files or self._command.has_checkpoint_section),
+            save_period_ms=marks.period_ms,
         )
+        if len(usable) < len(entries):
+            full = await asyncio.to_thread(uploader.pack, cut.tree, entries, marks.live)
+            await uploader.upload(cut.tree, full, now_ms, logs_only=True)
+            saved = changed(saved, full_manifest=full.manifest.sha256, full_size=full.size)
+        await asyncio.to_thread(self._remember, saved.step, cut, usable)
+        self._safe = set(files)
+        self._behind.clear()
+        return saved
 
-    def _only_logs_changed(self, files: Sequence[FileRef]) -> bool:
-        return all(is_log(entry.path) for entry in set(files) ^ set(self._uploaded))
+    async def _hash(self, cut: SnapshotCut, files: Sequence[ObservedFile]) -> tuple[FileRef, ...]:
+        """Hash the files. Those in use that were too large to copy are read as they are.
 
-    async def _hash(self, files: Sequence[ObservedFile], command: StartRun) -> tuple[FileRef, ...]:
-        """Return the entries with digests, reading only files that changed.
-
-        The chunks of large files go to the region while they are read.
+        If one changes in place meanwhile, the snapshot is doubtful. That is better than none, but
+        must not replace a snapshot with an exact copy.
         """
-        digests, small, large = await asyncio.to_thread(self._split, files, command.disk)
-        digests.update(await asyncio.to_thread(self._hash_small, small))
-        reader = ChunkReader(self._tree, None if command.checkpoint_uri else self._blobs.send_chunk)
-        inodes: dict[str, str] = {}
-        try:
-            for file in large:
-                entry = file.entry
-                if (inode := entry.hardlink or entry.path) not in inodes:
-                    chunks = await reader.digests(entry, may_grow=is_log(entry.path))
-                    inodes[inode] = digest_of_chunks(chunks)
-                    self._chunks[inodes[inode]] = chunks
-                digests[file] = changed(entry, sha256=inodes[inode])
-        finally:
-            self._hashing_s += reader.cpu_s
-        self._digests, stale = await asyncio.to_thread(self._unchanged, digests, [*small, *large])
-        in_use = {entry.sha256 for entry in self._digests.values()}
-        self._chunks = {key: chunks for key, chunks in self._chunks.items() if key in in_use}
-        if stale:
-            raise RefusedError(f"{stale[0]!r} changed while it was read")
-        return await asyncio.to_thread(tuple, map(digests.__getitem__, files))
+        exact = {entry.path for entry in self._stored.own} - self._inexact
+        in_use = [
+            f for f in files if (f.is_open or f.path in cut.marks.live) and f.path not in exact
+        ]
+        may_change = {file.path for file in files if file.only_grows} | {f.path for f in in_use}
+        entries = await self._uploader.hash(cut.tree, files, may_change)
+        await asyncio.to_thread(cut.find_inexact, in_use, cut.tree)
+        return entries
 
-    def _split(
-        self, files: Sequence[ObservedFile], max_bytes: int
-    ) -> tuple[dict[ObservedFile, FileRef], list[ObservedFile], list[ObservedFile]]:
-        """Return the known digests, and the small and the large files that are new. Blocks."""
-        if (size := tree_size(file.entry for file in files)) > max_bytes:
-            raise RefusedError(f"the files have {size} bytes; resources.disk allows {max_bytes}")
-        digests = {file: entry for file in files if (entry := self._digests.get(file))}
-        new = [file for file in files if file not in digests]
-        small = [file for file in new if file.entry.size <= CHUNK_BYTES]
-        return digests, small, [file for file in new if file.entry.size > CHUNK_BYTES]
+    def _is_confirmed(self, marks: SnapshotMarks) -> bool:
+        return self._is_doubtful and marks.state is SaveState.COMPLETE
 
-    def _hash_small(self, files: Sequence[ObservedFile]) -> dict[ObservedFile, FileRef]:
-        started_s = time.thread_time()
-        try:
-            hashed = self._tree.with_digests(self._relocatable(file.entry) for file in files)
-        finally:
-            if files:
-                self._hashing_s = time.thread_time() - started_s
-        return dict(zip(files, hashed, strict=True))
+    def _has_same_saves(self, cut: SnapshotCut, entries: Sequence[FileRef]) -> bool:
+        """Whether only logs and outputs are new. Without any save, those are the progress."""
+        saves = {file.path for file in cut.state_files()}
+        if self._policy.in_gang and not cut.has_save():
+            return True
+        stored = {(entry.path, entry.sha256, entry.symlink) for entry in self._stored.own}
+        compared = (entry for entry in entries if entry.path in saves or not saves)
+        return all((entry.path, entry.sha256, entry.symlink) in stored for entry in compared)
 
-    def _unchanged(
-        self, digests: dict[ObservedFile, FileRef], new: Sequence[ObservedFile]
-    ) -> tuple[dict[ObservedFile, FileRef], list[str]]:
-        """Return the digests that still hold, and the paths that have changed meanwhile. Blocks."""
-        stale = set(new) - set(self._observer.scan().files) if new else set()
-        stale = {file for file in stale if not is_log(file.entry.path)}
-        kept = {file: entry for file, entry in digests.items() if file not in stale}
-        return kept, sorted(file.entry.path for file in stale)
+    def _remember(self, step: int, cut: SnapshotCut, entries: tuple[FileRef, ...]) -> None:
+        """Make a snapshot the one that later ones are compared with. Blocks."""
+        own = {entry.path for entry in entries}
+        borrowed = tuple(entry for entry in self._stored.borrowed if entry.path not in own)
+        self._stored = changed(
+            self._stored, step=step, own=entries, borrowed=borrowed, live=tuple(cut.marks.live)
+        )
+        self._policy = changed(self._policy, stored=cut.state_files())
+        self._inexact = cut.inexact
+        self._is_doubtful = cut.marks.state is SaveState.DOUBTFUL
+        with suppress(OSError):  # After a restart, the agent then compares with an older one.
+            self._stored.write(self._directories)
 
-    def _relocatable(self, entry: FileRef) -> FileRef:
-        """Make an absolute link into the directory relative: the next attempt has another path."""
-        if not Path(entry.symlink).is_relative_to(self._tree.root):
-            return entry
-        parent = (self._tree.root / entry.path).parent
-        return changed(entry, symlink=os.path.relpath(entry.symlink, parent))
+
+def _with_remedy(error: Exception) -> str:
+    if isinstance(error, RefusedError):
+        return f"{error} (checkpoint.ignore leaves files out)"
+    return str(error)

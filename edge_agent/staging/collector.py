@@ -79,7 +79,7 @@ class Collector:
                 saved, condition = await home.save_final(request.snapshot)
                 result = changed(result, conditions=(condition,))
             else:
-                snapshotter = self._checkpoints.for_run(key, request.slot)
+                snapshotter = self._checkpoints.for_run(request.snapshot)
                 saved, warnings = await snapshotter.upload_final(request.snapshot, request.end)
             result = changed(result, saved=saved)
             if saved is not None:

@@ -22,6 +22,7 @@ from edge_agent.domain.events import (
     StagingFailed,
 )
 from edge_agent.domain.frameworks import missing_last_ckpt
+from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cache import BlobCache
 from edge_agent.run_files.directories import Directories
@@ -33,12 +34,13 @@ from edge_agent.run_files.progress import (
     TransferWatch,
     current_watch,
 )
-from edge_agent.run_files.results import mark_staged
+from edge_agent.run_files.results import FindWork, mark_staged
 from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.run_files.snapshot_tree import moved, prefix_of, without_outputs
 from edge_agent.run_files.steps import Prepared, StagingContext, StagingStep
 from edge_agent.run_files.tree_pool import TreePool
-from edge_agent.staging.checkpoints import Restored
 from edge_agent.staging.home_restore import HomeRestorer
+from edge_agent.staging.snapshot_restore import Restored, SnapshotWriter
 from edge_agent.staging.time_limit import with_time_limit
 from edge_agent.supervisor.masking import mask_text
 from intertie.base.logs import logger
@@ -46,13 +48,20 @@ from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
-from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest, merge_trees, tree_size
+from intertie.model.manifest import (
+    MAX_BYTES,
+    OUTPUTS_PREFIX,
+    WORK_PREFIX,
+    Manifest,
+    decode_manifest,
+    merge_trees,
+    tree_size,
+)
 from intertie.model.outputs import OutputPatterns
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
-from intertie.tree.reader import TreeReader
 
 _DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
 _BAD_FILES = frozenset({Reason.INVALID_FIELD, Reason.TOO_LARGE})
@@ -80,7 +89,9 @@ class Stager:
         steps: Sequence[StagingStep],
         limit_ms: int,
         is_attached: Callable[[], bool],
+        find_work: FindWork,
     ) -> None:
+        self._find_work = find_work
         self._limit_ms = limit_ms
         self._is_attached = is_attached
         self._steps = steps
@@ -221,20 +232,27 @@ class Stager:
         with stager:
             trees = [await stager.expand(rank.files) for rank in ranks]
             own_trees = trees[: len(_own_manifests(snapshot, run.command))]
-            own = await asyncio.to_thread(merge_trees, own_trees)
+            own = await asyncio.to_thread(_merge_own, own_trees, run.command)
             files = own
             if len(trees) > 1 or not own:
-                shared = await asyncio.to_thread(_without_shards, trees, run.command)
+                shared = await asyncio.to_thread(_shared_files, trees, run.command)
                 files = await asyncio.to_thread(merge_trees, [own, *shared])
             restored = Restored(
                 step=snapshot.step,
                 own=tuple(own),
                 borrowed=tuple(set(files) - set(own)),
-                provisional=any(rank.provisional for rank in ranks),
+                live=tuple(
+                    {path for rank in ranks for path in rank.live} & {f.path for f in files}
+                ),
             )
             max_bytes = await asyncio.to_thread(_space_for, run, restored, len(trees))
-            await stager.write(Path(run.directories.checkpoint), files, run.uid, max_bytes)
-            return await _add_last_ckpt(run, restored, stager, max_bytes)
+            work = await asyncio.to_thread(self._find_work, run.command, run.directories, run.uid)
+            writer = SnapshotWriter(work, stager, max_bytes)
+            if run.command.checkpoint is not None and run.command.checkpoint.is_inherited:
+                warnings = await asyncio.to_thread(writer.replaced_uploads, files)
+                restored = changed(restored, warnings=warnings)
+            await writer.write(files)
+            return await _add_last_ckpt(restored, writer, run.command)
 
 
 def _out_of_space(request: Stage, why: str) -> StagingFailed:
@@ -243,24 +261,24 @@ def _out_of_space(request: Stage, why: str) -> StagingFailed:
     return StagingFailed(key=request.key, message=message, evidence=Evidence.STAGING_SPACE)
 
 
-async def _add_last_ckpt(
-    run: StagingContext, restored: Restored, stager: FileStager, max_bytes: int
-) -> Restored:
+async def _add_last_ckpt(restored: Restored, writer: SnapshotWriter, start: StartRun) -> Restored:
     """Without `last.ckpt`, Lightning's `ckpt_path="last"` starts from the beginning."""
-    root = Path(run.directories.checkpoint)
 
     def is_from_lightning(entry: FileRef) -> bool:
-        return _LIGHTNING_KEY in TreeReader(root).read(entry, 0, _LIGHTNING_HEAD_BYTES)
+        return _LIGHTNING_KEY in writer.reader.read(entry, 0, _LIGHTNING_HEAD_BYTES)
 
-    files = (*restored.own, *restored.borrowed)
+    files = await asyncio.to_thread(without_outputs, (*restored.own, *restored.borrowed), start)
     source, copies = await asyncio.to_thread(missing_last_ckpt, files, is_from_lightning)
     if not copies:
         return restored
-    await stager.write(root, copies, run.uid, max_bytes)
+    await writer.write(copies)
     return changed(
         restored,
         borrowed=(*restored.borrowed, *copies),
-        warnings=(f"the snapshot had no last.ckpt, so {source!r} was copied to that name",),
+        warnings=(
+            *restored.warnings,
+            f"the snapshot had no last.ckpt, so {quoted([source])} was copied to that name",
+        ),
     )
 
 
@@ -276,16 +294,35 @@ def _manifests_to_restore(snapshot: Snapshot, start: StartRun) -> list[str]:
     return [*own, *(digest for digest in dict.fromkeys(others) if digest not in own)]
 
 
-def _without_shards(trees: list[list[FileRef]], start: StartRun) -> list[list[FileRef]]:
+def _merge_own(trees: list[list[FileRef]], start: StartRun) -> list[FileRef]:
+    """Where the outputs of a removed rank conflict, they move to `rank-N/`, as in a download."""
+    merged = merge_trees(trees)
+    kept = {(entry.path, entry.sha256) for entry in merged}
+    renamed = []
+    for number, tree in enumerate(trees[1:], 1):
+        saves = set(without_outputs(tree, start))
+        for entry in tree:
+            if entry.is_file and entry not in saves and (entry.path, entry.sha256) not in kept:
+                prefix = prefix_of(entry.path)
+                rank = start.rank + number * start.nodes
+                renamed.append(moved(entry, prefix, f"{OUTPUTS_PREFIX}rank-{rank}/"))
+    return merge_trees([merged, renamed]) if renamed else merged
+
+
+def _shared_files(trees: list[list[FileRef]], start: StartRun) -> list[list[FileRef]]:
     """Return the files of each rank that other ranks may need. Blocks.
 
     Names do not tell: `torch.distributed.checkpoint` puts shared tensors into any rank's file.
     """
+    trees = [without_outputs(tree, start) for tree in trees]
     if not start.checkpoint_shards:
         return trees
     shards = OutputPatterns(start.checkpoint_shards, _MAX_MATCH_STEPS)
     try:
-        return [[entry for entry in tree if not shards.selects(entry.path)] for tree in trees]
+        return [
+            [f for f in tree if not shards.selects(f.path.removeprefix(WORK_PREFIX))]
+            for tree in trees
+        ]
     except IntertieError:  # Matching takes too long, and restoring more files is always correct.
         _log.warning("checkpoint.shards has too many globs for this snapshot", task=start.task)
         return trees

@@ -15,7 +15,14 @@ from intertie.formats.specfile import parse_spec
 from intertie.model.lending import Quantity
 from intertie.model.money import Money
 from intertie.model.retry import RetryLimits
-from intertie.model.spec import Budget, CheckpointSpec, Estimate, Gang, Residency, RestoreScope
+from intertie.model.spec import (
+    Budget,
+    CheckpointSpec,
+    Estimate,
+    Gang,
+    Residency,
+    RestoreScope,
+)
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.pool import PoolClient
@@ -85,6 +92,25 @@ async def test_a_file_that_was_open_when_its_writer_died_does_not_replace_a_good
     await evict(each_cluster, task)
     assert await output(each_user, task) == ["good"]
     assert "'last.pt' was incomplete" in (await each_user.wait(task)).runs[1].message
+
+
+async def test_outputs_and_paths_follow_the_task_and_other_files_do_not(
+    each_cluster: RealCluster, each_user: User
+) -> None:
+    script = """
+    exec 3>> $INTERTIE_OUTPUT_DIR/rows; echo row$INTERTIE_RUN >&3
+    [ $INTERTIE_RUN = 2 ] && { cat $INTERTIE_OUTPUT_DIR/rows; find . -type f | sort; exit; }
+    mkdir out; echo x | tee out/state out/a.cache best.pt clone; echo ready; sleep 600
+    """
+    task = await each_user.submit(
+        script,
+        checkpoint=CheckpointSpec(paths=("out",), ignore=("*.cache",)),
+        outputs=("rows", "best.pt"),
+    )
+    await each_user.wait_for_log(task, b"ready")
+    await evict(each_cluster, task)
+    assert await output(each_user, task) == ["row1", "row2", "./best.pt", "./out/state"]
+    assert (await each_user.wait(task)).state is TaskState.SUCCEEDED
 
 
 async def test_every_rank_finds_the_newest_files_of_all_ranks(
@@ -259,7 +285,7 @@ torch.save = slow_save
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("framework", "step", "message"),
-    [("lightning", 10, "had no last.ckpt"), ("trainer", 0, "incomplete 'checkpoint-10/")],
+    [("lightning", 10, "had no last.ckpt"), ("trainer", 0, "checkpoint: 'checkpoint-10/")],
 )
 async def test_a_framework_is_evicted_between_the_files_of_its_first_save(
     cluster: RealCluster, user: User, framework: str, step: int, message: str
@@ -321,5 +347,5 @@ async def test_the_recipe_for_a_script_with_its_own_directory_survives_a_reclaim
     await cli(cluster, "task", "outputs", task.id, "--download", tmp_path / "result")
     await cli(cluster, "task", "checkpoint", task.id, "--download", tmp_path / "last")
     assert (tmp_path / "result/out/ckpt.pt").read_bytes() == (
-        tmp_path / "last/ckpt.pt"
+        tmp_path / "last/work/out/ckpt.pt"
     ).read_bytes()

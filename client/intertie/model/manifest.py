@@ -44,12 +44,12 @@ _MAX_LINK_BYTES = 4095
 class Manifest(Value, frozen=True, kw_only=True):
     """The entries of a tree.
 
-    `provisional` is true if the task may still have been writing when the snapshot was taken.
+    `live` names the logs and databases of a snapshot, which are no part of a save.
     A file whose digest is in `chunks` has no blob of its own.
     """
 
     files: tuple[FileRef, ...]
-    provisional: bool = False
+    live: tuple[str, ...] = ()
     chunks: ChunkLists = msgspec.field(default_factory=dict)
 
     @property
@@ -79,8 +79,8 @@ def encode_manifest(manifest: Manifest) -> bytes:
     body: dict[str, object] = {"files": files, "version": VERSION}
     if manifest.chunks:
         body |= {"chunks": manifest.chunks, "version": CHUNKED_VERSION}
-    if manifest.provisional:
-        body["provisional"] = True
+    if manifest.live:
+        body["live"] = manifest.live
     return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
@@ -96,7 +96,7 @@ def decode_manifest(data: bytes) -> Manifest:
         body = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise invalid("manifest", f"is not valid JSON: {error}") from None
-    if not isinstance(body, dict) or set(body) - {"provisional", "chunks"} != {"files", "version"}:
+    if not isinstance(body, dict) or set(body) - {"live", "chunks"} != {"files", "version"}:
         raise invalid("manifest", "must be an object with the keys files and version")
     version = CHUNKED_VERSION if "chunks" in body else VERSION
     if body["version"] != version:
@@ -109,7 +109,10 @@ def decode_manifest(data: bytes) -> Manifest:
     for field, problem in tree_errors(files):
         raise invalid(f"manifest.files{field}", problem)
     chunks = _chunk_lists(body.get("chunks", {}), files)
-    return Manifest(files=files, provisional=bool(body.get("provisional")), chunks=chunks)
+    live = body.get("live", [])
+    if not isinstance(live, list) or not all(isinstance(path, str) for path in live):
+        raise invalid("manifest.live", "must be a list of paths")
+    return Manifest(files=files, live=tuple(live), chunks=chunks)
 
 
 def _chunk_lists(body: object, files: Sequence[FileRef]) -> ChunkLists:

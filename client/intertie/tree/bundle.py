@@ -24,6 +24,8 @@ MAX_UNBUNDLED = 64
 SMALL_BYTES = 256 << 10
 AVERAGE_BYTES = 32 << 20
 """The average size of the bundles of one tree."""
+_MAX_FACTOR = 8
+"""A bundle ends at this multiple of the average, whatever its paths are."""
 _CHUNK_BYTES = 1 << 20
 
 
@@ -74,7 +76,10 @@ class Bundle:
 
 
 def bundle_small_files(
-    tree: TreeReader, entries: Sequence[FileRef], keep: Container[str] = ()
+    tree: TreeReader,
+    entries: Sequence[FileRef],
+    keep: Container[str] = (),
+    average_bytes: int = AVERAGE_BYTES,
 ) -> tuple[list[FileRef], list[Bundle]]:
     """Return a shorter list of entries, and the bundles that it refers to. Raises as `Bundle`.
 
@@ -85,11 +90,15 @@ def bundle_small_files(
     if len(small) <= MAX_UNBUNDLED:
         return list(entries), []
     groups: list[list[FileRef]] = [[]]
+    size = 0
     for entry in entries:
         if entry.path in small:
             groups[-1].append(entry)
-            if zlib.crc32(entry.path.encode()) % AVERAGE_BYTES < entry.size:
+            size += entry.size
+            is_boundary = zlib.crc32(entry.path.encode()) % average_bytes < entry.size
+            if is_boundary or size > _MAX_FACTOR * average_bytes:
                 groups.append([])
+                size = 0
     bundles = [Bundle(tree, group) for group in groups if group]
     return [*(b.ref for b in bundles), *(e for e in entries if e.path not in small)], bundles
 

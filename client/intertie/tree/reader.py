@@ -75,7 +75,11 @@ class TreeReader:
                 selected, is_empty = _list_directory(fd, prefix, select, max_entries, pace)
                 for name, path in selected:
                     pace()
-                    status = os.stat(name, dir_fd=fd, follow_symlinks=False)
+                    try:
+                        status = os.stat(name, dir_fd=fd, follow_symlinks=False)
+                    except FileNotFoundError:
+                        skipped.append(f"{path!r} was deleted meanwhile")
+                        continue
                     if problem := self.problem(path, status):
                         skipped.append(problem)
                         continue
@@ -208,12 +212,17 @@ def broken_links(entries: Sequence[FileRef], pace: Pace = lambda: None) -> list[
     return list(filter(is_broken, links.values()))
 
 
+def portable_mtime(status: os.stat_result) -> int:
+    """Return a modification time (ns) within the range of `FileRef.mtime_ns`."""
+    return min(max(status.st_mtime_ns, 1), 2**63 - 1)
+
+
 def _file_entry(path: str, status: os.stat_result, inodes: dict[tuple[int, int], str]) -> FileRef:
     first = inodes.setdefault((status.st_dev, status.st_ino), path) if status.st_nlink > 1 else path
     return FileRef(
         path=path,
         size=status.st_size,
         mode=status.st_mode & 0o777 | stat.S_IRUSR,
-        mtime_ns=min(max(status.st_mtime_ns, 1), 2**63 - 1),
+        mtime_ns=portable_mtime(status),
         hardlink="" if first == path else first,
     )

@@ -31,7 +31,6 @@ from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.inputs import HTTPS
 from intertie.model.units import format_size
-from intertie.tree.bundle import Bundle
 from intertie.tree.reader import RefusedError, TreeReader
 
 THREADS = 8
@@ -191,11 +190,9 @@ class Transfer:
             with suppress(FileNotFoundError, exceptions.PermissionDeniedError):
                 if store.head(key)["size"] == each.size:
                     return
-        tree, chunks = TreeReader(Path(job.root), job.uid), iter([each.data])
+        tree, chunks = TreeReader(Path(job.root), job.uid), map(self._counted, [each.data])
         if each.file is not None:
             chunks = map(self._counted, _verified(each, partial(tree.read, each.file)))
-        elif each.bundle:
-            chunks = map(self._counted, _verified(each, Bundle(tree, each.bundle).read))
         part_bytes = max(8 * CHUNK_BYTES, each.size // _MAX_PARTS)
         if each.size <= part_bytes:
             store.put(key, b"".join(chunks), use_multipart=False)

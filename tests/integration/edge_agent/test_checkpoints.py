@@ -1,8 +1,19 @@
 """Checkpoint snapshots of real tasks, while they run and after they stop."""
 
+import sqlite3
+from contextlib import closing
 from itertools import pairwise
+from pathlib import Path
 
+import pytest
+
+from edge_agent.domain import snapshot
+from edge_agent.staging import snapshot_cut, snapshot_timing
+from intertie.model.agent_session import AgentRunUpdate, StartRun
+from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import decode_manifest
+from intertie.model.run_conditions import ConditionKind, find_condition
+from intertie.model.task import SaveState
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.waiting import eventually
 
@@ -91,5 +102,98 @@ async def test_offer_without_verdict_is_resent(site: Site, agent: Agent) -> None
     await eventually(lambda: len(site.region.record(command).offers) >= 2)
     site.region.commits_checkpoints = True
     assert (await site.region.committed(command, 1)).step == 1
+    site.region.stop_run("n1", command)
+    await site.region.ended(command)
+
+
+DATABASE = """
+import itertools, os, sqlite3, time
+rows = open(os.environ["INTERTIE_OUTPUT_DIR"] + "/rows", "a", buffering=1)
+database = sqlite3.connect(os.environ["INTERTIE_CHECKPOINT_DIR"] + "/study")
+database.executescript("pragma synchronous=off; pragma journal_mode=MODE; create table t(n, data)")
+for n in itertools.count():
+    print(n, file=rows)
+    with database:
+        database.execute("insert into t values (?, randomblob(500))", (n,))
+    time.sleep(0.002)
+"""
+
+
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+async def test_a_busy_database_is_saved_with_the_outputs_that_it_counts(
+    site: Site, agent: Agent, tmp_path: Path, mode: str
+) -> None:
+    command = site.python(DATABASE.replace("MODE", mode), checkpoint_interval_ms=100)
+    site.region.send("n1", command)
+    ref = await site.region.committed(command, 3)
+    site.region.stop_run("n1", command)
+    for entry in decode_manifest(await site.region.blobs.get(ref.manifest, 1 << 20)).files:
+        content = await site.region.blobs.get(entry.sha256, CHUNK_BYTES)
+        (tmp_path / Path(entry.path).name).write_bytes(content)
+    with closing(sqlite3.connect(tmp_path / "study")) as database:
+        assert database.execute("pragma integrity_check").fetchall() == [("ok",)]
+        (count,) = database.execute("select count(*) from t").fetchone()
+    assert 0 < count <= len((tmp_path / "rows").read_text().split())
+    await site.region.ended(command)
+
+
+def reported(site: Site, kind: ConditionKind) -> str:
+    updates = [each for each in site.region.received if isinstance(each, AgentRunUpdate)]
+    condition = find_condition(updates[-1].conditions, kind) if updates else None
+    return condition.detail if condition else ""
+
+
+STAGES = """
+import os, time
+def wait(name):
+    while not os.path.exists(os.environ["INTERTIE_WORK_DIR"] + "/" + name):
+        time.sleep(0.02)
+os.chdir(os.environ["INTERTIE_CHECKPOINT_DIR"])
+open("config", "w").write("{}")
+wait("save")
+open("model", "wb").write(os.urandom(9 << 20))
+wait("change")
+"""
+
+
+async def start_with_a_save(site: Site, agent: Agent, then: str, interval_ms: int) -> StartRun:
+    command = site.python(
+        STAGES + then, checkpoint_interval_ms=interval_ms, checkpoint_settle_ms=300
+    )
+    site.region.send("n1", command)
+    for step, name in enumerate(["save", "change"], 1):
+        await site.region.committed(command, step)
+        agent.directory(command).joinpath("work", name).touch()
+    return command
+
+
+async def test_the_first_save_does_not_wait_for_the_interval_and_a_slow_one_is_reported(
+    site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_timing, "_BEHIND_MS", 100)
+    slow = 'file = open("model", "wb", 0); file.write(b"half"); time.sleep(600)'
+    command = await start_with_a_save(site, agent, slow, 3_600_000)
+    await eventually(
+        lambda: "'model' was incomplete" in reported(site, ConditionKind.CHECKPOINT_BEHIND)
+    )
+    site.region.stop_run("n1", command)
+    await site.region.ended(command)
+    last = site.region.record(command).offers[-1]
+    assert (last.state, last.full_size) == (SaveState.INCOMPLETE, len("{}half"))
+
+
+async def test_a_large_file_that_changes_in_place_is_reported_and_its_snapshot_stays(
+    site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_cut, "MAX_COPIED_BYTES", 1 << 20)
+    monkeypatch.setattr(snapshot, "MAX_PAUSE_MS", 100)
+    busy = (
+        'fd = os.open("model", os.O_RDWR)\nwhile os.pwrite(fd, os.urandom(8), 0): time.sleep(0.001)'
+    )
+    command = await start_with_a_save(site, agent, busy, 100)
+    await eventually(
+        lambda: "checkpoint.ignore" in reported(site, ConditionKind.CHECKPOINT_FAILING)
+    )
+    assert {offer.step for offer in site.region.record(command).offers} == {1, 2}
     site.region.stop_run("n1", command)
     await site.region.ended(command)

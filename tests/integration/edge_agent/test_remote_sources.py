@@ -19,6 +19,7 @@ from edge_agent.data.worker import transfer
 from edge_agent.data.worker.sources import Sources
 from edge_agent.data.worker.transfer import Transfer
 from edge_agent.data.worker.web import WebFile
+from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.sources import Bytes, task_files
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
@@ -174,12 +175,14 @@ async def test_old_snapshots_are_deleted_but_not_their_shared_files(tmp_path: Pa
             stored.update(each.uri for each in job.objects)
             stored.difference_update(job.delete)
 
-    snapshots = S3Snapshots(cast(Transfers, cast(Any, Bucket())), TreeReader(tmp_path))
+    snapshots = S3Snapshots(cast(Transfers, cast(Any, Bucket())))
     command = changed(CoreHarness().command(), checkpoint_uri="s3://bucket/")
     for step, now_ms in enumerate([0, 1, 2, 3, 4, KEPT_MS + 3]):
         refs = [FileRef(path="config", sha256="same"), FileRef(path="w", sha256=f"step{step}")]
         files = task_files(TreeReader(tmp_path), refs)
-        await snapshots.upload(command, Bytes(bytes([step])), files, [], now_ms, logs_only=False)
+        await snapshots.upload(
+            command, SnapshotReader(tmp_path), Bytes(bytes([step])), files, now_ms, logs_only=False
+        )
         assert any("step0" in uri for uri in stored) == (now_ms < KEPT_MS)
     blobs = {uri.rpartition("/")[2] for uri in stored if "manifests" not in uri}
     assert blobs == {"same", "step1", "step2", "step3", "step4", "step5"}

@@ -1,97 +1,143 @@
-"""Which states of a checkpoint directory are saved. Every decision is made at NOW."""
+"""Which files of a checkpoint directory are restored. Every decision is made at NOW.
+
+test_write_patterns.py covers whole programs.
+"""
 
 import math
 
 import pytest
 
+from edge_agent.domain.file_history import Content, ObservedFile
 from edge_agent.domain.frameworks import missing_last_ckpt
-from edge_agent.domain.snapshot import FileSelection, ObservedFile, RunEnding, SnapshotPolicy
+from edge_agent.domain.snapshot import (
+    MAX_PAUSE_MS,
+    DirectoryState,
+    RunEnding,
+    SnapshotMarks,
+    SnapshotPolicy,
+)
 from intertie.base.values import changed
 from intertie.model.spec import FileRef
+from intertie.model.task import SaveState
 
-OLD, RECENT, NOW = 1_000, 9_900, 10_000
-POLICY = SnapshotPolicy(settle_ms=2_000, has_good=True)
+FIRST, OLD, RECENT, NOW = 10, 1_000, 9_900, 10_000
 TERMINATED = RunEnding(at_ms=NOW + 500, code=None, signal=15, stopped_ms=NOW)
+EARLIER = "the earlier snapshot"
 
 
-def file(path: str, at_ms: int, intact: bool | None = None, open_until: float = 0) -> ObservedFile:
-    entry = FileRef(path=path, size=100)
-    return ObservedFile(entry=entry, changed_ms=at_ms, intact=intact, closed_ms=open_until)
+def file(
+    path: str, at_ms: int, intact: bool | None = None, open_until: float = 0, size: int = 100
+) -> ObservedFile:
+    entry = FileRef(path=path, size=size)
+    new = ObservedFile(entry=entry, changed_ms=at_ms, first_ms=at_ms, seen_ms=at_ms + 150)
+    return changed(new, intact=intact, opened_ms=at_ms if open_until else 0, closed_ms=open_until)
+
+
+def again(new: ObservedFile) -> ObservedFile:
+    return changed(new, versions=2, first_ms=FIRST, earlier_ms=(FIRST,), earlier_size=100)
 
 
 def link(path: str, target: str) -> ObservedFile:
-    return ObservedFile(entry=FileRef(path=path, symlink=target), changed_ms=RECENT)
+    return again(ObservedFile(entry=FileRef(path=path, symlink=target), changed_ms=RECENT + 1))
 
 
-def paths(selection: FileSelection) -> str:
-    return " ".join(f.entry.path for f in selection.files or ())
+def marks(
+    files: list[ObservedFile],
+    end: RunEnding | None = None,
+    *,
+    in_gang: bool = False,
+    at_ms: int = NOW,
+) -> SnapshotMarks:
+    """The stored snapshot has the files that were first written around FIRST."""
+    stored = [each for each in files if 0 < each.first_ms <= FIRST + 1]
+    policy = SnapshotPolicy(settle_ms=2_000, stored=stored, in_gang=in_gang)
+    directory = DirectoryState(at_ms=at_ms, files=files)
+    return policy.while_running(directory) if end is None else policy.after_exit(directory, end)
 
 
-STEP = [file("step1/a", OLD), file("step1/b", OLD)]
+def restored(files: list[ObservedFile], result: SnapshotMarks) -> str:
+    """Return the paths, followed by `?` if the snapshot is doubtful."""
+    assert result.is_settled != bool(result.reason)
+    if result.state is SaveState.INCOMPLETE:
+        return EARLIER
+    paths = " ".join(each.path for each in files if each.path not in result.unfinished)
+    return paths + "?" * (result.state is SaveState.DOUBTFUL)
+
+
+STEP = [file("step1/a", FIRST), file("step1/b", FIRST)]
+LOG = changed(file("log", NOW, open_until=math.inf), content=Content.LINES)
 
 
 @pytest.mark.parametrize(
-    ("files", "saved"),
+    ("files", "expected"),
     [
         ([file("a", OLD), file("b", OLD)], "a b"),
-        ([file("a", RECENT, True), file("b", OLD, True)], ""),
-        ([file("a", RECENT, True)], "a"),
-        ([file("hparams", OLD), file("last.ckpt", RECENT, True)], "hparams last.ckpt"),
+        ([file("a", RECENT, True), file("b", OLD, True)], "a b?"),
+        ([again(file("a", RECENT, True)), file("b", FIRST + 1, True)], EARLIER),
+        ([again(file("last", RECENT, True)), file("best", FIRST + 1, True)], "last best"),
+        ([file("hparams", 1), again(file("last.ckpt", RECENT, True))], "hparams last.ckpt"),
         ([file("a", OLD, False)], ""),
         ([file("a", OLD, open_until=math.inf)], ""),
-        ([file("a", OLD, open_until=RECENT)], ""),
+        ([file("a", OLD, open_until=RECENT)], "a?"),
+        ([again(file("a", OLD, open_until=math.inf))], EARLIER),
         ([file("a", OLD), file("a.tmp", NOW, open_until=math.inf)], "a"),
-        ([file("a", OLD), file("x.tfevents", NOW, open_until=math.inf)], "a x.tfevents"),
+        ([file("config", FIRST), file("a", RECENT), file("b", NOW, False)], "config"),
+        ([file("a", OLD), LOG], "a log"),
         ([*STEP, file("step2/a", OLD)], "step1/a step1/b"),
         ([file("step1/a", OLD), file("step2/a", RECENT)], "step1/a step2/a"),
-        ([file("e.ckpt", RECENT, True), link("last.ckpt", "e.ckpt")], "e.ckpt last.ckpt"),
-        ([file("epoch=0.ckpt", RECENT, True)], ""),
-        ([file("epoch=0.ckpt", OLD, True)], "epoch=0.ckpt"),
-        (
-            [file("epoch=0.ckpt", RECENT, True), file("last.ckpt", RECENT, True)],
-            "epoch=0.ckpt last.ckpt",
-        ),
         ([*STEP, link("latest", "step1")], "step1/a step1/b latest"),
-        ([*STEP, file("step2/a", RECENT), link("latest", "step2")], ""),
+        ([*STEP, file("step2/a", RECENT), link("latest", "step2")], EARLIER),
+        ([file("m-1-of-3", OLD), file("m-2-of-3", RECENT)], "m-1-of-3 m-2-of-3?"),
     ],
 )
-def test_running_task_saves_only_complete_files(files: list[ObservedFile], saved: str) -> None:
-    assert paths(POLICY.while_running(files, NOW, 0)) == saved
+def test_a_running_task(files: list[ObservedFile], expected: str) -> None:
+    assert restored(files, marks(files)) == expected
 
 
 @pytest.mark.parametrize(
-    ("observed", "end", "is_saved"),
+    ("observed", "end", "is_restored"),
     [
-        (file("a", RECENT), RunEnding(at_ms=NOW, code=0), True),
+        (file("a", RECENT, size=50), RunEnding(at_ms=NOW, code=0), True),
         (file("a", RECENT), RunEnding(at_ms=NOW, code=1), True),
         (file("a", RECENT, False), RunEnding(at_ms=NOW, code=1), False),
-        (file("a", RECENT), RunEnding(at_ms=NOW, code=137), False),
-        (file("a", OLD), TERMINATED, True),
-        (file("a", RECENT), TERMINATED, False),
+        (file("a", RECENT, size=99), RunEnding(at_ms=NOW, code=137), False),
+        (file("a", RECENT, size=8192), TERMINATED, False),
+        (file("a", RECENT), TERMINATED, True),
+        (file("a", OLD, size=50), TERMINATED, True),
         (file("a", OLD, open_until=NOW + 1), TERMINATED, False),
         (file("a", OLD, open_until=NOW + 1), changed(TERMINATED, code=0, signal=0), False),
-        (file("a", NOW + 400), TERMINATED, True),
-        (file("a", NOW + 400), changed(TERMINATED, forced=True), False),
+        (file("a", NOW + 400, size=50), TERMINATED, True),
+        (file("a", NOW + 400, size=50), changed(TERMINATED, forced=True), False),
         (file("a", NOW + 400), changed(TERMINATED, at_ms=NOW + 9_000, forced=True), True),
     ],
 )
-def test_ended_task_saves_only_complete_files(
-    observed: ObservedFile, end: RunEnding, is_saved: bool
-) -> None:
-    selection = POLICY.after_exit([observed], end, 0)
-    assert bool(selection.files) == is_saved
-    assert bool(selection.warning) != is_saved
+def test_an_ended_task(observed: ObservedFile, end: RunEnding, is_restored: bool) -> None:
+    files = [again(observed)]
+    assert restored(files, marks(files, end)) == ("a" if is_restored else EARLIER)
 
 
-def test_first_snapshot_is_provisional_if_unsettled() -> None:
-    files = [file("a", RECENT), file("b", RECENT, open_until=NOW + 1)]
-    selection = changed(POLICY, has_good=False).after_exit(files, TERMINATED, 0)
-    assert (paths(selection), selection.provisional) == ("a", True)
+def test_a_stored_configuration_does_not_outrank_a_doubtful_first_save() -> None:
+    files = [file("config", FIRST), file("a", RECENT)]
+    assert restored(files, marks(files, TERMINATED)) == "config a?"
+
+
+def test_a_long_pause_ends_the_wait_for_a_usual_file_but_not_for_a_torn_one() -> None:
+    for files, expected in (
+        ([again(file("a", OLD)), file("b", FIRST + 1)], "a b?"),
+        ([again(file("a", OLD, open_until=math.inf, size=50))], EARLIER),
+    ):
+        assert restored(files, marks(files, at_ms=NOW + MAX_PAUSE_MS)) == expected
+
+
+def test_a_save_that_was_deleted_before_the_next_one_is_not_replaced() -> None:
+    policy = SnapshotPolicy(settle_ms=2_000, stored=STEP)
+    directory = DirectoryState(at_ms=NOW, files=[LOG], deleted=STEP, deleted_ms=OLD)
+    assert policy.after_exit(directory, TERMINATED).state is SaveState.INCOMPLETE
 
 
 def test_gang_rank_does_not_omit_partial_step() -> None:
     files = [*STEP, file("step2/a", RECENT)]
-    assert changed(POLICY, in_gang=True).after_exit(files, TERMINATED, 0).files is None
+    assert restored(files, marks(files, TERMINATED, in_gang=True)) == EARLIER
 
 
 SAVES = {
@@ -106,13 +152,11 @@ SAVES = {
 @pytest.mark.parametrize("in_gang", [False, True])
 @pytest.mark.parametrize("framework", SAVES)
 def test_no_pause_within_a_first_save_makes_it_complete(framework: str, in_gang: bool) -> None:
-    policy = changed(POLICY, has_good=False, in_gang=in_gang)
     files = [file(f"checkpoint-5/{name}", OLD + n) for n, name in enumerate(SAVES[framework])]
     for count in range(1, len(files)):
-        assert SAVES[framework][-1] in policy.while_running(files[:count], NOW, 0).warning
-        for end in (TERMINATED, RunEnding(at_ms=NOW, code=1)):
-            assert not policy.after_exit(files[:count], end, 0).files
-    assert policy.while_running(files, NOW, 0).files == tuple(files)
+        for end in (None, TERMINATED, RunEnding(at_ms=NOW, code=1)):
+            assert len(marks(files[:count], end, in_gang=in_gang).unfinished) == count
+    assert marks(files, in_gang=in_gang).is_settled
 
 
 @pytest.mark.parametrize(
@@ -127,7 +171,7 @@ def test_no_pause_within_a_first_save_makes_it_complete(framework: str, in_gang:
     ],
 )
 def test_only_a_save_in_progress_is_waited_for(files: list[ObservedFile], is_saved: bool) -> None:
-    assert POLICY.while_running(files, NOW, 0).files == (tuple(files) if is_saved else None)
+    assert marks(files).is_settled == is_saved
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """A run's `resources.disk` bounds its snapshots, however short its checkpoint interval is."""
 
 import asyncio
-import hashlib
+from contextlib import nullcontext
 from itertools import count
 from pathlib import Path
 from unittest.mock import MagicMock, Mock
@@ -16,13 +16,13 @@ from edge_agent.domain.events import (
     TakeSnapshot,
 )
 from edge_agent.run_files.directories import RunDirectories
-from edge_agent.staging import checkpoints
+from edge_agent.run_files.results import WorkDirectory
+from edge_agent.staging import checkpoints, snapshot_upload
 from edge_agent.staging.checkpoints import Snapshotter
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.model.agent_session import OUT_OF_STEP, AgentLease, CheckpointOffer, CheckpointVerdict
-from intertie.model.manifest import Manifest, encode_manifest
 from intertie.tree.reader import TreeReader
 from serverlib.runtime.effects import Tick
 from tests.support.edge_agent import TASK, CoreHarness, key_of
@@ -89,6 +89,15 @@ def test_an_offer_has_its_period_on_the_clock_of_the_region(
     assert (offer.valid_from_ms, offer.valid_until_ms) == (region_ms, region_ms + 1_000)
 
 
+def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapshotter:
+    """Return one whose uploads all fail."""
+    work = WorkDirectory(directories=directories, tree=TreeReader(Path(directories.work)))
+    blobs = Mock(upload=Mock(side_effect=OSError))
+    uploader = snapshot_upload.SnapshotUploader(request.command, blobs, Mock())
+    frozen = Mock(return_value=nullcontext(lambda: True))
+    return Snapshotter(request, work, uploader, SystemClock(), MagicMock(), frozen, Mock())
+
+
 async def test_useless_hashing_is_followed_by_a_rest(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -97,8 +106,7 @@ async def test_useless_hashing_is_followed_by_a_rest(
         Path(path).mkdir()
     state = Path(directories.checkpoint, "state")
     state.write_bytes(content)
-    (entry,) = TreeReader(state.parent).with_digests(TreeReader(state.parent).scan().entries)
-    offered = hashlib.sha256(encode_manifest(Manifest(files=(entry,)))).hexdigest()
+    Path(directories.out).mkdir()
     rests_s: list[float] = []
 
     async def sleep(seconds: float) -> None:
@@ -106,10 +114,10 @@ async def test_useless_hashing_is_followed_by_a_rest(
         await asyncio.sleep(0)
 
     monkeypatch.setattr(checkpoints, "asyncio", Mock(wraps=asyncio, sleep=sleep))
-    monkeypatch.setattr(checkpoints, "time", Mock(thread_time=count(step=7).__next__))
-    snapshotter = Snapshotter(directories, None, Mock(), Mock(), SystemClock(), MagicMock())
+    monkeypatch.setattr(snapshot_upload, "time", Mock(thread_time=count(step=7).__next__))
     command = start_command(TASK, ["true"], cpu=500, checkpoint_settle_ms=1)
-    request = TakeSnapshot(key_of(command), 0, 1, command, offered)
+    request = TakeSnapshot(key_of(command), 0, 1, command, "")
+    snapshotter = snapshotter_of(request, directories)
     uploading = asyncio.create_task(snapshotter.upload_next(request))
     try:
         await eventually(lambda: 140 in rests_s)  # 7 s are a tenth of half a core for 140 s.
@@ -128,12 +136,12 @@ async def test_a_directory_with_too_many_files_is_reported(
     directories = RunDirectories(str(tmp_path))
     for name in "abc":
         Path(directories.checkpoint, name).mkdir(parents=True)
-    snapshotter = Snapshotter(directories, None, Mock(), Mock(), SystemClock(), MagicMock())
     command = start_command(TASK, ["true"])
     request = TakeSnapshot(key_of(command), 0, 0, command, "")
+    snapshotter = snapshotter_of(request, directories)
     uploading = asyncio.create_task(snapshotter.upload_next(request))
     try:
-        await eventually(lambda: "there are more than 2 files" in reasons)
+        await eventually(lambda: "there are more than 2 files" in "".join(reasons))
     finally:
         snapshotter.close()
         await cancel_and_wait(uploading)

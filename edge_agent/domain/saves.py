@@ -1,0 +1,177 @@
+"""Compare a program's newest save with its earlier ones (docs/tasks/checkpoints.md).
+
+A program either numbers its saves, or writes the same files again. In both cases the earlier saves
+show which files belong together, so a pause between two of them does not look like the end.
+"""
+
+import posixpath
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import reduce
+from operator import and_
+
+from edge_agent.domain.file_history import ObservedFile
+
+_NUMBER = re.compile(r"\d+")
+_RANDOM = re.compile(r"[0-9a-f]{16}")
+_NAMED_STEP = re.compile(
+    r"(?:checkpoint|ckpt|step|epoch|iter)[-_=]?(\d+)|(?<!\d)(\d+)[-_]steps|^(\d+)(?:\.tmp)?/"
+)
+_SHARD = re.compile(r"\d-of-\d")
+_OPTIONAL = re.compile(r"best", re.IGNORECASE)
+"""Such a file follows every save for as long as the model improves, but is no part of it."""
+_CLEAR_RATIO = 10
+_MAX_COMPARED = 16
+"""Keeps the work linear in the number of files."""
+
+
+def name_pattern(path: str) -> str:
+    """Return a path without its numbers, which the same file has in every numbered save."""
+    return _NUMBER.sub("#", path)
+
+
+@dataclass(frozen=True, slots=True)
+class NumberedSave:
+    """The newest save of a directory, such as `checkpoint-500/*` or `model_7.pt` and `optim_7.pt`.
+
+    Attributes:
+        is_named: Whether its name says that the number is a step. Otherwise it may be a result.
+        lacks_files: Whether all earlier saves have a file that it does not have.
+        usual_sizes: The least size in bytes of each `name_pattern` in the earlier saves.
+        previous_ms: When the save before it was written.
+        earlier: The files of the earlier saves.
+    """
+
+    files: Sequence[ObservedFile]
+    is_named: bool
+    lacks_files: bool
+    usual_sizes: dict[str, int]
+    previous_ms: float
+    earlier: Sequence[ObservedFile]
+
+    @property
+    def started_ms(self) -> float:
+        """When its first file was begun."""
+        return min(file.opened_ms or file.written_ms for file in self.files)
+
+    @property
+    def written_ms(self) -> float:
+        """When its last file changed."""
+        return _written_ms(self.files)
+
+
+def numbered_saves(files: Sequence[ObservedFile], at_ms: float) -> Iterator[NumberedSave]:
+    """Yield the newest save of each directory, if this run wrote it and it has earlier ones."""
+    names = Counter(posixpath.basename(file.path) for file in files)
+    series = defaultdict[tuple[str, bool], dict[str, list[ObservedFile]]](dict)
+    for file in files:
+        path = file.path + "/" * file.entry.directory
+        if file.versions == 1 and (step := _find_step(path, names)):
+            key = posixpath.dirname(path[: step.start()]), step.re is _NAMED_STEP
+            series[key].setdefault(step[step.lastindex or 0], []).append(file)
+    for (_, is_named), steps in series.items():
+        # A step that shares no name with another one, such as a temporary file, shows nothing.
+        counts = Counter(pattern for step in steps.values() for pattern in _patterns(step))
+        related = [
+            number
+            for number, step in steps.items()
+            if step[0].entry.directory or any(counts[name] > 1 for name in _patterns(step))
+        ]
+        if not related:
+            continue
+        related.sort(key=lambda number: (_written_ms(steps[number]), int(number)))
+        *others, newest = (steps[number] for number in related)
+        present = _patterns(newest)
+        is_empty = all(file.entry.directory for file in newest)
+        closed = [step for step in others if all(file.closed_ms < at_ms for file in step)]
+        earlier = [step for step in closed if is_empty or _patterns(step) & present]
+        if not earlier or _written_ms(newest) < 0:
+            continue
+        by_size = sorted((f for step in earlier for f in step), key=lambda f: -f.entry.size)
+        yield NumberedSave(
+            files=newest,
+            is_named=is_named,
+            lacks_files=bool(reduce(and_, map(_patterns, earlier)) - present),
+            usual_sizes={name_pattern(file.path): file.entry.size for file in by_size},
+            previous_ms=_written_ms(earlier[-1]),
+            earlier=by_size,
+        )
+
+
+def _find_step(path: str, names: Counter[str]) -> re.Match[str] | None:
+    """A number in a file's name counts shards, not steps, if other directories repeat the name."""
+    if named := list(_NAMED_STEP.finditer(path)):
+        return named[-1]
+    directory, name = posixpath.split(path)
+    numbers = []
+    if names[name] == 1 and not _SHARD.search(name) and not _RANDOM.search(name):
+        stem, suffix = posixpath.splitext(path)  # `.h5` has no step, but `.500` is one.
+        numbers = list(_NUMBER.finditer(path if suffix[1:].isdigit() else stem, len(directory)))
+    if not numbers and not _RANDOM.search(posixpath.basename(directory)):
+        numbers = list(_NUMBER.finditer(directory, directory.rfind("/") + 1))
+    return numbers[-1] if numbers else None
+
+
+def _patterns(files: Iterable[ObservedFile]) -> Counter[str]:
+    names = ((posixpath.basename(file.path), file) for file in files if file.entry.is_file)
+    return Counter(
+        name_pattern(file.path)
+        for name, file in names
+        if not (_RANDOM.search(name) or _OPTIONAL.search(name))
+    )
+
+
+def _written_ms(files: Iterable[ObservedFile]) -> float:
+    return max(file.written_ms for file in files)
+
+
+def latest_writes(writes: Iterable[tuple[float, int]]) -> list[tuple[float, int]]:
+    """Of writes as (instant, bytes), return the largest of those that no larger one followed."""
+    latest: list[tuple[float, int]] = []
+    for at_ms, size in sorted(writes, reverse=True):
+        if not latest or size > latest[-1][1]:
+            latest.append((at_ms, size))
+    return latest[-_MAX_COMPARED:]
+
+
+def half_overwritten(
+    written: Sequence[ObservedFile], files: Sequence[ObservedFile]
+) -> tuple[list[ObservedFile], float]:
+    """Find a save in place of which only the first files are new.
+
+    Args:
+        written: All complete files.
+        files: Those that can be a part of such a save.
+
+    Returns:
+        A new file and those that usually follow it, and the milliseconds that they usually take.
+        No files if no such save is in progress.
+    """
+    by_write = {(f.written_ms, f.entry.size): f for f in written}
+    for write in latest_writes(by_write):
+        leader = by_write[write]
+        if leader.versions > 1 and (behind := [f for f in files if _should_follow(f, leader)]):
+            return [leader, *behind], _written_ms(behind) - leader.earlier_ms[-1]
+    return [], 0
+
+
+def _should_follow(file: ObservedFile, leader: ObservedFile) -> bool:
+    """Whether a file is written after each version of `leader`, but not yet after its newest."""
+    previous_ms = leader.earlier_ms[-1]
+    usual_ms = file.written_ms - previous_ms
+    behind_ms = leader.written_ms - file.written_ms
+    # Scans can miss versions, or count one twice.
+    is_as_frequent = abs(file.versions - leader.versions) <= 1 + leader.versions // 4
+    if usual_ms < 0 or behind_ms <= 0 or not is_as_frequent or not file.entry.is_file:
+        return False
+    if _OPTIONAL.search(file.path) and not _OPTIONAL.search(leader.path):
+        return False
+    if file.versions == 1 and not file.path.startswith(posixpath.dirname(leader.path)):
+        return False
+    # The pause between two saves is the clearly longer one. Otherwise the first save has the order.
+    spans_restore = previous_ms < 0 < file.written_ms
+    if not spans_restore and max(usual_ms, behind_ms) > _CLEAR_RATIO * min(usual_ms, behind_ms):
+        return behind_ms > usual_ms
+    return file.first_ms > leader.first_ms
