@@ -17,6 +17,7 @@ from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
+from tests.e2e.test_interrupted_results import SHARDS
 from tests.support.cluster import SMALL, RealCluster, User, last_run, make_cluster, separate_regions
 from tests.support.s3_server import SECRET, S3Server
 from tests.support.waiting import eventually
@@ -131,6 +132,22 @@ async def test_inputs_and_outputs(
     assert s3.get("results/model/large") == bytes(20_000_000)
     assert s3.get("results/model/latest") == b"small\n"
     assert [each.path async for each in user.client.list_outputs(str(task.name))] == ["report"]
+
+
+@pytest.mark.heavy
+async def test_the_shards_of_an_evicted_run_reach_the_bucket(
+    user: User, s3: S3Server, cluster: RealCluster
+) -> None:
+    outputs = (OutputSpec(uri="s3://bucket/shards/"),)
+    task = await user.create(spec_for(user, s3, SHARDS, outputs=outputs))
+    await user.wait_for_log(task, b"ready")
+    region = (await user.client.get_task(str(task.name))).region
+    async with PoolClient.from_context(region, config=cluster.layout.context_file) as pool:
+        await pool.evict_run(str(task.name), "test")
+    assert (await user.wait(task)).state is TaskState.SUCCEEDED
+    assert s3.keys("shards") == ["shards/rows-0", "shards/shard-0"]
+    assert s3.get("shards/rows-0") == b"1\n2\n"
+    assert [each async for each in user.client.list_outputs(str(task.name))] == []
 
 
 async def test_changed_prefix_is_not_served_from_the_cache(user: User, s3: S3Server) -> None:

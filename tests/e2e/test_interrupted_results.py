@@ -1,0 +1,145 @@
+"""No file of an earlier run is dropped or replaced in silence, as seen from the command line."""
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from intertie.base.values import changed
+from intertie.model.spec import CheckpointSpec, DataItem, Gang
+from intertie.model.task import Task
+from tests.e2e.test_checkpoints import CD, cli, evict, output
+from tests.support.cluster import RealCluster, User
+from tests.support.waiting import eventually
+
+WAIT = "trap 'exit 143' TERM; echo ready; sleep 600 & wait\n"
+SHARDS = f"""
+cd "$INTERTIE_OUTPUT_DIR"; rank=$INTERTIE_NODE_RANK
+echo $INTERTIE_RUN >> rows-$rank
+[ $INTERTIE_RUN = 2 ] && exec mv draft-$rank shard-$rank
+echo 1 > draft-$rank; echo 1 > "$INTERTIE_CHECKPOINT_DIR/done-$rank"
+{WAIT}"""
+
+
+def task_file(directory: Path, script: str, **fields: Any) -> Path:
+    path = directory / "task.yaml"
+    run = {"command": ["/bin/sh", "-c", script]}
+    path.write_text(
+        json.dumps({"run": run, "resources": {"cpu": 0.1, "memory": "64MiB"}, **fields})
+    )
+    return path
+
+
+async def download(cluster: RealCluster, to: Path, *arguments: str) -> tuple[dict[str, str], str]:
+    """Return the downloaded files without white space, and the warnings."""
+    done = await asyncio.to_thread(cluster.cli, "task", *arguments, "--download", to)
+    assert done.returncode == 0, done.stderr
+    files = (path for path in to.rglob("*") if path.is_file())
+    return {str(p.relative_to(to)): "".join(p.read_text().split()) for p in files}, done.stderr
+
+
+@pytest.mark.heavy
+async def test_an_array_member_keeps_the_work_files_of_its_evicted_run(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    script = f"""
+    mkdir -p out; echo $INTERTIE_RUN >> mlflow.db; echo $INTERTIE_RUN >> out/rows
+    [ $INTERTIE_RUN = 2 ] && exit 0
+    {WAIT}"""
+    file = task_file(
+        tmp_path, script, name="evicted-member", array=1, checkpoint={"paths": ["./out/"]}
+    )
+    follow = asyncio.create_task(asyncio.to_thread(cluster.cli, "submit", file, "--follow"))
+
+    async def members() -> list[Task]:
+        arrays = [t async for t in user.client.list_tasks() if t.display_name == "evicted-member"]
+        return [m for array in arrays async for m in user.client.list_members(array) if m.runs]
+
+    (member,) = await eventually(members)
+    await user.wait_for_log(member, b"ready")
+    await evict(cluster, member)
+    assert "the next run starts without them: 'mlflow.db' (" in (await follow).stderr
+    files, warnings = await download(cluster, tmp_path / "all", "outputs", member.group)
+    assert files == {"0/mlflow.db": "2", "0/out/rows": "12"}
+    assert f"run 1: 'mlflow.db'; to get them: intertie task outputs {member.id} --run 1" in warnings
+    files, _ = await download(cluster, tmp_path / "first", "outputs", member.id, "--run", "1")
+    assert files == {"mlflow.db": "1", "out/rows": "1"}
+
+
+async def test_a_step_with_outputs_names_its_other_files(user: User) -> None:
+    task = await user.wait(await user.submit("touch model mlflow.db", outputs=["model"]))
+    assert "not kept: 'mlflow.db' (" in task.message
+
+
+async def test_the_tree_of_a_resumed_gang_is_the_result(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    task = await user.submit(SHARDS, gang=Gang(nodes=2))
+    await user.wait_for_log(task, b"ready")
+    await eventually(lambda: user.logs(task, rank=1))
+    await evict(cluster, task)
+    await user.wait(task)
+    files, warnings = await download(cluster, tmp_path / "out", "outputs", task.id)
+    assert files == {"rows-0": "12", "rows-1": "12", "shard-0": "1", "shard-1": "1"}
+    assert "rows" not in warnings
+    saved, _ = await download(cluster, tmp_path / "saved", "checkpoint", task.id, "--run", "1")
+    assert {"done-0", "outputs/draft-1"} <= saved.keys()
+    source = DataItem(name="in", uri=f"task:{task.id}", path="in")
+    assert await output(user, await user.submit("ls in/", data=(source,))) == sorted(files)
+
+
+@pytest.mark.heavy
+async def test_bundles_keep_restored_and_other_files_apart(
+    cluster: RealCluster, user: User
+) -> None:
+    script = f"""
+    [ $INTERTIE_RUN = 2 ] && exec mv out/old out/new
+    mkdir -p out/old; touch notes; cd out/old; touch $(seq 600)
+    {WAIT}"""
+    task = await user.submit(script, checkpoint=CheckpointSpec(paths=("out",)))
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    await user.wait(task)
+    paths = {each.path async for each in user.client.list_outputs(str(task.name))}
+    assert paths == {"notes", *(f"out/new/{n}" for n in range(1, 601))}
+
+
+@pytest.mark.heavy
+async def test_the_user_can_choose_a_passed_over_snapshot_after_the_task_has_resumed(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    script = """
+    case $INTERTIE_RUN in
+    1) echo good > last.pt; exit 1;;
+    2) exec 3> last.pt; echo half >&3; sleep 1; echo ready; sleep 600;;
+    3) cat last.pt; echo new > last.pt;;
+    esac
+    """
+    task = await user.wait(await user.submit(CD + script))
+    await user.client.retry_task(str(task.name))
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    assert await output(user, task) == ["good"]
+    source = f"{task.id}@2:passed-over"
+    assert source in await cli(cluster, "task", "show", task.id)
+    assert (await cli(cluster, "task", "events", task.id)).count("CHECKPOINT_PASSED_OVER") == 1
+    assert source in (await asyncio.to_thread(cluster.cli, "task", "wait", task.id)).stderr
+    files, _ = await download(cluster, tmp_path / "files", "checkpoint", task.id, "--passed-over")
+    assert files == {"last.pt": "half"}
+    file = task_file(tmp_path, CD + "cat last.pt")
+    assert await cli(cluster, "submit", file, "--follow", "--resume-from", source) == "half\n"
+
+
+async def test_a_program_that_cannot_load_its_save_is_shown_the_previous_one(
+    cluster: RealCluster, user: User
+) -> None:
+    spec = user.spec(CD + "cat state; grep -qs 2 state || echo $INTERTIE_RUN > state; exit 1")
+    task = await user.wait(await user.create(spec))
+    for _ in range(2):
+        await user.client.retry_task(str(task.name))
+        await user.wait(task)
+    assert "--previous-checkpoint" in await cli(cluster, "task", "show", task.id)
+    resumed = await user.create(changed(spec, resume_from=f"{task.id}@2:previous"))
+    assert await output(user, resumed) == ["1"]
