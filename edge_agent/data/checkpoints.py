@@ -41,6 +41,7 @@ class _Saved:
     at_ms: int
     uris: frozenset[str]
     is_progress: bool
+    is_complete: bool
 
 
 class S3Snapshots:
@@ -59,6 +60,7 @@ class S3Snapshots:
         now_ms: int,
         *,
         logs_only: bool,
+        is_complete: bool,
     ) -> None:
         """Upload a snapshot. Raises as `Transfers.run`."""
         root = _root(command)
@@ -70,12 +72,15 @@ class S3Snapshots:
         uris = frozenset([*objects, index.uri])
         expired = self._count_expired(now_ms)
         saved = self._saved
-        needed = uris.union(*(each.uris for each in saved[expired:]))
+        kept = saved[expired:]
+        if expired and not kept[0].is_complete:  # The region keeps the last complete one too.
+            kept[:0] = [each for each in saved[:expired] if each.is_complete][-1:]
+        needed = uris.union(*(each.uris for each in kept))
         delete = tuple({uri for each in saved[:expired] for uri in each.uris} - needed)
         jobs = _put_jobs(tree, objects, index, delete)
         while job := await asyncio.to_thread(next, jobs, None):
             await self._transfers.run(command, "checkpoint.uri", job)
-        self._saved = [*saved[expired:], _Saved(now_ms, uris, not logs_only)]
+        self._saved = [*kept, _Saved(now_ms, uris, not logs_only, is_complete)]
 
     def _count_expired(self, now_ms: int) -> int:
         """Count the snapshots that have enough successors which are old enough to be known."""

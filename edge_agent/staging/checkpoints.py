@@ -380,7 +380,13 @@ class Snapshotter:
         logs_only = await asyncio.to_thread(self._has_same_saves, cut, usable)
         now_ms = self._clock.now().utc_ms
         snapshot = await asyncio.to_thread(uploader.pack, cut.tree, usable, marks.live)
-        await uploader.upload(cut.tree, snapshot, now_ms, logs_only=logs_only)
+        await uploader.upload(
+            cut.tree,
+            snapshot,
+            now_ms,
+            logs_only=logs_only,
+            is_complete=marks.state is SaveState.COMPLETE,
+        )
         newest_ms = await asyncio.to_thread(cut.saved_ms)
         saved = SavedCheckpoint(
             step=request.above_step + 1,
@@ -396,7 +402,7 @@ class Snapshotter:
         )
         if len(usable) < len(entries):
             full = await asyncio.to_thread(uploader.pack, cut.tree, entries, marks.live)
-            await uploader.upload(cut.tree, full, now_ms, logs_only=True)
+            await uploader.upload(cut.tree, full, now_ms, logs_only=True, is_complete=False)
             saved = changed(saved, full_manifest=full.manifest.sha256, full_size=full.size)
         await asyncio.to_thread(self._remember, saved.step, cut, usable)
         self._safe = set(files)

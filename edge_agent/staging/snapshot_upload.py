@@ -125,7 +125,13 @@ class SnapshotUploader:
         return PackedSnapshot(encoded, [*bundles, *separate], tree_size(entries))
 
     async def upload(
-        self, tree: SnapshotReader, snapshot: PackedSnapshot, now_ms: int, *, logs_only: bool
+        self,
+        tree: SnapshotReader,
+        snapshot: PackedSnapshot,
+        now_ms: int,
+        *,
+        logs_only: bool,
+        is_complete: bool,
     ) -> None:
         """Upload a snapshot. Digests are verified, so a file that has changed fails the upload.
 
@@ -133,7 +139,13 @@ class SnapshotUploader:
         """
         if self._command.checkpoint_uri:
             await self._s3.upload(
-                self._command, tree, snapshot.manifest, snapshot.blobs, now_ms, logs_only=logs_only
+                self._command,
+                tree,
+                snapshot.manifest,
+                snapshot.blobs,
+                now_ms,
+                logs_only=logs_only,
+                is_complete=is_complete,
             )
         else:
             await self._blobs.upload([*snapshot.blobs, snapshot.manifest])

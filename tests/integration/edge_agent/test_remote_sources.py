@@ -167,7 +167,10 @@ def test_unreachable_server_is_not_the_users_error() -> None:
     assert "hidden" not in str(caught.value)
 
 
-async def test_old_snapshots_are_deleted_but_not_their_shared_files(tmp_path: Path) -> None:
+@pytest.mark.parametrize("are_complete", [True, False])
+async def test_old_snapshots_are_deleted_but_not_shared_files_or_the_last_complete_one(
+    tmp_path: Path, are_complete: bool
+) -> None:
     stored: set[str] = set()
 
     class Bucket:
@@ -181,11 +184,17 @@ async def test_old_snapshots_are_deleted_but_not_their_shared_files(tmp_path: Pa
         refs = [FileRef(path="config", sha256="same"), FileRef(path="w", sha256=f"step{step}")]
         files = task_files(TreeReader(tmp_path), refs)
         await snapshots.upload(
-            command, SnapshotReader(tmp_path), Bytes(bytes([step])), files, now_ms, logs_only=False
+            command,
+            SnapshotReader(tmp_path),
+            Bytes(bytes([step])),
+            files,
+            now_ms,
+            logs_only=False,
+            is_complete=are_complete or not step,
         )
-        assert any("step0" in uri for uri in stored) == (now_ms < KEPT_MS)
+        assert any("step0" in uri for uri in stored) == (now_ms < KEPT_MS or not are_complete)
     blobs = {uri.rpartition("/")[2] for uri in stored if "manifests" not in uri}
-    assert blobs == {"same", "step1", "step2", "step3", "step4", "step5"}
+    assert blobs - {"step0"} == {"same", "step1", "step2", "step3", "step4", "step5"}
 
 
 def test_a_stream_does_not_resume_with_another_version(web: WebServer) -> None:
