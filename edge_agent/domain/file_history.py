@@ -50,6 +50,8 @@ class ObservedFile(Value, frozen=True, kw_only=True):
         earlier_size: The bytes of the version before this one.
         is_log: Whether it was reopened only to append, or was live in the restored snapshot.
         is_edited: Whether its bytes were changed in place while it stayed open.
+        has_shrunk: Whether an earlier version was smaller than the one before it.
+        was_deleted: Whether a scan found it missing, as happens to a temporary file.
     """
 
     entry: FileRef
@@ -65,6 +67,8 @@ class ObservedFile(Value, frozen=True, kw_only=True):
     earlier_size: int = 0
     is_log: bool = False
     is_edited: bool = False
+    has_shrunk: bool = False
+    was_deleted: bool = False
 
     @property
     def path(self) -> str:
@@ -137,6 +141,7 @@ def _after_change(before: ObservedFile, reading: FileReading) -> ObservedFile:
         versions=before.versions + 1,
         earlier_ms=(*before.earlier_ms[-1:], before.written_ms),
         earlier_size=before.entry.size,
+        has_shrunk=before.has_shrunk or before.entry.size < before.earlier_size,
         is_log=False,
         is_edited=False,
     )

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from functools import reduce
 from operator import and_
 
-from edge_agent.domain.file_history import ObservedFile
+from edge_agent.domain.file_history import Content, ObservedFile
+from intertie.model.texts import with_parents
 
 _NUMBER = re.compile(r"\d+")
 _RANDOM = re.compile(r"[0-9a-f]{16}")
@@ -39,6 +40,7 @@ class NumberedSave:
     Attributes:
         is_named: Whether its name says that the number is a step. Otherwise it may be a result.
         lacks_files: Whether all earlier saves have a file that it does not have.
+        is_continuous: Whether it began as soon as the one before ended, as shards of results do.
         usual_sizes: The least size in bytes of each `name_pattern` in the earlier saves.
         previous_ms: When the save before it was written.
         earlier: The files of the earlier saves.
@@ -47,6 +49,7 @@ class NumberedSave:
     files: Sequence[ObservedFile]
     is_named: bool
     lacks_files: bool
+    is_continuous: bool
     usual_sizes: dict[str, int]
     previous_ms: float
     earlier: Sequence[ObservedFile]
@@ -54,7 +57,7 @@ class NumberedSave:
     @property
     def started_ms(self) -> float:
         """When its first file was begun."""
-        return min(file.opened_ms or file.written_ms for file in self.files)
+        return _started_ms(self.files)
 
     @property
     def written_ms(self) -> float:
@@ -66,9 +69,14 @@ def numbered_saves(files: Sequence[ObservedFile], at_ms: float) -> Iterator[Numb
     """Yield the newest save of each directory, if this run wrote it and it has earlier ones."""
     names = Counter(posixpath.basename(file.path) for file in files)
     series = defaultdict[tuple[str, bool], dict[str, list[ObservedFile]]](dict)
+    # A numbered directory in which the program keeps saving is a trial of a sweep, not one save.
+    trials = with_parents(file.path for file in files if file.versions > 2)
     for file in files:
         path = file.path + "/" * file.entry.directory
         if file.versions == 1 and (step := _find_step(path, names)):
+            slash = path.find("/", step.start())
+            if slash > 0 and path[:slash] in trials:
+                continue
             key = posixpath.dirname(path[: step.start()]), step.re is _NAMED_STEP
             series[key].setdefault(step[step.lastindex or 0], []).append(file)
     for (_, is_named), steps in series.items():
@@ -90,10 +98,13 @@ def numbered_saves(files: Sequence[ObservedFile], at_ms: float) -> Iterator[Numb
         if not earlier or _written_ms(newest) < 0:
             continue
         by_size = sorted((f for step in earlier for f in step), key=lambda f: -f.entry.size)
+        is_continuous = _is_continuous(earlier[-1], _started_ms(newest))
+        is_text = all(file.content is Content.LINES for file in earlier[-1])
         yield NumberedSave(
             files=newest,
-            is_named=is_named,
+            is_named=is_named and not (is_continuous and is_text),
             lacks_files=bool(reduce(and_, map(_patterns, earlier)) - present),
+            is_continuous=is_continuous,
             usual_sizes={name_pattern(file.path): file.entry.size for file in by_size},
             previous_ms=_written_ms(earlier[-1]),
             earlier=by_size,
@@ -125,6 +136,33 @@ def _patterns(files: Iterable[ObservedFile]) -> Counter[str]:
 
 def _written_ms(files: Iterable[ObservedFile]) -> float:
     return max(file.written_ms for file in files)
+
+
+def _started_ms(files: Iterable[ObservedFile]) -> float:
+    return min(file.opened_ms or file.written_ms for file in files)
+
+
+def _is_continuous(previous: Sequence[ObservedFile], next_ms: float) -> bool:
+    was_seen_complete = all(max(file.seen_ms, file.closed_ms) < next_ms for file in previous)
+    duration_ms = _written_ms(previous) - _started_ms(previous)
+    pause_ms = next_ms - _written_ms(previous)
+    return not was_seen_complete and duration_ms > _CLEAR_RATIO * pause_ms
+
+
+def is_next_part(
+    file: ObservedFile, previous_ms: float, leader: ObservedFile, leader_previous_ms: float
+) -> bool:
+    """Return whether a file is saved as often as `leader`, right after it, and is now due.
+
+    The instants are those of the save before. A `.ckpt` file of Lightning has the whole state.
+    """
+    small, large = sorted((file.entry.size, leader.entry.size))
+    if _OPTIONAL.search(file.path) or leader.path.endswith(".ckpt") or large > _CLEAR_RATIO * small:
+        return False
+    period_ms = leader.written_ms - leader_previous_ms
+    usual_ms = file.written_ms - leader_previous_ms
+    is_as_frequent = abs(file.written_ms - previous_ms - period_ms) < period_ms / 4
+    return is_as_frequent and 0 < _CLEAR_RATIO * usual_ms < period_ms
 
 
 def latest_writes(writes: Iterable[tuple[float, int]]) -> list[tuple[float, int]]:

@@ -19,6 +19,7 @@ from edge_agent.domain.frameworks import unfinished_saves
 from edge_agent.domain.saves import (
     NumberedSave,
     half_overwritten,
+    is_next_part,
     latest_writes,
     name_pattern,
     numbered_saves,
@@ -36,6 +37,8 @@ _SIGNAL_DELAY_MS = 50
 _BLOCK_BYTES = 4096
 """Buffered output reaches a file in multiples of this size."""
 _SHORT = 0.9
+_MAX_FIRST_FILES = 16
+"""More new files in a row are taken for separate results."""
 
 
 class RunEnding(Value, frozen=True, kw_only=True):
@@ -155,6 +158,11 @@ class _Evaluation:
         """Find the saves that the program repeats."""
         present = _paths(self._directory.files)
         pruned = [file for file in self._policy.stored if file.path not in present]
+        # A file that none of the saves since then had is no longer expected.
+        stored_ms = max((file.written_ms for file in pruned), default=0)
+        deleted = (file.path for file in self._directory.deleted if file.written_ms > stored_ms)
+        patterns = set(map(name_pattern, deleted))
+        pruned = [file for file in pruned if name_pattern(file.path) in patterns] or pruned
         self._numbered = list(numbered_saves([*files, *pruned], self._at_ms))
         self._save_of = {file.path: save for save in self._numbered for file in save.files}
         self._in_series = _paths(f for save in self._numbered for f in (*save.files, *save.earlier))
@@ -200,7 +208,8 @@ class _Evaluation:
         is_lines = file.content is Content.LINES
         # A status file also changes during a slow save, so only writes of the same size count.
         size = self._usual_size(file)
-        if save and not save.is_named and is_lines and file.entry.size:
+        may_be_log = (save and not save.is_named) or self._at_ms - file.opened_ms > MAX_PAUSE_MS
+        if may_be_log and is_lines and file.entry.size:
             size = 0
         if _has_write(self._repeats, file.opened_ms, size) and file.intact is None:
             return True
@@ -237,6 +246,8 @@ class _Evaluation:
                 return False
             return size < usual or not self._is_overdue([file], file.opened_ms)
         if is_unobserved and not self._is_status(file):
+            if file.has_shrunk and size < _BLOCK_BYTES:
+                return size < _SHORT * usual
             return size < usual or (0 < usual < size and not size % _BLOCK_BYTES)
         return self._is_recent(file) and usual > _BLOCK_BYTES and size < _SHORT * usual
 
@@ -275,6 +286,19 @@ class _Evaluation:
             return set()
         return _paths(files)
 
+    def _without_next_part(self) -> set[str]:
+        """Find half of a save with two layouts, such as `model_7.pt` and `optimizer.pt`."""
+        repeated = [f for f in self.saves if self._previous_ms(f) > 0 and not self._is_status(f)]
+        leader = max(repeated, key=lambda file: file.written_ms, default=None)
+        if leader is None:
+            return set()
+        save = self._save_of.get(leader.path)
+        files = save.files if save else [leader]
+        others = (file for file in repeated if self._save_of.get(file.path) is not save)
+        previous_ms = self._previous_ms(leader)
+        is_due = any(is_next_part(f, self._previous_ms(f), leader, previous_ms) for f in others)
+        return _paths(files) if is_due and not self._is_overdue(files, leader.changed_ms) else set()
+
     def _rest_of_first_save(self, torn: set[str]) -> set[str]:
         """Without an earlier save, the files just before a torn one are taken to belong to it."""
         files = sorted(self._directory.files, key=lambda f: (f.written_ms, f.path in torn))
@@ -288,7 +312,7 @@ class _Evaluation:
                 break
             paths.add(file.path)
             next_ms = file.opened_ms or file.changed_ms
-        return paths
+        return paths if len(paths) <= _MAX_FIRST_FILES else set()
 
     def _without_end_marker(self, torn: set[str]) -> set[str]:
         if self._policy.rank:
@@ -306,6 +330,7 @@ class _Evaluation:
         unfinished = torn.union(
             _paths(file for save in partial for file in save.files),
             self._half_overwritten(torn),
+            self._without_next_part(),
             self._rest_of_first_save(torn),
             self._without_end_marker(torn),
         )
@@ -317,6 +342,8 @@ class _Evaluation:
             return changed(marks, state=SaveState.INCOMPLETE, reason=reason)
         fallback = SaveState.INCOMPLETE if self._has_stored_save() else SaveState.DOUBTFUL
         if self._may_be_referred_to(partial, unfinished):
+            if all(save.is_continuous and not save.is_named for save in partial):
+                fallback = SaveState.DOUBTFUL  # No better instant will come.
             return changed(marks, state=fallback, unfinished=frozenset())
         if unfinished and self._policy.in_gang:
             return changed(marks, state=fallback)
@@ -327,7 +354,7 @@ class _Evaluation:
         return changed(marks, period_ms=self._period_ms(kept))
 
     def _lost(self, kept: Sequence[ObservedFile], unfinished: set[str]) -> set[str]:
-        """Return the stored files that the program has given up without finishing newer ones."""
+        """Return the files that the program has given up without finishing newer ones."""
         stored = [f for f in self._policy.stored if f.entry.size and f.path not in self.live]
         patterns = {name_pattern(file.path) for file in kept}
         gone = {file.path for file in stored if name_pattern(file.path) not in patterns}
@@ -336,7 +363,9 @@ class _Evaluation:
         is_deleting = self._directory.deleted_ms > max(newest_ms, self._at_ms - MAX_PAUSE_MS)
         if not (is_deleting and _size(kept) < _SHORT * _size(stored)):
             gone = {path for path in gone if name_pattern(path) in replacing}
-        return gone | (_paths(stored) & unfinished)
+        overwritten = (f for f in self.saves if f.earlier_size and not f.was_deleted)
+        whole = (file for file in stored if not file.is_open)
+        return gone | (_paths((*whole, *overwritten)) & unfinished)
 
     def _has_stored_save(self) -> bool:
         """Whether the stored snapshot has a version of a repeated file. A configuration is none."""

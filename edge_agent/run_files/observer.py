@@ -114,7 +114,9 @@ class Observer:
                 files[entry.path] = self._observe(entry, parents, pace)
         for path in self._files.keys() - files.keys():
             self._samples.pop(path, None)
-            self._deleted[path] = changed(self._files[path], closed_ms=0, is_log=False)
+            self._deleted[path] = changed(
+                self._files[path], closed_ms=0, is_log=False, was_deleted=True
+            )
             self._deleted_ms = now.utc_ms
         self._deleted = dict(list(self._deleted.items())[-_MAX_DELETED:])
         self._files = files

@@ -1,0 +1,140 @@
+"""Programs whose files look like something else: a log, a numbered save or a first save."""
+
+import random
+import shutil
+from pathlib import Path
+
+import pytest
+
+from intertie.model.task import SaveState
+from tests.support.observed_directory import ObservedDirectory
+
+ROWS = b"a,b\n" * 3_000
+
+
+def weights(step: int) -> bytes:
+    return random.Random(step).randbytes(50_000)
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> ObservedDirectory:
+    return ObservedDirectory(tmp_path)
+
+
+def test_a_position_is_not_restored_without_its_rewritten_table(
+    directory: ObservedDirectory,
+) -> None:
+    for step in range(1, 4):
+        directory.write("results.csv", ROWS * step)
+        directory.write("position", b"%d" % step)
+        directory.wait(5)
+        directory.store()
+    directory.write("results.csv", ROWS, close=False)
+    directory.wait(0.2)
+    assert directory.kill().state is SaveState.INCOMPLETE
+
+
+def test_a_temporary_file_replaces_no_save(directory: ObservedDirectory) -> None:
+    for step in range(3):
+        directory.write("new", weights(step))
+        directory.wait(0.2)
+        (directory.root / "new").rename(directory.root / "model")
+        directory.wait(30)
+        directory.store()
+    directory.write("new", b"\0", close=False)
+    directory.wait(0.2)
+    marks = directory.kill()
+    assert marks.state is SaveState.COMPLETE
+    assert marks.unfinished == {"new"}
+
+
+def test_a_trial_of_a_sweep_is_saved_before_its_result(directory: ObservedDirectory) -> None:
+    for trial in range(3):
+        directory.write(f"{trial}/config", b"{}")
+        for step in range(4):
+            directory.write(f"{trial}/last.pt", weights(step))
+            directory.wait(30)
+        assert directory.wait(1).is_settled
+        directory.store()
+        directory.write(f"{trial}/result", b"{}")
+
+
+def test_a_file_of_only_the_first_save_is_not_expected_forever(
+    directory: ObservedDirectory,
+) -> None:
+    directory.write("step-0/graph", b"{}")
+    directory.write("step-0/model", weights(0))
+    directory.wait(30)
+    directory.store()
+    for step in range(1, 3):
+        directory.write(f"step-{step}/model", weights(step))
+        shutil.rmtree(directory.root / f"step-{step - 1}")
+        directory.wait(30)
+    assert directory.kill().is_settled
+
+
+@pytest.mark.parametrize("name", ["shard-{}.tar", "rows_epoch_{}.csv"])
+def test_a_program_that_always_has_a_shard_open_is_saved(
+    directory: ObservedDirectory, name: str
+) -> None:
+    for step in range(14):
+        data = ROWS if name.endswith(".csv") else weights(step)
+        is_full = step % 5 == 4
+        directory.write(name.format(step // 5), data, close=is_full)
+        directory.write("position", b"%d" % step)
+        if not is_full:
+            directory.wait(10)
+            directory.store()
+    marks = directory.kill()
+    assert marks.state is not SaveState.INCOMPLETE
+    assert not marks.unfinished
+
+
+def test_many_results_in_a_row_are_not_one_first_save(directory: ObservedDirectory) -> None:
+    for name in "abcdefghijklmnopqrstuvwxyz":
+        directory.write(name, weights(0), close=name != "z")
+        directory.wait(1)
+    assert directory.kill().unfinished == {"z"}
+
+
+def test_a_state_that_varies_in_size_may_get_shorter(directory: ObservedDirectory) -> None:
+    for loss in (b"0.51", b"0.5", b"0.41", b"0.4"):
+        directory.wait(0.2)
+        directory.store()
+        directory.write("state.json", b'{"loss": %s}' % loss)
+    assert directory.kill().is_settled
+
+
+def test_a_log_that_starts_again_does_not_stop_snapshots(directory: ObservedDirectory) -> None:
+    directory.write("log", ROWS)
+    directory.wait(5)
+    directory.store()
+    for step in range(3):
+        directory.write("log", b"line\n", close=False)
+        directory.write("position", b"%d" % step)
+        directory.wait(60)
+    assert directory.kill().is_settled
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "state"),
+    [
+        ("model/step_{}.pt", "optimizer/step_{}.pt", SaveState.COMPLETE),
+        ("model_{}.pt", "optimizer.pt", SaveState.COMPLETE),
+        ("optimizer.pt", "model_{}.pt", SaveState.INCOMPLETE),
+    ],
+)
+def test_a_save_may_mix_layouts(
+    directory: ObservedDirectory, first: str, second: str, state: SaveState
+) -> None:
+    for step in range(3):
+        directory.write(first.format(step), weights(step))
+        directory.wait(1)
+        directory.write(second.format(step), weights(step))
+        assert directory.wait(30).is_settled
+        directory.store()
+    directory.write(first.format(3), weights(3))
+    directory.wait(0.5)
+    marks = directory.kill()
+    assert marks.state is state
+    assert marks.unfinished == {first.format(3)}
