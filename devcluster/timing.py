@@ -22,6 +22,7 @@ FEDERATION = {
 }
 REGION = {
     "agent_lease": "10s",
+    "long_lease": "16s",
     "heartbeat": "1s",
     "kill": "2s",
     "delta": "1s",

@@ -258,6 +258,14 @@ class TimingSection(Section):
             "default grows with `max_nodes`."
         ),
     )
+    long_lease: Millis = Field(
+        default=millis("8m"),
+        gt=0,
+        description=(
+            "Replaces a shorter `agent_lease` for `move` tasks that are interruptible or have a "
+            "`checkpoint` section. They leave a lost node after this time."
+        ),
+    )
     heartbeat: Millis = Field(
         default=millis("2s"),
         gt=0,
@@ -762,6 +770,7 @@ class Config(ServiceSettings):
         timing = self.timing
         return Timing(
             agent_lease_ms=timing.agent_lease,
+            long_lease_ms=timing.long_lease,
             heartbeat_ms=timing.heartbeat,
             kill_ms=timing.kill,
             delta_ms=timing.delta,

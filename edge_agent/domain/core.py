@@ -229,6 +229,9 @@ class AgentCore:
                     self.checkpoints.on_region_time(sent_ns, message.region_time_ms)
                 if self.lease.on_heartbeat_ack(message.seq, message.lease_ms):
                     self._processes.on_lease_extended()
+                if sent_ns is not None:
+                    self.lease.extend_long_lease(message.long_lease_ms)
+                    self._processes.on_long_lease_extended()
                 if self.lease.extend_pilot_lease(message.pilot_lease_ms):
                     self._processes.on_pilot_lease_extended()
                 for run in self.store.runs.values():

@@ -6,11 +6,14 @@ The node counts on the boot clock from the time when it *sent* the acknowledged 
 region counts from the time when it received it, which is later, so the node always stops first. A
 lease in a start command also counts from the last acknowledged heartbeat. There is no lease before
 the first acknowledgement.
+
+Each acknowledgement also has a long lease, for resumable runs.
 """
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
 from intertie.errors import Reason, error
+from intertie.model.agent_session import StartRun
 
 MAX_UNANSWERED = 64
 RECENT_HEARTBEATS = 3
@@ -62,6 +65,7 @@ class Lease:
         self._recent_ns = 0
         self._recent_until_ns = 0
         self.stop_at_ns = 0
+        self._long_stop_at_ns = 0
         self.pilot_stop_at_ns = 0
         """When the other runs of a pilot must stop. It is never before `stop_at_ns`."""
 
@@ -100,11 +104,26 @@ class Lease:
 
     def extend_pilot_lease(self, lease_ms: int) -> bool:
         """Apply the pilot lease of an acknowledgement. Return True if it was extended."""
-        stop_at_ns = self._acked_ns + (lease_ms - self._margin.ms) * NS_PER_MS
+        stop_at_ns = self._stop_after(lease_ms)
         if not (lease_ms and self._acked_ns) or stop_at_ns <= self.pilot_stop_at_ns:
             return False
         self.pilot_stop_at_ns = stop_at_ns
         return True
+
+    def extend_long_lease(self, lease_ms: int) -> None:
+        """Apply the long lease of the acknowledgement that `on_heartbeat_ack` has just accepted."""
+        self._long_stop_at_ns = max(self._long_stop_at_ns, self._stop_after(lease_ms))
+
+    def deadline_ns(self, long_lease_ms: int) -> int:
+        """Return when a `move` run must stop, if it may use this much of the long lease."""
+        return max(self.stop_at_ns, min(self._long_stop_at_ns, self._stop_after(long_lease_ms)))
+
+    def is_ending(self, command: StartRun, at_ns: int) -> bool:
+        """Return whether a run's stop signal is due, or only a few heartbeats away."""
+        save_ns = command.save_ms * NS_PER_MS
+        signal_ns = self.deadline_ns(command.long_lease_ms) - save_ns
+        is_close = signal_ns - at_ns <= min(self._recent_ns, save_ns)
+        return save_ns > 0 and self.stop_at_ns > 0 and is_close
 
     def on_start_command(self, lease_ms: int) -> bool:
         """Apply the lease in a start command. Return True if it extended the lease."""
@@ -123,10 +142,13 @@ class Lease:
         """Return whether a `move` run may start."""
         return now_ns < self.stop_at_ns
 
+    def _stop_after(self, lease_ms: int) -> int:
+        return self._acked_ns + (lease_ms - self._margin.ms) * NS_PER_MS
+
     def _extend(self, lease_ms: int) -> bool:
         if lease_ms <= 0:
             return False
-        stop_at_ns = self._acked_ns + (lease_ms - self._margin.ms) * NS_PER_MS
+        stop_at_ns = self._stop_after(lease_ms)
         if stop_at_ns <= self.stop_at_ns:
             return False
         self.stop_at_ns = stop_at_ns

@@ -139,14 +139,16 @@ class ProcessReconciler:
         ready = run.phase is Phase.STARTING and run.key not in self._requested and self._is_up
         if not ready or (run.is_move and not self._lease.is_valid(now_ns)):
             return
-        deadline_ns = self._lease.stop_at_ns if run.is_move else None
+        command = self._store.commands[run.key]
+        deadline_ns = self._lease.deadline_ns(command.long_lease_ms) if run.is_move else None
+        if self._lease.is_ending(command, now_ns):
+            return  # It would be asked to stop at once.
         if self._is_pilot and not run.is_move:
             deadline_ns = self._lease.pilot_stop_at_ns
             if deadline_ns <= now_ns:
                 return
         assert deadline_ns is None or deadline_ns > now_ns, f"{run.key}: the lease has expired"
         self._requested.add(run.key)
-        command = self._store.commands[run.key]
         self._step.emit(StartProcess(run.key, command, run.slot, deadline_ns, self._supervisor))
 
     def on_lease_extended(self) -> None:
@@ -156,6 +158,16 @@ class ProcessReconciler:
             self._step.emit(ExtendDeadline(self._lease.stop_at_ns))
         for run in leased:
             self.try_start(run)
+
+    def on_long_lease_extended(self) -> None:
+        """Extend the deadline of the live runs that have a long lease."""
+        by_deadline: dict[int, list[tuple[str, int]]] = {}
+        for run in self._store.runs.values():
+            deadline_ns = self._lease.deadline_ns(self._store.commands[run.key].long_lease_ms)
+            if run.is_live and deadline_ns > self._lease.stop_at_ns:
+                by_deadline.setdefault(deadline_ns, []).append((run.key.task, run.n))
+        for deadline_ns, runs in by_deadline.items():
+            self._step.emit(ExtendDeadline(deadline_ns, tuple(runs)))
 
     def on_pilot_lease_extended(self) -> None:
         """Extend the deadline of the live runs that are not `move` runs."""
@@ -233,6 +245,11 @@ class ProcessReconciler:
 
     def _end(self, run: NodeRun, end: ProcessEnd) -> None:
         self._requested.discard(run.key)
+        command = self._store.commands[run.key]
+        has_failed = bool(end.exit_code or end.signal) and not end.evidence
+        if has_failed and command.nodes > 1 and self._lease.is_ending(command, end.at_ns):
+            # The leases of a gang differ by a heartbeat, and a rank fails when its peer stops.
+            end = changed(end, evidence={Evidence.DEADLINE: "1"})
         self._lifecycle.end(run, end, self._run_ms(run, end))
 
     def _run_ms(self, run: NodeRun, end: ProcessEnd) -> int:

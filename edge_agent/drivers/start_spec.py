@@ -140,6 +140,7 @@ class StartSpecBuilder:
             limits=self._limits(command, directories),
             timeout_ms=command.execution.timeout or None,
             deadline_boot_ns=request.deadline_ns,
+            save_ms=request.command.save_ms,
             grace_ms=settings.grace_ms,
             control_dir=directories.control,
             disk_dirs=(directories.root, *([container.writable_layer] if container else [])),

@@ -62,6 +62,8 @@ class StartSpec(NamedTuple):
     deadline_boot_ns: int | None = None
     """Boot-clock time at which a `move` run is stopped. Its grace period is capped at T_kill / 2.
     """
+    save_ms: int = 0
+    """How long before the deadline the run gets SIGTERM. It does not change the time of SIGKILL."""
     grace_ms: int = 10_000
     """Time between SIGTERM and SIGKILL when the run is stopped."""
     control_dir: str | None = None
@@ -264,6 +266,7 @@ def read_start(body: Body) -> StartSpec:
         limits=_limits(body),
         timeout_ms=read_optional_int(body, "timeout_ms", minimum=1, maximum=MAX_MS),
         deadline_boot_ns=read_optional_int(body, "deadline_boot_ns", minimum=1),
+        save_ms=read_int({"save_ms": 0, **body}, "save_ms", maximum=MAX_MS),
         grace_ms=read_int({"grace_ms": 10_000, **body}, "grace_ms", maximum=MAX_MS),
         control_dir=_path(body, "control_dir") if body.get("control_dir") is not None else None,
         disk_dirs=_paths(body, "disk_dirs"),

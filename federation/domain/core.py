@@ -65,6 +65,7 @@ from federation.domain.tasks.blobs import BlobOwners, BlobUsage
 from federation.domain.tasks.checkpoint_waits import CheckpointWaits
 from federation.domain.tasks.deadlines import Deadlines
 from federation.domain.tasks.dependencies import Dependencies
+from federation.domain.tasks.destinations import MoveDestinations
 from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.explain import Explainer
 from federation.domain.tasks.fence import FenceCheck
@@ -157,6 +158,7 @@ class FederationCore:
         )
         self.queue = TaskQueue()
         self.blob_usage = BlobUsage()
+        self.timing = timing
         self.router = router = Router(fleet, timing, rng)
         router.prices = prices or Prices()
         router.latencies = latencies
@@ -332,8 +334,9 @@ class FederationCore:
             inventory.request,
             self.arrays.recover_member,
         )
+        destinations = MoveDestinations(fleet, registry, self.router)
         self._unreachable = UnreachableRegions(
-            effects, timing, fleet, tasks, enqueuer, breaker.try_release
+            effects, timing, fleet, tasks, enqueuer, destinations, breaker.try_release
         )
         self.circuit_breaker = RegionCircuitBreaker(
             effects, timing, fleet, self._unreachable, breaker

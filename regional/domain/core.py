@@ -267,7 +267,7 @@ class RegionCore:
         restore = self.restore
         removal = self._removal
         self._in_doubt = InDoubtRuns(
-            effects, runs, pool, session, restore, self._leases.expiry_ns, removal.is_removed
+            effects, runs, pool, session, restore, self._leases, removal.is_removed
         )
         self._restorer = RestoreReconciler(
             effects,
@@ -616,6 +616,7 @@ class RegionCore:
         self._tracker.on_run_change(run)
         self._overhead.on_run_change(run)
         self._imports.on_run_change(run)
+        self.monitor.on_run_change(run)
         self._budgets.watch(run, self._effects.now)
         if run.state is RunState.QUEUED:
             self._deadlines.watch(run)

@@ -18,6 +18,7 @@ from regional.domain.effects import Alarm, CloseFederationSession, EffectBuffer,
 from regional.domain.events import FederationConnected, FederationDisconnected, RenewalSent
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.rows import HIGH_WATER, LEADER, SHARD, SINGLETON_KEY
+from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.gangs import inventory_entry
 from regional.domain.runs.redaction import redacted_update
 from regional.domain.runs.run import RegionRun
@@ -66,6 +67,7 @@ class FederationSession:
         self._leader: Leader | None = None
         self._renewals_sent_ns: dict[int, int] = {}
         self._lease_expiry_ns = 0
+        self._granted_ms = 0
         self._last_outage_ns: tuple[int, int] | None = None
         self._summary_revision = 0
         self._summary_due_ns = 0
@@ -143,6 +145,7 @@ class FederationSession:
             seq: at_ns for seq, at_ns in self._renewals_sent_ns.items() if seq >= grant.seq
         }
         assert sent_ns <= self.effects.now.boot_ns, "a renewal is sent before it is answered"
+        self._granted_ms = grant.lease_ms
         expiry_ns = sent_ns + grant.lease_ms * NS_PER_MS
         if expiry_ns > self._lease_expiry_ns or grant.min_generation != self.min_generation:
             self._last_outage_ns = self._current_outage() or self._last_outage_ns
@@ -154,6 +157,17 @@ class FederationSession:
         """Return the remaining time of the federation's lease, minus the safety margin."""
         left_ns = self._lease_expiry_ns - self.effects.now.boot_ns
         return max(0, left_ns // NS_PER_MS - self.timing.delta_ms)
+
+    def save_ms(self, run: RegionRun) -> int:
+        """Return how long before the deadline of its lease a run is asked to save and exit."""
+        write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
+        limit_ms = self._max_save_ms(run.long_lease_ms(self.timing.long_lease_ms))
+        return min(grace_ms(write_ms, self.timing.notice_ms), limit_ms)
+
+    def _max_save_ms(self, long_lease_ms: int) -> int:
+        """Saving gets a quarter of what the long lease adds. The rest is for outages."""
+        renewed_ms = self._granted_ms * 5 // 6  # What is left of our own lease at each renewal.
+        return max(0, min(long_lease_ms, renewed_ms) - self.timing.agent_lease_ms) // 4
 
     def may_start(self, run: RegionRun) -> bool:
         """Return whether a run may start a process now.
@@ -177,7 +191,8 @@ class FederationSession:
         return any(span is not None and span[0] <= at_ns <= span[1] for span in outages)
 
     def _current_outage(self) -> tuple[int, int] | None:
-        start_ns = self._lease_expiry_ns - self.timing.agent_lease_ms * NS_PER_MS
+        lead_ms = self.timing.agent_lease_ms + self._max_save_ms(self.timing.long_lease_ms)
+        start_ns = self._lease_expiry_ns - lead_ms * NS_PER_MS
         now_ns = self.effects.now.boot_ns
         return (start_ns, now_ns) if self._lease_expiry_ns and start_ns < now_ns else None
 

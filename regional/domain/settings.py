@@ -80,6 +80,7 @@ class Timing(Value, frozen=True, kw_only=True):
     """Lease durations and intervals, in milliseconds. `drift` is the maximum clock drift ratio."""
 
     agent_lease_ms: int = 30_000
+    long_lease_ms: int = 480_000
     kill_ms: int = 10_000
     delta_ms: int = 1_000
     drift: float = 1e-3

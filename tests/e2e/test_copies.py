@@ -14,7 +14,7 @@ import pytest
 
 from devcluster.plan import read_plan
 from intertie.base.values import changed
-from intertie.model.spec import CheckpointSpec, DataItem, Placement, Residency, Tolerance
+from intertie.model.spec import CheckpointSpec, DataItem, Placement, Residency
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
@@ -266,7 +266,7 @@ async def test_trainer_loses_at_most_one_interval_and_the_delay_of_the_copy() ->
         command, checkpoint = (python, "-uc", program), CheckpointSpec(interval=5_000)
         fields = {"resources": LARGE, "placement": IN_WEST, "checkpoint": checkpoint}
         spec = user.spec("", command=command, env=env)
-        task = await user.create(changed(spec, tolerance=Tolerance(), **fields))
+        task = await user.create(changed(spec, **fields))
         await user.wait_for_log(task, b"step=35 ", 400)
 
         async def is_copied() -> bool:

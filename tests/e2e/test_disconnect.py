@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from intertie.model.spec import CheckpointSpec
+from intertie.base.values import changed
+from intertie.model.spec import CheckpointSpec, Tolerance
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Run, Task
 from tests.support.cluster import RealCluster, User, last_run
@@ -193,3 +194,29 @@ async def test_run_survives_restarts_of_region_and_federation(
     assert ended.state is TaskState.SUCCEEDED
     assert last_run(ended).token == run.token, "a short absence stops nothing"
     assert len(read_lifetimes(liveness_file)[0]) == 1
+
+
+@pytest.mark.heavy
+async def test_default_task_continues_from_what_it_saved_in_an_outage(
+    user: User, cluster: RealCluster
+) -> None:
+    script = """
+        cd "$INTERTIE_CHECKPOINT_DIR"
+        if [ -f state ]; then exec cat state; fi
+        trap 'echo saved > state; exit 0' TERM
+        echo started
+        sleep 600 & wait
+    """
+    spec = user.spec(script, checkpoint=CheckpointSpec())
+    spec = changed(spec, tolerance=Tolerance(max_attempts=1))
+    assert "moves within about 8s" in (await user.client.plan_task(spec)).on_disconnect
+    task = await user.create(spec)
+    await user.wait_running(task)
+    await user.wait_for_log(task, b"started")
+    cluster.crash("region")
+    await eventually(lambda: not user.processes(task), REGION_LEASE_S, what="the stop")
+    await let_pass(REGION_LEASE_S, "the lease of the region expires too")
+    cluster.start("region")
+    ended = await user.wait(task)
+    assert (ended.state, ended.attempts, ended.free_attempts) == (TaskState.SUCCEEDED, 1, 1)
+    assert await user.logs(ended) == b"saved\n"

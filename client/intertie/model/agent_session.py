@@ -204,6 +204,8 @@ class AgentLease(Value, frozen=True, kw_only=True):
     seq: int
     lease_ms: int
     pilot_lease_ms: int = 0
+    long_lease_ms: int = 0
+    """The lease of the runs that have a `StartRun.long_lease_ms`."""
     region_time_ms: int = 0
     """The region's UTC time when it handled the heartbeat."""
 
@@ -234,6 +236,8 @@ class StartRun(Value, frozen=True, kw_only=True):
     device_share: int = 0
     is_move: bool
     lease_ms: int
+    long_lease_ms: int = 0
+    save_ms: int = 0
     checkpoint_interval_ms: int
     checkpoint: CheckpointRef | None
     checkpoint_settle_ms: int = 0

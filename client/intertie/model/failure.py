@@ -62,7 +62,8 @@ class Failure(Value, frozen=True, kw_only=True):
     empty if there was no evidence. The federation sets `region` and `run`. `is_retried` means that
     the region placed the run again. `is_only_node` means that the retry should use other nodes, and
     the region has none. `is_node_fault` means that the node or its region caused the failure.
-    `memory` and `device_memory` are the bytes that the rank had.
+    `memory` and `device_memory` are the bytes that the rank had. `is_lease_expiry` means that the
+    node reported stopping a resumable task for its lease.
     """
 
     node: str
@@ -77,6 +78,7 @@ class Failure(Value, frozen=True, kw_only=True):
     is_retried: bool = False
     is_only_node: bool = False
     is_node_fault: bool = False
+    is_lease_expiry: bool = False
     checkpoint_step: int = 0
     memory: int = 0
     device_memory: int = 0

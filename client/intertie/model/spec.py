@@ -324,8 +324,9 @@ class Tolerance(Value, frozen=True, kw_only=True):
     """Interruption, retry and deadline settings. `deadline` counts from submission."""
 
     interruptible: bool = False
-    on_disconnect: OnDisconnect = OnDisconnect.STAY
-    move_after: Millis = 600_000
+    on_disconnect: OnDisconnect | None = None
+    """Read it through `intertie.model.disconnect.disconnect_policy`, which applies the default."""
+    move_after: Millis | None = None
     max_attempts: int = 3
     retry_on_exit_codes: tuple[int, ...] = ()
     deadline: Millis = 0

@@ -20,6 +20,7 @@ An array has no runs and does not follow the table: its state summarizes those o
 
 Run: one attempt in one region. The normal path is QUEUED -> STAGING -> STARTING -> RUNNING ->
 STOPPING -> ENDED. When the region places a run again, it returns to QUEUED with a higher sub-epoch.
+It goes back from QUEUED to RUNNING if its unreachable node returns before another is chosen.
 ENDED is final and has one outcome.
 
 Region: the administrative state is independent of the observed reachability.
@@ -180,7 +181,7 @@ TASK_TRANSITIONS: Mapping[TaskState, frozenset[TaskState]] = {
 
 RUN_TRANSITIONS: Mapping[RunState, frozenset[RunState]] = {
     _R.ASSIGNED: frozenset({_R.QUEUED, _R.ENDED}),
-    _R.QUEUED: frozenset({_R.STAGING, _R.ENDED}),
+    _R.QUEUED: frozenset({_R.STAGING, _R.RUNNING, _R.ENDED}),
     _R.STAGING: frozenset({_R.STARTING, _R.RUNNING, _R.QUEUED, _R.STOPPING, _R.ENDED}),
     _R.STARTING: frozenset({_R.RUNNING, _R.QUEUED, _R.STOPPING, _R.ENDED}),
     _R.RUNNING: frozenset({_R.QUEUED, _R.STOPPING, _R.ENDED}),

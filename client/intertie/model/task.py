@@ -304,7 +304,7 @@ class Task(Value, frozen=True, kw_only=True):
 
     `epoch` is the latest epoch issued. Failures up to run `retried_run` are ignored because a user
     retried the task. `relays` lists the jurisdictions of replicas that store the payload only
-    because of `allow_relay`. `free_attempts` counts the hardware faults that cost no attempt.
+    because of `allow_relay`. `free_attempts` counts the failures that cost no attempt.
 
     An array has `members`; a member has the array's ID in `group`, and its `index`. They share one
     stored spec, so their rows have `spec_ref` instead of `spec`. `waits_for` has the IDs of the
@@ -542,5 +542,6 @@ class Plan(Value, frozen=True, kw_only=True):
     progress: str = ""
     placement_reasons: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    on_disconnect: str = ""
     copies: str = ""
     moves: tuple[str, ...] = ()

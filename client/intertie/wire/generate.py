@@ -221,8 +221,8 @@ def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:
             return (f"if v is not d_{name} and v != d_{name}: {fill}",)
         case FieldKind.MESSAGE:
             return (f"{given}s = {target}; s.SetInParent(); w_{name}(v, s)",)
-        case FieldKind.DURATION if match.fallback:
-            return (f"{target}.SetInParent(); fill_duration(v, {target})",)
+        case FieldKind.DURATION if match.fallback or match.optional:
+            return (f"{given}{target}.SetInParent(); fill_duration(v, {target})",)
         case FieldKind.DURATION:
             return (f"if v: fill_duration(v, {target})",)
         case FieldKind.TIMESTAMP:

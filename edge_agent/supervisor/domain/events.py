@@ -27,6 +27,7 @@ class AdmittedSpec(NamedTuple):
     limits: Limits
     timeout_ms: int | None
     deadline_boot_ns: int | None
+    save_ms: int = 0
 
     @classmethod
     def of(cls, spec: StartSpec, mark: str) -> "AdmittedSpec":
@@ -38,6 +39,7 @@ class AdmittedSpec(NamedTuple):
             spec.limits,
             spec.timeout_ms,
             spec.deadline_boot_ns,
+            spec.save_ms,
         )
 
 

@@ -54,7 +54,7 @@ class SupervisedRun(NamedTuple):
     """The run is waiting for an older run of the same task to die."""
     deadline_at: int | None = None
     lease_expired: bool = False
-    """The deadline has passed and the run is being stopped for that reason."""
+    """The run is being stopped for its deadline, which can no longer be extended."""
     timeout_at: int | None = None
     pid: int | None = None
     pid_ticks: int = 0
@@ -100,8 +100,10 @@ class SupervisedRun(NamedTuple):
 
     @property
     def next_deadline(self) -> int | None:
-        """The deadline, or None if it has been handled or the run is already being killed."""
-        return None if self.lease_expired or self.killing_since is not None else self.deadline_at
+        """When the lease stops the run, or None if it has done so or the run is being killed."""
+        if self.deadline_at is None or self.lease_expired or self.killing_since is not None:
+            return None
+        return self.deadline_at - self.admission.save_ms * MS
 
     def overdue(self, now: int) -> bool:
         """Return whether the deadline has passed and has not been handled yet."""

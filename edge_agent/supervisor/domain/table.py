@@ -5,8 +5,8 @@ It guarantees the following:
 - A start is rejected unless its token is higher than all earlier tokens of the task. A duplicate
   start returns the current state of its run.
 - A higher token kills the older run, and starts only after that run's death is verified.
-- At its deadline a run is stopped. It is killed early enough to verify its death within T_kill,
-  whatever its grace period.
+- A run is stopped `save_ms` before its deadline. It is killed early enough to verify its death
+  within T_kill of the deadline, whatever its grace period.
 - A run is reported as ended only after all of its processes are dead.
 """
 
@@ -223,7 +223,7 @@ class RunTable:
             selected = event.runs is None or key.run in event.runs
             if not selected or run.next_deadline is None:
                 continue
-            if event.deadline_boot_ns > run.next_deadline:
+            if run.deadline_at is not None and event.deadline_boot_ns > run.deadline_at:
                 self._put(run._replace(deadline_at=event.deadline_boot_ns))
                 self._emit(Save(key, durable=False))
             extended += 1

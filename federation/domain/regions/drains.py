@@ -22,13 +22,13 @@ from federation.domain.regions.registry import (
     restricting_admin,
     restriction_error,
 )
-from federation.domain.tasks.lifecycle import LIVE_STATE, is_movable, spec_of
+from federation.domain.tasks.lifecycle import LIVE_STATE, spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import CancelRun
-from intertie.model.states import RegionState, TaskState
+from intertie.model.states import OnDisconnect, RegionState, TaskState
 from intertie.model.task import Task
 
 DRAIN = "drain"
@@ -232,7 +232,9 @@ class RegionDrains:
         if task.state is TaskState.CANCELLING:
             return False  # It is already stopping, and an eviction must not replace the cancel.
         is_overdue = bool(drain.deadline_ms) and self._effects.now.utc_ms >= drain.deadline_ms
-        may_move = spec_of(task).tolerance.interruptible or is_movable(task)
+        # A checkpoint section makes `move` the default, but is no consent to an eviction.
+        tolerance = spec_of(task).tolerance
+        may_move = tolerance.interruptible or tolerance.on_disconnect is OnDisconnect.MOVE
         run = task.run_at(drain.region)
         assert run is not None, "a task at a region has a run there"
         return is_overdue or may_move or LIVE_STATE[run.state] is TaskState.ASSIGNED

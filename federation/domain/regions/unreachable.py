@@ -6,7 +6,8 @@ After `unknown_after_ms` their tasks become UNKNOWN. What follows depends on `on
     move        reschedule, once `move_after` has passed and every lease of the region has expired
     duplicate   start a second run in another region
 
-The circuit breaker can delay both kinds of rescheduling.
+The circuit breaker can delay both kinds of rescheduling. A move can also wait for a destination
+(`federation.domain.tasks.destinations`).
 """
 
 from collections.abc import Callable
@@ -15,18 +16,22 @@ from federation.domain.copies.holdings import best_holding
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.tasks import lifecycle
+from federation.domain.tasks.destinations import MoveDestinations
 from federation.domain.tasks.enqueuer import Enqueuer
 from federation.domain.tasks.lifecycle import is_movable
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
+from intertie.model.disconnect import disconnect_policy
+from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.task import Task
+from intertie.model.units import format_millis
 
 _ACTIVE = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
 _NEVER = 2**63
 _RECHECK_NS = NS_PER_S
-"""How often to check runs that are due but held by the circuit breaker."""
+"""How often to check runs that are due but held by the circuit breaker, or have nowhere to go."""
 
 
 class UnreachableRegions:
@@ -42,6 +47,7 @@ class UnreachableRegions:
         fleet: Fleet,
         tasks: TaskStore,
         enqueuer: Enqueuer,
+        destinations: MoveDestinations,
         may_reschedule: Callable[[int], bool],
     ) -> None:
         self._effects = effects
@@ -49,6 +55,7 @@ class UnreachableRegions:
         self._fleet = fleet
         self._tasks = tasks
         self._enqueuer = enqueuer
+        self._destinations = destinations
         self._may_reschedule = may_reschedule
         self._next_check_ns: dict[str, int] = {}
 
@@ -127,7 +134,7 @@ class UnreachableRegions:
         if task.state in _ACTIVE:
             after = lifecycle.transition(task, TaskState.UNKNOWN, now.utc_ms)
             message = f"{task.region} is unreachable"
-            if lifecycle.spec_of(task).tolerance.on_disconnect is OnDisconnect.STAY:
+            if disconnect_policy(lifecycle.spec_of(task)) is OnDisconnect.STAY:
                 message += f". The task waits for it. {fence_advice(task)}."
             self._tasks.update(task, after, "UNREACHABLE", message)
             task = after
@@ -138,7 +145,8 @@ class UnreachableRegions:
 
     def _is_move_due(self, task: Task) -> bool:
         now_ns = self._effects.now.boot_ns
-        return is_movable(task) and reschedule_at_ns(task, self._fleet, now_ns) <= now_ns
+        is_due = is_movable(task) and reschedule_at_ns(task, self._fleet, now_ns) <= now_ns
+        return is_due and not self._destinations.obstacle(task, self._effects.now)
 
     def _recheck(self, region: str) -> None:
         self._next_check_ns[region] = min(self._next_check_ns[region], self._effects.now.boot_ns)
@@ -163,6 +171,18 @@ def fence_advice(task: Task) -> str:
 def reschedule_at_ns(task: Task, fleet: Fleet, now_ns: int) -> int:
     """Return the earliest time (boot_ns) at which a `move` task may get a run elsewhere."""
     since_ns = fleet.unreachable_since(task.region)
-    move_after_ns = lifecycle.spec_of(task).tolerance.move_after * NS_PER_MS
+    move_after_ns = (lifecycle.spec_of(task).tolerance.move_after or 0) * NS_PER_MS
     requested_ns = (now_ns if since_ns is None else since_ns) + move_after_ns
     return max(requested_ns, fleet.lease_expiry_ns(task.region))
+
+
+def describe_policy(spec: TaskSpec, timing: Timing) -> str:
+    """Say, for a plan, what happens to a task whose node or region is unreachable."""
+    policy = disconnect_policy(spec)
+    after = format_millis(max(timing.lease_ms, spec.tolerance.move_after or 0))
+    actions = {
+        OnDisconnect.STAY: "the task waits for it",
+        OnDisconnect.MOVE: f"the task moves within about {after}",
+        OnDisconnect.DUPLICATE: "a second run starts",
+    }
+    return f"If its node or region is unreachable, {actions[policy]} (on_disconnect: {policy})."

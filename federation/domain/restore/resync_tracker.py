@@ -22,6 +22,7 @@ from federation.domain.tasks.queue import NEVER, DelayedTask
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.values import changed
+from intertie.model.disconnect import disconnect_policy
 from intertie.model.federation_session import RegionHello, ResyncRequest, RunUpdate
 from intertie.model.names import TaskName, order_of_id
 from intertie.model.states import OnDisconnect, Outcome, Party, RegionState, TaskState, WaitReason
@@ -163,7 +164,7 @@ class ResyncTracker:
         return self._pending_cache
 
     def _blocked_until_ns(self, task: Task) -> int:
-        is_stay = spec_of(task).tolerance.on_disconnect is OnDisconnect.STAY
+        is_stay = disconnect_policy(spec_of(task)) is OnDisconnect.STAY
         if is_stay or any(map(self._fleet.session_of, self._pending_regions())):
             return NEVER  # A connected region keeps renewing its lease during the resync.
         return max(map(self._fleet.lease_expiry_ns, self._pending_regions()))

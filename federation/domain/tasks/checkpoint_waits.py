@@ -34,6 +34,7 @@ _MAX_FETCH_RETRY_MS = 5 * 60_000
 _MAX_RESTORE_RETRY_MS = HOUR_MS
 """Longer than for a fetch, because a node holds devices while it tries to restore."""
 _RECHECK_MS = 5_000
+_RESTART_AFTER_MS = 10 * 60_000
 _GONE = (RegionState.LEFT, RegionState.REMOVED)
 _FROM_START = "`intertie task retry --from-start` gives it up"
 
@@ -166,8 +167,10 @@ class CheckpointWaits:
         restart_ns = NEVER
         next_ms = 0
         now = self._effects.now
-        if _may_restart(task):
+        if may_restart(task):
             timeout_ms = 0 if is_gone else lifecycle.spec_of(task).tolerance.move_after
+            if timeout_ms is None:
+                timeout_ms = _RESTART_AFTER_MS
             restart_ns = since_ns + timeout_ms * NS_PER_MS
             next_step = f"starts from the beginning unless {region} returns"
             next_ms = now.utc_ms + max(0, restart_ns - now.boot_ns) // NS_PER_MS
@@ -180,7 +183,7 @@ class CheckpointWaits:
             if since_ns is None:
                 return region
             is_awaited = self._effects.now.boot_ns < since_ns + MAX_WAIT_MS * NS_PER_MS
-            if is_awaited and self._state_of(region) not in _GONE and not _may_restart(task):
+            if is_awaited and self._state_of(region) not in _GONE and not may_restart(task):
                 return region
         return ""
 
@@ -192,7 +195,7 @@ class CheckpointWaits:
         """Try again after a delay that doubles. The time that a fetch has tried counts."""
         run, now = task.run, self._effects.now
         assert run is not None, "a run has failed"
-        if _may_restart(task):
+        if may_restart(task):
             wait = _wait(task, run.message, "starts from the beginning", now.utc_ms)
             return CheckpointWait(wait, restart_ns=now.boot_ns)
         holder = self.other_holder(task)
@@ -217,7 +220,7 @@ class CheckpointWaits:
 
     def forbidden_regions(self, task: Task) -> tuple[str, ...]:
         """Return the regions that a task must avoid, because its checkpoint may not enter them."""
-        if task.checkpoint is None or _may_restart(task):
+        if task.checkpoint is None or may_restart(task):
             return ()
         router, now = self._router, self._effects.now
         regions = sorted(router.places.keys() - {FEDERATION})
@@ -227,7 +230,7 @@ class CheckpointWaits:
         """Return whether a region may get the task's checkpoint. If not, restart it if allowed."""
         if task.checkpoint is None or self._router.checkpoint_for(task, region, self._effects.now):
             return True
-        if _may_restart(task):
+        if may_restart(task):
             self._restart(task, f"residency does not allow its checkpoint in {region}")
         return False
 
@@ -296,7 +299,8 @@ def _holder(task: Task) -> str:
     return origin.region if origin is not None else ""
 
 
-def _may_restart(task: Task) -> bool:
+def may_restart(task: Task) -> bool:
+    """Return whether a task starts from the beginning if its checkpoint is unavailable."""
     checkpoint = lifecycle.spec_of(task).checkpoint
     return checkpoint is not None and checkpoint.if_unavailable is IfUnavailable.RESTART
 

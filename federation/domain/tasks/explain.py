@@ -12,6 +12,7 @@ from federation.domain.tasks.admission import unknown_region_warnings
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.dependencies import dependency_wait
+from federation.domain.tasks.destinations import MoveDestinations
 from federation.domain.tasks.lifecycle import is_movable, spec_of
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.store import TaskStore
@@ -63,6 +64,7 @@ class Explainer:
         self._queue = queue
         self._router = router
         self._projects = projects
+        self._destinations = MoveDestinations(fleet, registry, router)
 
     def wait_of(self, task: Task, now: Now) -> Wait | None:
         """Return why a task is waiting, or None if it is not."""
@@ -230,6 +232,13 @@ class Explainer:
                 detail=detail,
                 since_ms=task.updated_ms,
                 next=f"waits for {task.region}, so that it never runs twice. {fence_advice(task)}",
+            )
+        if obstacle := self._destinations.obstacle(task, now):
+            return Wait(
+                reason=WaitReason.STALE,
+                detail=detail,
+                since_ms=task.updated_ms,
+                next=f"waits for {task.region}, because {obstacle}. {fence_advice(task)}",
             )
         due_ns = reschedule_at_ns(task, self._fleet, self._effects.now.boot_ns)
         return Wait(

@@ -7,6 +7,7 @@ duplicate`, the run before it may also be live.
 
 from federation.domain.tasks import held_tasks
 from intertie.base.values import changed
+from intertie.model.disconnect import disconnect_policy
 from intertie.model.failure import Attestation, Failure
 from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import MAX_EXCLUDED
@@ -25,7 +26,7 @@ from intertie.model.states import (
 from intertie.model.task import CheckpointRef, Run, Task
 from intertie.model.token import Epoch, Token
 from intertie.model.validate.limits import MAX_ATTEMPTS
-from intertie.rules.failure.recovery import Action, Recovery, is_hardware_fault, max_free_attempts
+from intertie.rules.failure.recovery import Action, Recovery, costs_no_attempt, max_free_attempts
 from intertie.rules.failure.remedies import remedy
 
 MAX_CHECKPOINT_STEP = 1 << 52
@@ -61,7 +62,7 @@ def spec_of(task: Task) -> TaskSpec:
 
 def is_movable(task: Task) -> bool:
     """Return whether the task has `on_disconnect: move`, so its run stops with its lease."""
-    return spec_of(task).tolerance.on_disconnect is OnDisconnect.MOVE
+    return disconnect_policy(spec_of(task)) is OnDisconnect.MOVE
 
 
 def is_fetching_checkpoint(task: Task) -> bool:
@@ -225,8 +226,11 @@ def end_run(task: Task, update: RunUpdate, recovery: Recovery, now_ms: int) -> T
     # Each placement inside the region is an attempt; the first was counted with the assignment.
     # The region chooses the number, so it is capped to keep the sum within the API's 32 bits.
     local_retries = min(max(0, update.placements - 1), MAX_ATTEMPTS)
+    requeued = (f.placement for f in update.failures if f.is_retried and f.outcome is Outcome.LOST)
+    if update.placements in requeued and update.outcome in UNCOUNTED_OUTCOMES:
+        local_retries += 1  # Leaving the queue is free, but the lost placement before it is not.
     free = min(
-        sum(f.is_retried and is_hardware_fault(f) for f in update.failures) + recovery.is_free,
+        sum(f.is_retried and costs_no_attempt(f) for f in update.failures) + recovery.is_free,
         local_retries + (update.outcome not in UNCOUNTED_OUTCOMES),
         max_free_attempts(spec_of(task)) - task.free_attempts,
     )

@@ -18,7 +18,7 @@ from intertie.rules.failure.recovery import (
     Action,
     Recovery,
     action_for,
-    is_hardware_fault,
+    costs_no_attempt,
     max_free_attempts,
     plan_recovery,
 )
@@ -50,7 +50,7 @@ def choose_recovery(task: Task, update: RunUpdate, router: Router, now: Now) -> 
             return False
         return router.could_ever(router.classes.of_task(changed(task, spec=spec)), now)
 
-    free = task.free_attempts + sum(f.is_retried and is_hardware_fault(f) for f in update.failures)
+    free = task.free_attempts + sum(f.is_retried and costs_no_attempt(f) for f in update.failures)
     recovery = plan_recovery(failure, spec_of(task), free, can_run)
     is_too_small = (
         recovery.action is Action.STOP and failure.failure_class is FailureClass.OOM_DEVICE
@@ -70,13 +70,13 @@ def explain_retries(task: Task, run: Run, update: RunUpdate) -> str:
     retried = {f.placement: f for f in failures_in(run, update)[::-1] if f.is_retried}
     attempt, free = task.attempts, task.free_attempts
     for placement, failure in sorted(retried.items()):
-        is_free = is_hardware_fault(failure) and free < max_free_attempts(spec)
+        is_free = costs_no_attempt(failure) and free < max_free_attempts(spec)
         if placement not in known:
             action = action_for(failure.failure_class, failure.diagnosis)
             step = update.checkpoint.step if update.checkpoint else failure.checkpoint_step
             texts += [
                 _cause(failure),
-                _retry(Recovery(action, is_free=is_free), attempt, spec, step),
+                _retry(failure, Recovery(action, is_free=is_free), attempt, spec, step),
             ]
         attempt, free = attempt + (not is_free), free + is_free
     return " ".join(texts)
@@ -106,7 +106,8 @@ def explain_end(run: Run, update: RunUpdate, recovery: Recovery, after: Task) ->
     elif after.state is TaskState.PENDING:
         if recovery.action is Action.STOP:
             recovery = Recovery(Action.RESTART, "its exit code is in tolerance.retry_on_exit_codes")
-        return f"{_cause(failure)} {_retry(recovery, after.attempts, spec_of(after), step)}"
+        retry = _retry(failure, recovery, after.attempts, spec_of(after), step)
+        return f"{_cause(failure)} {retry}"
     else:
         return f"{_cause(failure)} The task continues with its other run."
     kept = f" Snapshot {step} is kept for `task retry` and `submit --resume-from`." if step else ""
@@ -135,10 +136,11 @@ def _cause(failure: Failure) -> str:
     return f"{text} The evidence is from {_SOURCES[failure.diagnosis.source]}."
 
 
-def _retry(recovery: Recovery, attempt: int, spec: TaskSpec, step: int) -> str:
+def _retry(failure: Failure, recovery: Recovery, attempt: int, spec: TaskSpec, step: int) -> str:
     detail = f" ({recovery.detail})" if recovery.detail else ""
     cost = f"This used attempt {attempt} of {spec.tolerance.max_attempts}."
     if recovery.is_free:
-        cost = "A hardware fault costs no attempt."
+        cause = "An expired lease" if failure.is_lease_expiry else "A hardware fault"
+        cost = f"{cause} costs no attempt."
     start = f"resumes from snapshot {step}" if step else "has no checkpoint and starts again"
     return f"Intertie {recovery.action}{detail}. {cost} The task {start}."

@@ -7,6 +7,7 @@ from functools import partial
 import grpc.aio
 
 from federation.domain.events import PlanTask
+from federation.domain.regions.unreachable import describe_policy
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks.admission import unknown_region_warnings
@@ -236,6 +237,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
                 *checkpoint_warnings(spec),
                 *plan.warnings,
             ),
+            on_disconnect=describe_policy(spec, self._tasks.core.timing),
             copies=self._tasks.core.copies.holders.describe(project, spec, plan),
         )
         return plan_to_pb(self._with_read_warnings(plan, spec))

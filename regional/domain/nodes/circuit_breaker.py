@@ -8,6 +8,7 @@ from intertie.model.circuit_breaker import CircuitBreakerStatus
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import AcknowledgeCircuitBreaker
 from regional.domain.nodes.leases import NodeLeases
+from regional.domain.nodes.monitor import moves_at_expiry
 from regional.domain.nodes.pool import NodePool
 from regional.domain.settings import Timing
 from serverlib.scheduling.breaker_monitor import BreakerMonitor, not_open_error
@@ -90,4 +91,9 @@ class NodeCircuitBreaker:
     def _count_held(self) -> int:
         now_ns = self.effects.now.boot_ns
         expired = (node for node, at_ns in self._lease_expiries().items() if at_ns <= now_ns)
-        return sum(run.has_lease for node in expired for run in self.pool.runs_on(node))
+        return sum(
+            self.leases.run_expiry_ns(node, run) <= now_ns
+            for node in expired
+            for run in self.pool.runs_on(node)
+            if moves_at_expiry(run)
+        )

@@ -46,18 +46,18 @@ class Fencing:
         if kill_failed(update) or (not has_ended and update.evidence.get(Evidence.UNKILLABLE)):
             self.add_unfenced(run.with_placement(unkillable=True))
         elif has_ended and not (run.placement.unkillable and _has_no_record(update)):
-            self._release(run)
+            self.release(run)
 
     def on_node_connect(self, hello: AgentHello) -> None:
         """Release the unfenced placements that the node's hello proves dead."""
         for run in self._unlisted(hello):
             if is_dead(run, hello):
-                self._release(run)
+                self.release(run)
 
     def release_all(self, node_id: str) -> None:
         """Release the unfenced placements of a node that will never get work again."""
         for run in list(self.pool.allocation(node_id).unfenced.values()):
-            self._release(run)
+            self.release(run)
 
     def unconfirmed_placements(self, hello: AgentHello) -> list[RegionRun]:
         """Return the unfenced placements that the node does not list but can confirm dead.
@@ -103,7 +103,8 @@ class Fencing:
         listed, unfenced = _listed_placements(hello), self.pool.allocation(hello.node).unfenced
         return [run for run in unfenced.values() if run.placement_id not in listed]
 
-    def _release(self, run: RegionRun) -> None:
+    def release(self, run: RegionRun) -> None:
+        """Free the resources of an unfenced placement."""
         self.pool.allocation(run.node).remove_unfenced(run.placement_id)
         self.pool.mark_changed(run.node)
         self.effects.emit(Erase(SHARD, UNFENCED, _row_key(run)))

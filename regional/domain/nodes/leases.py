@@ -12,14 +12,16 @@ from intertie.base.values import Value
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import LEASED, SHARD
+from regional.domain.runs.run import RegionRun
 from regional.domain.settings import Timing
 from serverlib.runtime.effects import Write
 
 
 class LeaseDuration(Value, frozen=True, kw_only=True):
-    """The stored upper bound on the duration of any lease that a node holds."""
+    """The stored upper bounds on the short and the long lease that any node holds."""
 
     longest_ms: int
+    long_lease_ms: int = 0
 
 
 @dataclass(eq=False)
@@ -31,27 +33,43 @@ class NodeLeases:
     pool: NodePool
 
     def __post_init__(self) -> None:
-        self._before_restart_ms = self._stored_ms = 0
+        self._before_restart = self._stored = LeaseDuration(longest_ms=0)
 
     def load(self, row: LeaseDuration) -> None:
-        """Load the duration that was in use before the restart."""
-        self._before_restart_ms = self._stored_ms = row.longest_ms
+        """Load the durations that were in use before the restart."""
+        self._before_restart = self._stored = row
 
     def expiry_ns(self, node_id: str) -> int:
-        """Return the time (boot_ns) after which the node must have stopped all its `move` runs."""
-        node = self.pool.nodes.get(node_id)
-        granted_ns = node.lease_granted_ns if node is not None else self.pool.started_ns
-        return max(granted_ns + self.timing.agent_lease_over_ms * NS_PER_MS, self._old_expiry_ns)
+        """Return the time (boot_ns) by which a node has stopped the runs with a short lease."""
+        return self._expiry_ns(node_id, self.timing.agent_lease_ms, self._before_restart.longest_ms)
+
+    def run_expiry_ns(self, node_id: str, run: RegionRun) -> int:
+        """Return the time (boot_ns) by which a node has stopped a run that has any lease."""
+        long_ms = run.long_lease_ms(self.timing.long_lease_ms)
+        old_ms = run.long_lease_ms(self._before_restart.long_lease_ms)
+        return max(self.expiry_ns(node_id), self._expiry_ns(node_id, long_ms, old_ms))
 
     def store_duration(self) -> None:
-        """Store the configured duration. A shorter one is stored only once old leases expired."""
-        lease_ms = self.timing.agent_lease_ms
-        may_shorten = self.effects.now.boot_ns >= self._old_expiry_ns
-        if lease_ms > self._stored_ms or (may_shorten and lease_ms < self._stored_ms):
-            self._stored_ms = lease_ms
-            self.effects.emit(Write(SHARD, LEASED, "nodes", LeaseDuration(longest_ms=lease_ms)))
+        """Store the configured durations. A shorter one is stored only once old leases expired."""
+        old = self._before_restart
+        row = LeaseDuration(
+            longest_ms=self._upper_bound_ms(self.timing.agent_lease_ms, old.longest_ms),
+            long_lease_ms=self._upper_bound_ms(self.timing.long_lease_ms, old.long_lease_ms),
+        )
+        if row != self._stored:
+            self._stored = row
+            self.effects.emit(Write(SHARD, LEASED, "nodes", row))
 
-    @property
-    def _old_expiry_ns(self) -> int:
-        """When all leases from before the restart have expired."""
-        return self.pool.started_ns + self.timing.lease_over_ms(self._before_restart_ms) * NS_PER_MS
+    def _upper_bound_ms(self, lease_ms: int, old_ms: int) -> int:
+        has_expired = self.effects.now.boot_ns >= self._old_expiry_ns(old_ms)
+        return lease_ms if has_expired else max(lease_ms, old_ms)
+
+    def _expiry_ns(self, node_id: str, lease_ms: int, old_ms: int) -> int:
+        node = self.pool.nodes.get(node_id)
+        granted_ns = node.lease_granted_ns if node is not None else self.pool.started_ns
+        over_ns = self.timing.lease_over_ms(lease_ms) * NS_PER_MS
+        return max(granted_ns + over_ns, self._old_expiry_ns(old_ms))
+
+    def _old_expiry_ns(self, old_ms: int) -> int:
+        """Return when a lease from before the restart has expired."""
+        return self.pool.started_ns + self.timing.lease_over_ms(old_ms) * NS_PER_MS

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
+from intertie.rules.failure.recovery import costs_no_attempt
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.leases import NodeLeases
 from regional.domain.nodes.pool import NodePool
@@ -56,6 +57,11 @@ class NodeMonitor:
         self.pool.unreachable.update(self.pool.missing_nodes())
         self.deadline = self.effects.now.boot_ns
 
+    def on_run_change(self, run: RegionRun) -> None:
+        """Recheck a run that may have waited beyond its lease, and now has to stop."""
+        if run.stop is not None and run.is_move and run.node in self.pool.unreachable:
+            self.deadline = self.effects.now.boot_ns
+
     def on_session_change(self, node_id: str) -> None:
         """Update `deadline` for one node. A timer that is no longer needed causes an idle tick."""
         if not self.pool.unreachable:
@@ -76,7 +82,11 @@ class NodeMonitor:
         timers = (
             due_ns
             for node_id in node_ids
-            for due_ns in (self.leases.expiry_ns(node_id), self._unknown_at_ns(node_id))
+            for due_ns in (
+                self.leases.expiry_ns(node_id),
+                self._unknown_at_ns(node_id),
+                *(self.leases.run_expiry_ns(node_id, run) for run in self.pool.runs_on(node_id)),
+            )
         )
         return min((due_ns for due_ns in timers if due_ns > now_ns), default=None)
 
@@ -85,15 +95,19 @@ class NodeMonitor:
         now_ns = self.effects.now.boot_ns
         if self.deadline is None or now_ns < self.deadline:
             return
+        self.deadline = None
         for node_id in sorted(self.pool.unreachable):
             if now_ns >= self.leases.expiry_ns(node_id) and not self.restore.in_progress:
-                for run in [run for run in self.pool.runs_on(node_id) if run.has_lease]:
+                for run in [run for run in self.pool.runs_on(node_id) if moves_at_expiry(run)]:
+                    if now_ns < self.leases.run_expiry_ns(node_id, run):
+                        continue
                     if not self.may_move():
                         break
-                    self.completion.abandon(run, "its node was unreachable until the lease expired")
+                    self.completion.on_lease_expired(run)
             if now_ns >= self._unknown_at_ns(node_id):
                 self._mark_unknown(node_id)
-        self.update_timer()
+        if self.deadline is None:  # Otherwise other ranks of a gang were stopped in this tick.
+            self.update_timer()
 
     def next_action(self, node_id: str) -> tuple[str, int]:
         """Describe what happens next to a node, and when (UTC ms, or 0 if not scheduled)."""
@@ -103,13 +117,14 @@ class NodeMonitor:
             return "is shutting down: its runs are preempted" if is_leaving else "", 0
         if is_leaving and not runs:
             return "was shut down: gets work again when its agent starts", 0
-        moving = sum(run.has_lease for run in runs)
+        move_times = [self._lease_expiry_ms(run) for run in runs if moves_at_expiry(run)]
+        moving = len(move_times)
         staying = len(runs) - moving
         waiting = f"{_count_runs(staying, 'waits', 'wait')} {_UNTIL_CONFIRMED}" if staying else ""
         if not moving:
             return waiting or "gets no work until it reconnects", 0
         text = f"when its lease expires, {_count_runs(moving, 'is', 'are')} rescheduled"
-        return f"{text}; {waiting}" if waiting else text, self._lease_expiry_ms(node_id)
+        return f"{text}; {waiting}" if waiting else text, max(move_times)
 
     def _mark_unknown(self, node_id: str) -> None:
         for run in self.pool.runs_on(node_id):
@@ -120,10 +135,12 @@ class NodeMonitor:
 
     def _wait(self, run: RegionRun) -> Wait:
         next_step, next_ms = f"waits {_UNTIL_CONFIRMED}", 0
-        if run.has_lease:
+        if moves_at_expiry(run):
             action = "it counts as ended" if run.stop is not None else "it starts elsewhere"
             next_step = f"unless the node reconnects, {action} when its lease expires"
-            next_ms = self._lease_expiry_ms(run.node)
+            next_ms = self._lease_expiry_ms(run)
+        elif run.has_lease:
+            next_step = f"has no attempt left, so it {next_step}"
         return Wait(
             reason=WaitReason.STALE,
             detail=f"{run.node} is unreachable; nothing was restarted",
@@ -135,9 +152,20 @@ class NodeMonitor:
     def _unknown_at_ns(self, node_id: str) -> int:
         return self.pool.last_seen_ns(node_id) + self.timing.unknown_after_ms * NS_PER_MS
 
-    def _lease_expiry_ms(self, node_id: str) -> int:
+    def _lease_expiry_ms(self, run: RegionRun) -> int:
         now = self.effects.now
-        return now.utc_ms + max(0, (self.leases.expiry_ns(node_id) - now.boot_ns) // NS_PER_MS)
+        expiry_ns = self.leases.run_expiry_ns(run.node, run)
+        return now.utc_ms + max(0, (expiry_ns - now.boot_ns) // NS_PER_MS)
+
+
+def moves_at_expiry(run: RegionRun) -> bool:
+    """Return whether a run is abandoned when its lease expires.
+
+    A resumable task on its last attempt is not, because nothing could replace it.
+    """
+    attempts = run.attempts
+    has_attempt = attempts.retries_left > 0 or any(map(costs_no_attempt, attempts.failures))
+    return run.has_lease and (has_attempt or not run.awaits_last_save)
 
 
 def _count_runs(count: int, singular: str, plural: str) -> str:

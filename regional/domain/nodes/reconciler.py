@@ -47,6 +47,8 @@ class RunReconciler:
     def reconcile(self, node: PoolNode) -> None:
         """Adopt the runs of a node that has just connected, resend commands, and stop orphans."""
         reported = {(run.task, run.token): run for run in node.hello.runs}
+        for task, token in reported:
+            self.completion.reinstate(node.id, placement_id(task, token))
         for run in self.pool.runs_on(node.id):
             may_use_them = (run.task, run.token) in reported or not run.has_started
             if may_use_them and run.stop is None and not node.has_devices_of(run):

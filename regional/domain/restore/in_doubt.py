@@ -17,6 +17,7 @@ from intertie.model.agent_session import AgentRun, AgentRunUpdate
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer, ReconnectNodes
 from regional.domain.nodes.fencing import kill_failed
+from regional.domain.nodes.leases import NodeLeases
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import AwaitedNode, RestoreStatus
 from regional.domain.rows import AWAITED, SHARD
@@ -35,11 +36,12 @@ class InDoubtRuns:
     pool: NodePool
     session: FederationSession
     status: RestoreStatus
-    lease_expiry_ns: Callable[[str], int]
+    leases: NodeLeases
     is_removed: Callable[[str], bool]
 
     def __post_init__(self) -> None:
         self._leases_expired = False
+        self._long_expiry_ns: int | None = None
 
     def start(self) -> None:
         """Mark the guest runs as in doubt and the known nodes as awaited."""
@@ -98,16 +100,27 @@ class InDoubtRuns:
     @property
     def deadline(self) -> int | None:
         """When the leases of all awaited nodes have expired (boot_ns)."""
-        if not self.status.awaited_nodes or self._leases_expired:
+        if not self.status.awaited_nodes:
             return None
-        return max(map(self.lease_expiry_ns, self.status.awaited_nodes))
+        if self._leases_expired:
+            return self._long_expiry_ns
+        return max(map(self.leases.expiry_ns, self.status.awaited_nodes))
 
     def tick(self) -> None:
         """Release the `move` runs once every awaited node must have stopped them."""
         due_ns = self.deadline
-        if due_ns is not None and due_ns <= self.effects.now.boot_ns:
-            self._leases_expired = True
-            self._release([r for r in self.runs.values() if r.restore.in_doubt and r.is_move])
+        now_ns = self.effects.now.boot_ns
+        if due_ns is None or now_ns < due_ns:
+            return
+        self._leases_expired = True
+        runs = (run for run in self.runs.values() if run.restore.in_doubt and run.is_move)
+        expiries = [(run, self._expiry_ns(run)) for run in runs]
+        self._long_expiry_ns = min((ns for _, ns in expiries if ns > now_ns), default=None)
+        self._release([run for run, ns in expiries if ns <= now_ns])
+
+    def _expiry_ns(self, run: RegionRun) -> int:
+        anywhere = run.with_placement(node="")  # It may have left a pilot since the backup.
+        return max(self.leases.run_expiry_ns(node, anywhere) for node in self.status.awaited_nodes)
 
     def _release(self, runs: list[RegionRun]) -> None:
         for run in runs:

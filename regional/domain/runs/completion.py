@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AgentRunUpdate
+from intertie.model.disconnect import is_resumable
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Failure
 from intertie.model.outputs import output_names
@@ -143,6 +144,31 @@ class RunCompletion:
         self.fencing.add_unfenced(run)
         return after
 
+    def on_lease_expired(self, run: RegionRun) -> None:
+        """Abandon a rank on an unreachable node. `reinstate` can undo this for a resumable task."""
+        message = "its node was unreachable until the lease expired"
+        if run.awaits_last_save and run.resources.nodes == 1:
+            before = run
+            run = run.with_attempts(awaited_node=run.node).revised()
+            self.runs.save(before, run)
+        self.abandon(run, message)
+
+    def reinstate(self, node_id: str, placement: str) -> None:
+        """Make a placement that its node reports current again, if nothing has replaced it.
+
+        The node then reports its usage, its last save and its end in the usual way.
+        """
+        abandoned = self.pool.allocation(node_id).unfenced.get(placement)
+        run = self.runs.get(abandoned.key) if abandoned is not None else None
+        if abandoned is None or run is None or self.restore.in_progress:
+            return
+        is_awaited = run.state is RunState.QUEUED and run.attempts.awaited_node == node_id
+        # A restore can have lost a later placement.
+        is_latest = run.token == abandoned.token and run.restore.max_lost_sub <= run.token.sub
+        if is_awaited and is_latest:
+            self.fencing.release(abandoned)
+            self.controller.update(run, lifecycle.reinstate(run, abandoned))
+
     def _complete(
         self, before: RegionRun, observed: RegionRun, cause: Cause, failure: Failure | None
     ) -> RegionRun:
@@ -226,6 +252,8 @@ class RunCompletion:
             return False  # An ended rank cannot start again.
         if repeated_signature((*run.attempts.failures, failure)):
             return False  # The same failure on different nodes points to the task.
+        if run.attempts.awaited_node:
+            return True  # The federation moves it out of the queue if another region can start it.
         return run.native or (not failure.is_only_node and self._fits(run))
 
     def _stop_other_ranks(self, run: RegionRun, cause: Cause, *, requeue: bool) -> None:
@@ -288,6 +316,8 @@ def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Fai
         digest = signature(
             cause.failure_class, update.exit_code, update.signal, cause.message, tail
         )
+    has_deadline = update is not None and Evidence.DEADLINE in update.evidence
+    is_lease_expiry = has_deadline and cause.outcome is Outcome.LOST
     return Failure(
         node=run.node,
         outcome=cause.outcome,
@@ -295,6 +325,7 @@ def _failure(run: RegionRun, cause: Cause, update: AgentRunUpdate | None) -> Fai
         signature=digest,
         message=cause.summary if cause.outcome is Outcome.LOST else cause.message,
         diagnosis=cause.diagnosis,
+        is_lease_expiry=is_lease_expiry and is_resumable(run.spec),
         is_node_fault=cause.cause is Party.REGION and cause.outcome is Outcome.FAILED,
     )
 

@@ -64,6 +64,10 @@ class RunController:
         """
         return min(self.timing.agent_lease_ms, self.session.lease_left_ms())
 
+    def long_lease_ms(self) -> int:
+        """Like `node_lease_ms`, for the node's resumable runs."""
+        return min(self.timing.long_lease_ms, self.session.lease_left_ms())
+
     # --- start -----------------------------------------------------------------------------------
 
     def start(self, run: RegionRun) -> None:
@@ -78,6 +82,8 @@ class RunController:
             return
         lease_ms = self.node_lease_ms() if run.is_move else 0
         command = start_command(run, lease_ms, self.zone_paths, self.runs.ranks(run))
+        if long_ms := run.long_lease_ms(self.timing.long_lease_ms):
+            command = changed(command, long_lease_ms=long_ms, save_ms=self.session.save_ms(run))
         self.pool.send(run.node, command)
 
     def pin_image(self, run: RegionRun, digest: str) -> None:

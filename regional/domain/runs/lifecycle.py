@@ -56,7 +56,7 @@ def place(
             created_ms=now.utc_ms,
             created_boot_time=f"{_short_boot_id(now)}/{now.boot_ns}",
         ),
-        attempts=changed(run.attempts, count=run.attempts.count + 1),
+        attempts=changed(run.attempts, count=run.attempts.count + 1, awaited_node=""),
         billing=changed(
             run.billing, metered_until_ms=max(run.billing.metered_until_ms, metered_until_ms)
         ),
@@ -112,6 +112,23 @@ def requeue(run: RegionRun, cause: Cause, *, exclude: bool) -> RegionRun:
         redacted_message=cause.redacted_message,
         progress=None,
         conditions=(),
+    )
+
+
+def reinstate(queued: RegionRun, abandoned: RegionRun) -> RegionRun:
+    """Undo the `requeue` of an abandoned placement, with its failure and its credit."""
+    assert queued.token == abandoned.token, "a replaced placement never counts again (I4)"
+    return transition(
+        queued,
+        RunState.RUNNING,
+        placement=abandoned.placement,
+        attempts=changed(abandoned.attempts, awaited_node=""),
+        billing=changed(abandoned.billing, budget_ms=queued.billing.budget_ms),
+        cause=None,
+        message="",
+        redacted_message="",
+        progress=None,
+        wait=None,
     )
 
 

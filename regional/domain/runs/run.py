@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from intertie.base.values import Value, changed, field
 from intertie.model.agent_session import CheckpointOffer
+from intertie.model.disconnect import disconnect_policy, is_resumable, waits_for_destination
 from intertie.model.failure import Attestation, Diagnosis, Failure
 from intertie.model.names import order_of_id
 from intertie.model.pilots import is_pilot
@@ -166,6 +167,8 @@ class PlacementHistory(Value, frozen=True, kw_only=True):
     """Failed placements, oldest first."""
     attestation: Attestation | None = None
     """Set if an operator force-fenced a placement."""
+    awaited_node: str = ""
+    """For a queued run, the unreachable node that may still return with its last save."""
 
 
 class RunBilling(Value, frozen=True, kw_only=True):
@@ -308,7 +311,23 @@ class RegionRun(Value, frozen=True, kw_only=True):
     @property
     def is_move(self) -> bool:
         """Whether its node stops the run when the lease expires (`on_disconnect: move`)."""
-        return not self.native and self.spec.tolerance.on_disconnect is OnDisconnect.MOVE
+        return not self.native and disconnect_policy(self.spec) is OnDisconnect.MOVE
+
+    def long_lease_ms(self, granted_ms: int) -> int:
+        """Return how much of its node's long lease the run may use, or 0 for none.
+
+        An unreachable pilot has usually been killed, so waiting longer for it gains nothing.
+        """
+        if not self.is_move or not is_resumable(self.spec) or is_pilot(self.node):
+            return 0
+        move_after = self.spec.tolerance.move_after
+        return granted_ms if move_after is None else min(granted_ms, move_after)
+
+    @property
+    def awaits_last_save(self) -> bool:
+        """Whether the placement still counts if its node returns after the lease has expired."""
+        is_wanted = self.has_started and self.stop is None and not is_pilot(self.node)
+        return is_wanted and self.is_move and waits_for_destination(self.spec)
 
     @property
     def has_lease(self) -> bool:

@@ -8,7 +8,8 @@ After a run was accepted, its nodes may disconnect, be quarantined, or be exclud
   and the federation routes it again. The same applies to a run that a restored federation does not
   allow to start (ADR 10).
 
-A run for which a provider can start pilots keeps waiting.
+A run for which a provider can start pilots keeps waiting. So does, for an hour, a run whose last
+save is on an unreachable node. The federation still moves it to a region that can start it.
 
 A queued run has no processes, so no proof of death is needed. Native runs always keep waiting.
 """
@@ -19,15 +20,17 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.pool import ResourceRequest
 from intertie.model.states import Outcome, Party
+from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
-from regional.domain.runs.run import RunStopper, StopIntent
+from regional.domain.runs.run import RegionRun, RunStopper, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import Outlook
 from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.queue import JobClass, RunQueue
 from regional.domain.settings import Timing
 
+_AWAIT_NODE_NS = HOUR_MS * NS_PER_MS
 _NO_NODE = "no node that could run it is connected"
 _OLD_GENERATION = "the federation was restored and cannot confirm that this run is still current"
 
@@ -65,7 +68,18 @@ class UnschedulableRuns:
             if request is not None:
                 del self._since_ns[group]
                 for _, key in list(classes[group]):
-                    self.stop_run(self.runs.by_key[key], request)
+                    run = self.runs.by_key[key]
+                    if not self._awaits_node(run):
+                        self.stop_run(run, request)
+                if group in classes:
+                    self._since_ns[group] = self.effects.now.boot_ns
+
+    def _awaits_node(self, run: RegionRun) -> bool:
+        node_id = run.attempts.awaited_node
+        if not node_id or self.pool.connected(node_id) is not None:
+            return False
+        unreachable_ns = self.effects.now.boot_ns - self.pool.last_seen_ns(node_id)
+        return unreachable_ns < _AWAIT_NODE_NS
 
     def _evaluate(self, group: JobClass, *, is_old: bool) -> StopIntent | None:
         now_ns, capacity = self.effects.now.boot_ns, self.pool.capacity()

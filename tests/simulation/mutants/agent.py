@@ -21,7 +21,7 @@ MUTANTS = (
         ("OWN", "I2a"),
         (
             Cut(
-                "edge_agent.domain.lease:Lease._extend",
+                "edge_agent.domain.lease:Lease._stop_after",
                 "(lease_ms - self._margin.ms)",
                 "lease_ms",
             ),
@@ -94,8 +94,8 @@ MUTANTS = (
         (
             Cut(
                 "edge_agent.supervisor.domain.record:SupervisedRun.next_deadline",
-                "else self.deadline_at",
-                "else None",
+                "return self.deadline_at - self.admission.save_ms * MS",
+                "return None",
             ),
         ),
     ),

@@ -70,10 +70,9 @@ MUTANTS = (
         ("I2a", "I6"),
         (
             Cut(
-                "regional.domain.nodes.leases:NodeLeases.expiry_ns",
-                "max(granted_ns + self.timing.agent_lease_over_ms * NS_PER_MS, "
-                "self._old_expiry_ns)",
-                "granted_ns + self.timing.agent_lease_over_ms * NS_PER_MS // 2",
+                "regional.domain.nodes.leases:NodeLeases._expiry_ns",
+                "max(granted_ns + over_ns, self._old_expiry_ns(old_ms))",
+                "granted_ns + over_ns // 2",
             ),
         ),
     ),
@@ -84,7 +83,7 @@ MUTANTS = (
         (
             Cut(
                 "regional.domain.nodes.monitor:NodeMonitor.tick",
-                "[run for run in self.pool.runs_on(node_id) if run.has_lease]",
+                "[run for run in self.pool.runs_on(node_id) if moves_at_expiry(run)]",
                 "self.pool.runs_on(node_id)",
             ),
         ),

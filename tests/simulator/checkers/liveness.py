@@ -18,6 +18,7 @@ from typing import Any
 from federation.domain.tasks.billing.ledger import RESERVATION, RunTimeReservation
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
+from intertie.model.disconnect import disconnect_policy, waits_for_destination
 from intertie.model.pool import NodeCapability, ResourceRequest
 from intertie.model.spec import IfUnavailable, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState, RunState, TaskState
@@ -172,10 +173,25 @@ class LivenessChecker(Checker):
             return
         nodes = {*(run.nodes or (run.node,))} - {""}
         is_reachable = task.region in healed.regions and nodes <= healed.nodes
-        is_move = self._spec(task).tolerance.on_disconnect is OnDisconnect.MOVE
+        if not is_reachable and self._has_no_destination(task, healed):
+            return
+        is_move = disconnect_policy(self._spec(task)) is OnDisconnect.MOVE
         if is_reachable or (is_move and task.state is not TaskState.CANCELLING):
             text = f"{task.id} is {task.state} at {task.region} ({run.state} on {run.node or '-'})"
             self.fail("L2", at_ms, text)
+
+    def _has_no_destination(self, task: Task, healed: ClusterHealed) -> bool:
+        """Return whether a task rightly waits for the node or region that has its last save."""
+        spec = self._spec(task)
+        if task.run is None or not waits_for_destination(spec):
+            return False
+        attempts = task.attempts + max(0, task.run.placements - 1)
+        if attempts >= spec.tolerance.max_attempts:
+            return True
+        pending = changed(task, state=TaskState.PENDING)
+        if self._waits_for_checkpoint(pending, healed):
+            return True
+        return not any(self._could_run(task, region, healed) for region in healed.regions)
 
     def _waits_for_others(self, task: Task) -> bool:
         """Return whether a task waits for live tasks, which are checked themselves."""

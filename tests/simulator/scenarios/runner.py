@@ -1,11 +1,12 @@
 """Executes scenario commands on a simulated federation, with all checkers enabled.
 
-    federation regions=2 nodes=2       Start a cluster. Also: replicas, cpu, devices, seed.
+    federation regions=2 nodes=2       Start a cluster. Also: replicas, cpu, devices, seed, copies.
                                        The regions are suzhou, hangzhou, berlin and oslo.
                                        With pilots=1, the first node is pilot-suzhou-1.
     submit a mode=move move_after=8s   Submit a task. Also: duration, checkpoint, within, cpu,
                                        gang, devices, priority, attempts, deadline, exit, term,
-                                       if_unavailable.
+                                       if_unavailable, write_time. mode=default leaves
+                                       on_disconnect and move_after unset.
     submit b native=suzhou             Submit a native task to a region.
     cancel a                           Cancel a task.
     retry a                            Retry a task manually.
@@ -85,6 +86,7 @@ class ScenarioRunner:
         self._output: list[str] = []
         self._states: dict[str, str] = {}
         self._names: dict[str, str] = {}
+        self._tasks: dict[str, Task] = {}
         self._waiting: list[str] = []
         self._behaviours: dict[str, Behaviour] = {}
         self._undo: dict[tuple[str, ...], Callable[[], None]] = {}
@@ -94,6 +96,10 @@ class ScenarioRunner:
     def violations(self) -> list[Violation]:
         """All violations so far."""
         return self._checkers.sorted_violations
+
+    def task(self, name: str) -> Task:
+        """Return a task as the federation last committed it."""
+        return self._tasks[self._id(name)]
 
     def execute(self, command: str) -> list[str]:
         """Execute one command and return its output lines."""
@@ -128,6 +134,7 @@ class ScenarioRunner:
             seed=int(options.get("seed", "1")),
             regions=regions,
             replicas=int(options.get("replicas", "1")),
+            has_copies=options.get("copies") == "yes",
         )
         self._cluster = Cluster(plan, self._observe, self._behaviour_of)
         self._clients = Clients(self._cluster)
@@ -138,7 +145,12 @@ class ScenarioRunner:
         (name,) = positional
         checkpoint_ms = _ms(options.get("checkpoint", "0s"))
         policy = IfUnavailable(options.get("if_unavailable", "wait"))
-        checkpoint = CheckpointSpec(interval=checkpoint_ms, if_unavailable=policy)
+        checkpoint = CheckpointSpec(
+            interval=checkpoint_ms,
+            if_unavailable=policy,
+            write_time=_ms(options.get("write_time", "0s")),
+        )
+        mode = options.get("mode", "stay")
         self._behaviours[name] = Behaviour(
             duration_ms=_ms(options.get("duration", "60s")),
             step_ms=checkpoint_ms,
@@ -160,8 +172,8 @@ class ScenarioRunner:
             priority=Priority(options.get("priority", "normal")),
             tolerance=Tolerance(
                 interruptible=options.get("interruptible") == "yes",
-                on_disconnect=OnDisconnect(options.get("mode", "stay")),
-                move_after=_ms(options.get("move_after", "8s")),
+                on_disconnect=None if mode == "default" else OnDisconnect(mode),
+                move_after=None if mode == "default" else _ms(options.get("move_after", "8s")),
                 max_attempts=int(options.get("attempts", "3")),
                 deadline=_ms(options.get("deadline", "0s")),
             ),
@@ -318,6 +330,7 @@ class ScenarioRunner:
             case Committed(store=store) if store == FEDERATION:
                 for kind, _, value in entry.rows:
                     if kind in ("task", "done") and isinstance(value, Task):
+                        self._tasks[value.id] = value
                         self._on_task(value)
             case Committed(rows=rows) if self._waiting:
                 for _, _, run in rows:

@@ -333,4 +333,5 @@ def _admission(request: StartProcess) -> AdmittedSpec:
         limits=Limits(disk_bytes=DISK_LIMIT_BYTES),
         timeout_ms=request.command.execution.timeout or None,
         deadline_boot_ns=request.deadline_ns,
+        save_ms=request.command.save_ms,
     )

@@ -207,6 +207,15 @@ def _monthly_budget(rng: random.Random, plan: Plan) -> Plan:
     return _with_prices(rng, replace(plan, requests=(*plan.requests, limit, lift)))
 
 
+def _default_policy(rng: random.Random, plan: Plan) -> Plan:
+    """Leave it to the defaults what happens to some tasks when they are unreachable."""
+
+    def vary(_rng: random.Random, spec: TaskSpec) -> TaskSpec:
+        return changed(spec, tolerance=changed(spec.tolerance, on_disconnect=None, move_after=None))
+
+    return _vary_specs(rng, plan, vary)
+
+
 def _checkpointing_spec(rng: random.Random, cpu: int) -> TaskSpec:
     return TaskSpec(
         run=RunSpec(command=("true",)),
@@ -251,5 +260,6 @@ _FEATURES: dict[str, tuple[float, Callable[[random.Random, Plan], Plan]]] = {
     "workspaces": (0.4, _workspaces),
     "task budgets": (0.4, _task_budgets),
     "monthly budget": (0.2, _monthly_budget),
+    "default policy": (0.4, _default_policy),
 }
 """The probability of each feature. The order matters: a workspace may have no variants."""

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edge_agent.domain.events import (
+    Collected,
     ExtendDeadline,
     HeartbeatSent,
     MeasureUsage,
@@ -18,7 +19,8 @@ from edge_agent.domain.events import (
 from edge_agent.domain.lease import Lease, LeaseMargin
 from intertie.billing.metering.intervals import INTERVAL_MS
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import AckUsage, StartRun, UsageSample
+from intertie.model.agent_session import AckUsage, AgentLease, StartRun, UsageSample
+from intertie.model.evidence import Evidence
 from tests.support.edge_agent import CoreHarness, key_of
 
 MS = 1_000_000
@@ -233,3 +235,17 @@ def test_stay_run_needs_no_lease(agent: CoreHarness) -> None:
     assert agent.effects == [StartProcess(key_of(command), command, 0, None, "k1")]
     agent.handle(HeartbeatSent(seq=1, sent_ns=agent.clock.now().boot_ns))
     assert agent.lease(1, 6_000) == []
+
+
+@pytest.mark.parametrize(("after_s", "is_expiry"), [(5, False), (46, True)])
+def test_rank_that_fails_just_before_its_stop_signal_reports_the_lease(
+    agent: CoreHarness, after_s: int, is_expiry: bool
+) -> None:
+    command = agent.start(is_move=True, nodes=2, long_lease_ms=60_000, save_ms=10_000)
+    agent.handle(HeartbeatSent(seq=1, sent_ns=agent.clock.now().boot_ns))
+    agent.receive(AgentLease(seq=1, lease_ms=6_000, long_lease_ms=90_000))
+    process = agent.report_running(command)
+    agent.clock.advance(after_s)
+    agent.report_exit(process, exit_code=1)
+    agent.handle(Collected(key=key_of(command)))
+    assert (Evidence.DEADLINE in agent.end(command).evidence) == is_expiry

@@ -34,7 +34,7 @@ def test_schema_prints_defaults_with_units() -> None:
     properties = DEFINITIONS["Resources"]["properties"]
     assert properties["memory"]["default"] == "512MiB"
     assert properties["cpu"]["default"] == "1"
-    assert DEFINITIONS["Tolerance"]["properties"]["move_after"]["default"] == "10m"
+    assert DEFINITIONS["Readiness"]["properties"]["timeout"]["default"] == "10m"
 
 
 @pytest.mark.parametrize(

@@ -219,6 +219,16 @@ def test_deadline_grace_is_capped_at_half_of_t_kill() -> None:
     assert Notify("unkillable", key_of()) in table.handle(TimerDue(), 10_100 * MS)
 
 
+def test_saving_starts_before_the_deadline_and_does_not_delay_the_kill() -> None:
+    table = new_table()
+    running(table, key_of(), deadline_boot_ns=90_000 * MS, grace_ms=60_000, save_ms=30_000)
+    assert table.next_due() == 60_000 * MS
+    assert Terminate(key_of()) in table.handle(TimerDue(), 60_000 * MS)
+    table.handle(Extend(500_000 * MS, table.boot_id, None, 1), 61_000 * MS)
+    assert table.next_due() == 95_000 * MS
+    assert table.handle(TimerDue(), 95_000 * MS) == [Sweep(key_of())]
+
+
 def test_short_grace_is_kept_at_deadline() -> None:
     table = new_table()
     running(table, key_of(), deadline_boot_ns=100 * MS, grace_ms=7)

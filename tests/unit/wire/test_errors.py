@@ -8,7 +8,7 @@ from intertie.base.values import Value
 from intertie.errors import CallerError, Reason
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.spec import FileRef, Gang, Kind, Resources, RunSpec, TaskSpec, Tolerance
-from intertie.model.states import OnDisconnect, TaskState
+from intertie.model.states import TaskState
 from intertie.model.task import Task, TaskEvent
 from intertie.wire.mapping import mapper
 from intertie.wire.pool import CAPABILITY, capability_to_pb
@@ -30,7 +30,7 @@ def test_a_spec_with_nothing_set_has_the_defaults_of_the_model() -> None:
     spec = spec_from_pb(task_spec_pb2.TaskSpec(run=task_spec_pb2.RunSpec()))
     assert spec == TaskSpec(run=RunSpec())
     assert spec.kind is Kind.GENERIC
-    assert spec.tolerance.on_disconnect is OnDisconnect.STAY
+    assert spec.tolerance.on_disconnect is None
 
 
 def test_zero_in_a_spec_means_the_default_of_the_field() -> None:

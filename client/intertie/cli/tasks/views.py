@@ -15,6 +15,7 @@ from intertie.formats.text import (
 )
 from intertie.model.arrays import format_summary, parameters_of
 from intertie.model.dependencies import upstreams_of
+from intertie.model.disconnect import disconnect_policy
 from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task, TaskEvent
@@ -164,6 +165,7 @@ TASK: View[Task] = View(
         Column("exit code", lambda task: format_number(task.exit_code)),
         Column("attempts", lambda task: str(task.attempts)),
         Column("free attempts", lambda task: format_number(task.free_attempts or None)),
+        Column("on disconnect", lambda task: disconnect_policy(task.spec) if task.spec else ""),
         Column("excluded", lambda task: ", ".join(task.excluded)),
         Column("failed", _failed),
         Column("remedy", lambda task: task.held.remedy if task.held else ""),

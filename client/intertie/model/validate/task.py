@@ -115,7 +115,7 @@ def _check_tolerance(tolerance: Tolerance, violations: Violations) -> None:
         violations.add("tolerance.retry_on_exit_codes", "must be exit codes from 1 to 255")
     elif codes and tolerance.max_attempts == 1:
         violations.contradiction("tolerance.max_attempts", "must be at least 2 to allow a retry")
-    check_duration("tolerance.move_after", tolerance.move_after, violations)
+    check_duration("tolerance.move_after", tolerance.move_after or 0, violations)
     check_duration("tolerance.deadline", tolerance.deadline, violations)
     check_duration("tolerance.hang_timeout", tolerance.hang_timeout, violations)
 

@@ -1,6 +1,6 @@
 """The recovery for each class of failure. Regions and the federation share it.
 
-A task can print anything. Only kernel or device evidence therefore excludes hardware or makes a
+A task can print anything. Only the node's own evidence therefore excludes hardware or makes a
 retry free. See docs/tasks/failures.md.
 """
 
@@ -85,8 +85,13 @@ def is_hardware_fault(failure: Failure) -> bool:
     return is_verified and failure.failure_class is FailureClass.HARDWARE
 
 
+def costs_no_attempt(failure: Failure) -> bool:
+    """Return whether the node's own evidence shows that the task did not cause a failure."""
+    return failure.is_lease_expiry or is_hardware_fault(failure)
+
+
 def max_free_attempts(spec: TaskSpec) -> int:
-    """Return how many hardware faults are free. A larger gang meets more of them."""
+    """Return how many failures are free. A larger gang meets more of them."""
     return FREE_ATTEMPTS_PER_NODE * max_nodes(spec)
 
 
@@ -106,7 +111,7 @@ def plan_recovery(
         return _more_device_memory(spec, failure.device_memory, can_run)
     if action is Action.MORE_HOST_MEMORY:
         return _more_host_memory(spec, failure.memory, can_run)
-    is_free = is_hardware_fault(failure) and free_attempts < max_free_attempts(spec)
+    is_free = costs_no_attempt(failure) and free_attempts < max_free_attempts(spec)
     return Recovery(action, is_free=is_free)
 
 

@@ -14,7 +14,7 @@ from federation.domain.tasks.lifecycle import MAX_RUNS
 from intertie.model.project import Project
 from intertie.model.spec import Priority
 from intertie.model.states import Outcome, Party, RunState
-from intertie.model.task import Task
+from intertie.model.task import Run, Task
 from intertie.rules.scheduling.order import service_rate
 from regional.domain.runs.run import RegionRun
 from tests.simulator.checkers.base import Checker
@@ -76,7 +76,7 @@ class PreemptionChecker(Checker):
 
     def _check_attempts(self, at_ms: int, task: Task) -> None:
         runs = [run for run in task.runs if run.n > task.retried_run]
-        used = sum(max(1, run.placements) - (run.outcome in _INTERRUPTIONS) for run in runs)
+        used = sum(max(1, run.placements) - _was_interrupted(run) for run in runs)
         if task.attempts > used and len(task.runs) < MAX_RUNS and _may_run_again(task):
             self.fail("I18", at_ms, f"{task.id} has {task.attempts} attempts, but used {used}")
 
@@ -145,3 +145,9 @@ def _held(project: str, ranks: Iterable[RegionRun]) -> float:
         if rank.project == project and rank.node and rank.is_live and rank.stop is None
     }
     return sum(rates.values())
+
+
+def _was_interrupted(run: Run) -> bool:
+    """A run that leaves the queue after its last placement was lost has used that attempt."""
+    lost = {each.placement for each in run.failures if each.outcome is Outcome.LOST}
+    return run.outcome in _INTERRUPTIONS and run.placements not in lost

@@ -8,6 +8,7 @@ from federation.domain.events import CancelDrain, ChangeRegion, CreateDrain
 from federation.domain.regions.drains import RegionDrain, RegionDrainState
 from intertie.errors import Reason
 from intertie.model.federation_session import CancelRun
+from intertie.model.spec import CheckpointSpec
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
 from serverlib.runtime.effects import Fail
 from tests.support.federation import CoreHarness, make_spec, messages, one, reply
@@ -47,6 +48,11 @@ def test_drain_of_empty_region_is_done_at_once(harness: CoreHarness) -> None:
     harness.connect()
     assert reply(start_drain(harness), RegionDrain).state is RegionDrainState.DONE
     assert state_of(harness) is RegionState.DRAINING
+
+
+def test_drain_waits_for_a_task_that_only_moves_by_default(harness: CoreHarness) -> None:
+    harness.run_task(make_spec(on_disconnect=None, checkpoint=CheckpointSpec()))
+    assert not evictions(start_drain(harness))
 
 
 def test_drain_evicts_movable_runs(harness: CoreHarness) -> None:

@@ -9,7 +9,7 @@ from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.federation_session import CancelRun, LeaseGrant, RunUpdate
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import Outcome, Party, Reachability, RunState
 from regional.domain.effects import RejectNode
 from regional.domain.events import RenewalSent
@@ -271,14 +271,28 @@ def test_region_waits_for_longer_leases_from_before_the_restart(connected: Regio
     assert len(sent(connected.handle(Tick()), StartRun, "n2")) == 1
 
 
+def test_region_waits_for_long_leases_from_before_the_restart(connected: Region) -> None:
+    _running(connected, changed(move_spec(), checkpoint=CheckpointSpec()))
+    timing = connected.core.timing
+    connected.restart(timing=changed(timing, long_lease_ms=10_000))
+    connected.connect_federation()
+    connected.attach("n2")
+    for _ in range(timing.long_lease_ms // 2_000):
+        connected.advance_ms(2_000)
+        connected.renew()
+        assert sent(connected.handle(Tick()), StartRun) == []
+    connected.advance_ms(2_000)
+    assert len(sent(connected.handle(Tick()), StartRun, "n2")) == 1
+
+
 def test_shorter_lease_duration_is_stored_after_old_leases_expire(connected: Region) -> None:
     shorter = changed(connected.core.timing, agent_lease_ms=3_000)
     connected.restart(timing=shorter)
     connected.attach("n1")
-    assert connected.rows[LEASED, "nodes"] == LeaseDuration(longest_ms=6_000)
+    assert connected.rows[LEASED, "nodes"] == LeaseDuration(longest_ms=6_000, long_lease_ms=480_000)
     connected.advance_ms(EXPIRY_MS)
     connected.attach("n2")
-    assert connected.rows[LEASED, "nodes"] == LeaseDuration(longest_ms=3_000)
+    assert connected.rows[LEASED, "nodes"] == LeaseDuration(longest_ms=3_000, long_lease_ms=480_000)
 
 
 def test_placement_incarnation_survives_a_restart(connected: Region, spec: TaskSpec) -> None:
