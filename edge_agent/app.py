@@ -19,6 +19,7 @@ from edge_agent.adapters.region.debug import DebugSessions
 from edge_agent.adapters.region.inputs import list_input_files
 from edge_agent.adapters.region.links import LinkListeners
 from edge_agent.adapters.region.logs import LogReads
+from edge_agent.adapters.region.saves import save_now
 from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import Backoff, SessionToRegion
 from edge_agent.adapters.serving.proxy import NodeProxy
@@ -520,8 +521,16 @@ class Application:
             bulkhead=self._bulkhead,
         )
         self._sampling = asyncio.create_task(activity.run())
+        save = partial(save_now, self._core, self._clock, post)
         debug = DebugSessions(
-            self._find_run, stats, secrets, self.sandbox, directories, self._bulkhead, activity
+            self._find_run,
+            stats,
+            secrets,
+            self.sandbox,
+            directories,
+            self._bulkhead,
+            activity,
+            save,
         )
         self.session.serve_debug(DialBacks(connection.debug_stub, debug.serve))
 
@@ -614,13 +623,11 @@ class Application:
     def _hello(self) -> AgentHello:
         assert self._capability is not None, "not started"
         assert self.supervisor is not None, "not started"
-        assert self._commit_loop is not None, "not started"
-        core = self._commit_loop.runtime.core
         listed = [
             AgentRun(task=run.key.task, token=run.key.token, state=REPORTED_STATE[run.phase])
             for run in self._runs()
         ]
-        if isinstance(core, AgentCore):
+        if core := self._core():
             listed += core.orphans.inventory
         capability = self._capability
         if not self.support.sandbox:
@@ -651,6 +658,11 @@ class Application:
         self.directory_cache.discard(message.digests, message.tasks)
         if self._compaction is None or self._compaction.done():
             self._compaction = asyncio.create_task(compact())
+
+    def _core(self) -> AgentCore | None:
+        assert self._commit_loop is not None, "not started"
+        core = self._commit_loop.runtime.core
+        return core if isinstance(core, AgentCore) else None
 
     def _newest(self, task: str, n: int) -> NodeRun | None:
         runs = [run for run in self._runs() if run.key.task == task and run.n == n]

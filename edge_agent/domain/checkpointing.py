@@ -42,6 +42,7 @@ class ForcedSnapshot(Value, frozen=True, kw_only=True):
 
     started_ns: int
     verdict: CheckpointVerdict | None
+    is_failing: bool
 
 
 @dataclass(slots=True)
@@ -67,10 +68,12 @@ class SnapshotSchedule:
         """When the token bucket allows the next snapshot."""
         return self.refilled_ns - BURST_NS
 
-    def finish(self, verdict: CheckpointVerdict | None) -> None:
+    def finish(self, verdict: CheckpointVerdict | None, *, is_failing: bool = False) -> None:
         """Record the result of the current snapshot, if it was forced."""
         if self.forced_ns is not None:
-            self.last_forced = ForcedSnapshot(started_ns=self.forced_ns, verdict=verdict)
+            self.last_forced = ForcedSnapshot(
+                started_ns=self.forced_ns, verdict=verdict, is_failing=is_failing
+            )
             self.forced_ns = None
 
 
@@ -173,7 +176,7 @@ class CheckpointScheduler:
             return
         if event.saved is None or event.saved.step <= run.saved_step:
             # An old step can be the answer to an earlier core, discarded after a failed commit.
-            schedule.finish(None)
+            schedule.finish(None, is_failing=bool(event.problem))
             if not event.is_forced:
                 schedule.due_ns = self._next_due_ns(run)
             self._request_if_due(run)

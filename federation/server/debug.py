@@ -49,11 +49,13 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
             raise not_running_error(str(name), task.state)
         start.actor, start.reader = str(identity), self._egress.reader(identity)
         start.relay = self._egress.relays()[-1].path
+        details = {"run": run.n, "rank": start.rank, "region": run.region}
+        if start.save:
+            await self._trail.record_save(start.actor, str(name), details)
         if start.command:
             if identity.role is not Role.PROJECT:
                 raise denied(f"Only project {name.project} may run commands in its tasks.")
             self._egress.check(task, run.region, identity)
-            details = {"run": run.n, "rank": start.rank, "region": run.region}
             await self._trail.record_exec(start.actor, str(name), details | port_details(start))
         async with aclosing(self._tunnels.open(run.region, start, request_iterator)) as responses:
             async for response in responses:

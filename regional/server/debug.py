@@ -53,7 +53,7 @@ class DebugServicer(pb_grpc.DebugServiceServicer):
         start, granted = await read_start(request_iterator), capability()
         if start.task != granted.resource:
             raise denied(f"The capability is for {granted.resource}.")
-        if start.worker != (granted.scope is Scope.CALL):
+        if start.save or start.worker != (granted.scope is Scope.CALL):
             raise denied(f"A capability of scope {granted.scope} does not permit this session.")
         start.actor, start.reader = granted.subject, granted.reader
         async with aclosing(self.serve(start, request_iterator, is_relayed=False)) as responses:

@@ -130,23 +130,29 @@ class AuditTrail:
         recorded once in `PORT_WINDOW_MS`.
         """
         if "port" not in details:
-            await self._append_exec(actor, task, details)
+            await self._append_session("Exec", actor, task, details)
             return
         key = (actor, task, json.dumps(details))
         async with self._recording_port:
             now_ms = self._clock.now().utc_ms
             if now_ms >= self._ports_until_ms.get(key, 0):
-                await self._append_exec(actor, task, details)
+                await self._append_session("Exec", actor, task, details)
                 if len(self._ports_until_ms) >= MAX_REMEMBERED:
                     self._ports_until_ms.clear()
                 self._ports_until_ms[key] = now_ms + PORT_WINDOW_MS
 
-    async def _append_exec(self, actor: str, task: str, details: Mapping[str, object]) -> None:
+    async def record_save(self, actor: str, task: str, details: Mapping[str, object]) -> None:
+        """Durably record that a user requests a snapshot of a task."""
+        await self._append_session("Save", actor, task, details)
+
+    async def _append_session(
+        self, kind: str, actor: str, task: str, details: Mapping[str, object]
+    ) -> None:
         entry = AuditEntry(
             kind=AuditEntryKind.ACTION,
             at_ms=self._clock.now().utc_ms,
             actor=actor,
-            action="DebugService/Exec",
+            action=f"DebugService/{kind}",
             subject=task,
             details=json.dumps(details),
             outcome=OK,

@@ -21,6 +21,8 @@ from intertie.model.token import Token
 
 MAX_OUTPUT_FILES = 10_000
 MAX_OUTPUT_PATH_BYTES = 1_000_000
+UNCHANGED = "UNCHANGED"
+"""The reason of a verdict on snapshots that add nothing to the checkpoint."""
 OUT_OF_STEP = "OUT_OF_STEP"
 """The verdict on snapshots between which the ranks of a gang have saved again."""
 

@@ -72,6 +72,7 @@ from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
 from intertie.sdk.calls.payloads import PayloadSender, with_details
 from intertie.sdk.calls.pipelines import PIPELINE_LABEL, link, standalone, with_ids
+from intertie.sdk.calls.save import SAVE_TIMEOUT_S, CheckpointSave
 from intertie.sdk.calls.secrets import attach_secrets, set_secret
 from intertie.sdk.calls.services import ServiceCalls
 from intertie.sdk.calls.status import get_status
@@ -887,6 +888,28 @@ class Client(WorkspaceCalls, ServiceCalls):
         if passed_over and task.checkpoint is not None:
             run = task.checkpoint.token.epoch.n
         return changed(found, run=run, is_passed_over=passed_over)
+
+    async def save_checkpoint(
+        self,
+        name: str,
+        *,
+        timeout_s: float = SAVE_TIMEOUT_S,
+        on_status: Callable[[str], None] = lambda _: None,
+    ) -> Task:
+        """Take a snapshot of a running task or workspace, and return the task once it is stored.
+
+        Args:
+            name: Full name of the task.
+            timeout_s: How long to wait. A snapshot that has been requested is still taken.
+            on_status: Receives a line whenever the run's conditions change, or a limit delays it.
+
+        Raises:
+            IntertieError: WRONG_STATE if the task is not running or its files cannot be saved;
+                NOT_FOUND if it has nothing to save; DEADLINE_EXCEEDED after `timeout_s`.
+        """
+        task = await self.get_task(name)
+        save = CheckpointSave(self.connection, task, lambda: self.get_task(name), on_status)
+        return await save.wait(timeout_s)
 
     async def download_checkpoint(
         self,

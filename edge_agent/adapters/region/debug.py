@@ -1,4 +1,4 @@
-"""The node's end of a debug session: report usage, run a command, or connect to a socket."""
+"""The node's end of a debug session: report usage, save, run a command, or connect to a socket."""
 
 import asyncio
 from collections import Counter
@@ -55,7 +55,9 @@ class DebugSessions:
         directories: Directories,
         bulkhead: Bulkhead,
         activity: ActivityMonitor,
+        save: Callable[[RunKey], Responses],
     ) -> None:
+        self._save = save
         self._bulkhead = bulkhead
         self._find = find
         self._stats = stats
@@ -81,7 +83,7 @@ class DebugSessions:
         usage[kind] += 1
         watchdog = None
         try:
-            if not (start.worker or start.command):
+            if not (start.worker or start.command or start.save):
                 yield await self._report_usage(run.key, command, start)
                 return
             if kind == _CONNECTIONS:
@@ -149,6 +151,8 @@ class DebugSessions:
     async def _open(
         self, key: RunKey, command: StartRun, start: DebugStart, requests: Requests
     ) -> Responses:
+        if start.save:
+            return self._save(key)
         directories = self._directories.for_run(key)
         if start.worker:
             return relay_to_worker(directories.scratch, requests)

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from intertie.base.values import changed
 from intertie.model.agent_session import (
     OUT_OF_STEP,
+    UNCHANGED,
     AckUsage,
     CheckpointOffer,
     CheckpointVerdict,
@@ -188,7 +189,7 @@ class RunProgress:
     def _ack_offer(self, run: RegionRun, offer: CheckpointOffer) -> None:
         ref = run.checkpoint
         committed = ref is not None and (ref.token, ref.step) >= (offer.token, offer.step)
-        self._send_verdict(run.node, offer, rejection="" if committed else "UNCHANGED")
+        self._send_verdict(run.node, offer, rejection="" if committed else UNCHANGED)
 
     def _send_verdict(self, node_id: str, offer: CheckpointOffer, *, rejection: str) -> None:
         verdict = CheckpointVerdict(

@@ -1,4 +1,4 @@
-"""`intertie task checkpoint`: list or download a task's checkpoint."""
+"""`intertie task checkpoint`: list, download or save a task's checkpoint."""
 
 from pathlib import Path
 from typing import Annotated
@@ -7,15 +7,17 @@ import typer
 
 from intertie.base.values import changed
 from intertie.cli.clients import open_client, run
-from intertie.cli.options import Format, Output, Project, TaskId, reject_options
-from intertie.cli.printing import Column, View, print_notice
-from intertie.cli.tasks.resolve import resolve_newest
+from intertie.cli.options import Format, Output, Project, TaskId, WaitTimeout, reject_options
+from intertie.cli.printing import Column, View, print_notice, print_result
+from intertie.cli.tasks.resolve import resolve_live, resolve_newest
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.formats.text import format_size
 from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
 from intertie.model.spec import FileRef
+from intertie.model.task import Task
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.checkpoints import Checkpoint
+from intertie.sdk.calls.save import SAVE_TIMEOUT_S
 from intertie.sdk.protojson import json_of
 
 _SAVED_DIRECTORIES = (
@@ -78,15 +80,28 @@ def checkpoint(
         int,
         typer.Option("--rank", min=0, help="Rank to use when several ranks wrote the same path."),
     ] = 0,
+    save: Annotated[
+        bool, typer.Option("--save", help="Take a snapshot now, and wait until it is stored.")
+    ] = False,
+    timeout: WaitTimeout = None,
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List or download the checkpoint of a running or ended task.
+    """List or download the checkpoint of a running or ended task, or save it now.
 
     Example: intertie task checkpoint finetune --download ./checkpoint
     """
     if passed_over:
         reject_options(ctx, "--previous", why="with --passed-over")
+    if save:
+        reject_options(ctx, "--previous", "--passed-over", "--run", why="with --save")
+        task = run(_save(ctx, project, task_id, SAVE_TIMEOUT_S if timeout is None else timeout))
+        if download is None:
+            _print_saved(task, output)
+            return
+        task_id = task.id
+    else:
+        reject_options(ctx, "--timeout", why="without --save")
 
     async def fetch() -> Checkpoint:
         async with open_client(ctx, project) as client:
@@ -110,3 +125,16 @@ def checkpoint(
         print_notice(
             f"other ranks have their own {abbreviated(snapshot.shadowed)}; select with --rank"
         )
+
+
+async def _save(ctx: typer.Context, project: str, task_id: str, timeout_s: float) -> Task:
+    async with open_client(ctx, project) as client:
+        name = str((await resolve_live(client, task_id)).name)
+        return await client.save_checkpoint(name, timeout_s=timeout_s, on_status=print_notice)
+
+
+def _print_saved(task: Task, output: Format) -> None:
+    ref = task.checkpoint
+    assert ref is not None, "a saved task has a checkpoint"
+    fields = {"task": str(task.name), "snapshot": ref.step, "sizeBytes": ref.size}
+    print_result(fields, output, [f"saved snapshot {ref.step} ({format_size(ref.size)})"])

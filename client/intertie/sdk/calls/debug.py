@@ -47,7 +47,7 @@ async def read_stats(connection: Connection, task: Task) -> list[RankStats]:
     async def read(rank: int, node: str) -> RankStats:
         start = pb.DebugStart(task=str(task.name), run=run.n, rank=rank)
         try:
-            async for response in _session(connection, start, b""):
+            async for response in debug_session(connection, start, b""):
                 stats = response.stats  # Keep only the last one: a region can send any number.
         except IntertieError as exc:
             if len(run.nodes) <= 1:
@@ -64,7 +64,7 @@ async def read_history(connection: Connection, task: Task) -> list[list[RankStat
 
     async def read(rank: int) -> dict[int, RankStats]:
         start = pb.DebugStart(task=str(task.name), run=run.n, rank=rank, history=True)
-        async for response in _session(connection, start, b""):
+        async for response in debug_session(connection, start, b""):
             samples = response.history[-HISTORY_SAMPLES:]
         return {sample.measured_ms: RANK_STATS.from_pb(sample) for sample in samples}
 
@@ -93,7 +93,7 @@ async def execute(
         request = GetRegionRequest(name=f"regions/{run.region}")
         if (await connection.unary(RegionServiceStub, "GetRegion", request)).gateway:
             connection = connection.gateway(run.region, Scope.EXEC, name)
-    async with aclosing(_session(connection, start, stdin)) as responses:
+    async with aclosing(debug_session(connection, start, stdin)) as responses:
         async for response in responses:
             exit_code = response.exit_code if response.HasField("exit_code") else None
             yield ExecOutput(response.stdout, response.stderr, exit_code)
@@ -111,14 +111,16 @@ async def worker_session(
     run, name = active_run(task), str(task.name)
     gateway = connection.gateway(run.region, Scope.CALL, name)
     start = pb.DebugStart(task=name, run=run.n, worker=True)
-    async with aclosing(_session(gateway, start, data)) as responses:
+    async with aclosing(debug_session(gateway, start, data)) as responses:
         async for response in responses:
             yield response.stdout
 
 
-async def _session(
+async def debug_session(
     connection: Connection, start: pb.DebugStart, stdin: bytes | AsyncIterable[bytes | Terminal]
 ) -> AsyncGenerator[pb.DebugResponse, None]:
+    """Yield the responses of one session, up to its `exit_code` or `stats`."""
+
     async def requests() -> AsyncIterator[pb.DebugRequest]:
         yield pb.DebugRequest(start=start)
         async for item in _once(stdin) if isinstance(stdin, bytes) else stdin:

@@ -19,7 +19,7 @@ class DebugRequest(_message.Message):
     def __init__(self, start: _Optional[_Union[DebugStart, _Mapping]] = ..., stdin: _Optional[bytes] = ..., size: _Optional[_Union[WindowSize, _Mapping]] = ...) -> None: ...
 
 class DebugStart(_message.Message):
-    __slots__ = ("task", "run", "rank", "command", "terminal", "term", "actor", "relay", "reader", "worker", "port", "history", "source")
+    __slots__ = ("task", "run", "rank", "command", "terminal", "term", "actor", "relay", "reader", "worker", "port", "history", "save", "source")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
@@ -32,6 +32,7 @@ class DebugStart(_message.Message):
     WORKER_FIELD_NUMBER: _ClassVar[int]
     PORT_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    SAVE_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
@@ -45,8 +46,9 @@ class DebugStart(_message.Message):
     worker: bool
     port: int
     history: bool
+    save: bool
     source: LinkSource
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., command: _Optional[_Iterable[str]] = ..., terminal: _Optional[_Union[WindowSize, _Mapping]] = ..., term: _Optional[str] = ..., actor: _Optional[str] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., worker: bool = ..., port: _Optional[int] = ..., history: bool = ..., source: _Optional[_Union[LinkSource, _Mapping]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., command: _Optional[_Iterable[str]] = ..., terminal: _Optional[_Union[WindowSize, _Mapping]] = ..., term: _Optional[str] = ..., actor: _Optional[str] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., worker: bool = ..., port: _Optional[int] = ..., history: bool = ..., save: bool = ..., source: _Optional[_Union[LinkSource, _Mapping]] = ...) -> None: ...
 
 class LinkSource(_message.Message):
     __slots__ = ("task", "run")
@@ -91,20 +93,34 @@ class WindowSize(_message.Message):
     def __init__(self, rows: _Optional[int] = ..., columns: _Optional[int] = ...) -> None: ...
 
 class DebugResponse(_message.Message):
-    __slots__ = ("stdout", "stderr", "exit_code", "stats", "connected", "history")
+    __slots__ = ("stdout", "stderr", "exit_code", "stats", "connected", "save", "history")
     STDOUT_FIELD_NUMBER: _ClassVar[int]
     STDERR_FIELD_NUMBER: _ClassVar[int]
     EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
     STATS_FIELD_NUMBER: _ClassVar[int]
     CONNECTED_FIELD_NUMBER: _ClassVar[int]
+    SAVE_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     stdout: bytes
     stderr: bytes
     exit_code: int
     stats: RankStats
     connected: bool
+    save: SaveStatus
     history: _containers.RepeatedCompositeFieldContainer[RankStats]
-    def __init__(self, stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., exit_code: _Optional[int] = ..., stats: _Optional[_Union[RankStats, _Mapping]] = ..., connected: bool = ..., history: _Optional[_Iterable[_Union[RankStats, _Mapping]]] = ...) -> None: ...
+    def __init__(self, stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., exit_code: _Optional[int] = ..., stats: _Optional[_Union[RankStats, _Mapping]] = ..., connected: bool = ..., save: _Optional[_Union[SaveStatus, _Mapping]] = ..., history: _Optional[_Iterable[_Union[RankStats, _Mapping]]] = ...) -> None: ...
+
+class SaveStatus(_message.Message):
+    __slots__ = ("delay_ms", "step", "is_committed", "is_failing")
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    IS_COMMITTED_FIELD_NUMBER: _ClassVar[int]
+    IS_FAILING_FIELD_NUMBER: _ClassVar[int]
+    delay_ms: int
+    step: int
+    is_committed: bool
+    is_failing: bool
+    def __init__(self, delay_ms: _Optional[int] = ..., step: _Optional[int] = ..., is_committed: bool = ..., is_failing: bool = ...) -> None: ...
 
 class RankStats(_message.Message):
     __slots__ = ("rank", "node", "cpu_millis", "cpu_limit_millis", "memory_bytes", "memory_limit_bytes", "disk_bytes", "pids", "output_age_ms", "devices", "error", "measured_ms")
