@@ -8,6 +8,9 @@ disk, because a large checkpoint does not stay in the page cache.
 
 Then a gang of four resumes with `restore: own`. If SeaweedFS is installed (`make test-all`), the
 first two tasks run again in a region whose blob root is in S3.
+
+`pause_share` is the pause that a busy program sees during a snapshot, divided by the default
+interval. The same measure over an equal time without a snapshot shows the machine's noise.
 """
 
 import argparse
@@ -15,13 +18,14 @@ import asyncio
 import hashlib
 import multiprocessing
 import os
+import sqlite3
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -36,17 +40,21 @@ from devcluster import configs
 from devcluster.cluster import Cluster
 from edge_agent.run_files.chunks import WINDOW
 from intertie.base.clock import SystemClock
+from intertie.base.values import changed
 from intertie.model.chunks import CHUNK_BYTES, chunk_ranges
 from intertie.model.spec import CheckpointSpec, Gang, Resources, RestoreScope, RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.units import parse_bytes
+from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.sdk.client import Client
-from tests.support.cluster import count_metric
+from tests.support.cluster import User, count_metric
 from tests.support.s3_server import WEED, S3Server
 
 MIB = 1 << 20
 RANKS = 4
 DAY_MS = 86_400_000
+PAUSE_SNAPSHOTS = 3
+LONG_GAP_S = 0.1
 ENTER = 'date +%s.%N; cd "$INTERTIE_CHECKPOINT_DIR"; '
 LEAVE = "; sync; date +%s.%N"
 
@@ -299,9 +307,64 @@ def with_s3(out: Report, size: int) -> None:
         add_peak_memory(out, cluster, "s3_")
 
 
+def pause_between(log: bytes, start_s: float, end_s: float) -> float:
+    """Return the longest gap in a period, or the sum of the long ones: a freeze may be repeated."""
+    lines = (map(float, line.split()) for line in log.splitlines())
+    gaps = [gap_s for at_s, gap_s in lines if start_s < at_s <= end_s]
+    return max([*gaps, sum(gap_s for gap_s in gaps if gap_s > LONG_GAP_S)])
+
+
+async def check_database(client: Client, name: str) -> None:
+    """Download a task's checkpoint, and assert that its database is intact."""
+    snapshot = await client.get_checkpoint(name)
+    files = tuple(file for file in snapshot.files if file.path.startswith("study.db"))
+    with tempfile.TemporaryDirectory() as directory:
+        await client.download_checkpoint(changed(snapshot, files=files), Path(directory))
+        with closing(sqlite3.connect(Path(directory, "study.db"))) as database:
+            assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+            assert database.execute("SELECT count(*) FROM trials").fetchone()[0]
+
+
+async def measure_pause(cluster: Cluster, command: tuple[str, ...]) -> tuple[float, float]:
+    """Return the worst pause in seconds with a snapshot, and without one."""
+    with_s, without_s = [], []
+    async with Client.from_context("dev", config=cluster.layout.context_file) as client:
+        user = User(client)
+        task = await user.create(TaskSpec(run=RunSpec(command=command)))
+        await user.wait_for_log(task, b"0 0", 300)
+        for _ in range(PAUSE_SNAPSHOTS):
+            start_s = time.perf_counter()
+            await client.save_checkpoint(str(task.name))
+            saved_s = time.perf_counter()
+            await asyncio.sleep(saved_s - start_s)
+            log = await user.logs(task)
+            with_s.append(pause_between(log, start_s, saved_s))
+            without_s.append(pause_between(log, saved_s, 2 * saved_s - start_s))
+            await check_database(client, str(task.name))
+        await client.cancel_task(str(task.name), "measured")
+        await user.wait(task, 600)
+    return max(with_s), max(without_s)
+
+
+def pauses(out: Report, _size: int) -> None:
+    """Measure how long snapshots pause a task that has the default settings."""
+    program = Path(__file__).with_name("checkpoint_job.py").read_text(encoding="utf-8")
+    cases = (("small_database", 1, 0), ("large_database", 200, 0), ("many_outputs", 1, 5_000))
+    worst_s = 0.0
+    with federation(agents=1) as cluster:
+        for name, mib, outputs in cases:
+            command = ("python3", "-c", program, str(mib), str(outputs))
+            pause_s, noise_s = asyncio.run(measure_pause(cluster, command))
+            out.add(Figure(f"pause_{name}", pause_s * 1000, "ms"))
+            out.add(Figure(f"gap_{name}", noise_s * 1000, "ms", "without a snapshot"))
+            worst_s = max(worst_s, pause_s)
+    share = worst_s * 1000 / CHECKPOINT_INTERVAL_MS
+    out.add(Figure("pause_share", share, "x", "target: under 0.01"))
+
+
 def main() -> None:
     """Measure each part in a federation of its own."""
-    parts = {"single": single_node, "gang": gang, "s3": with_s3}
+    parts = {"single": single_node, "gang": gang, "s3": with_s3, "pause": pauses}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     parser.add_argument("--size", type=parse_bytes, default="4GiB", help="size of the checkpoint")

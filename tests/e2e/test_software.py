@@ -11,6 +11,7 @@ from intertie.formats.specfile import parse_spec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
+from intertie.sdk.pool import PoolClient
 from tests.support.canaries import files_with
 from tests.support.cluster import User, last_run
 from tests.support.python_builds import tiny_project, write_files
@@ -117,6 +118,39 @@ async def test_the_entrypoint_environment_and_user_of_an_image(
     assert await output(user, task) == expected
     assert last_run(await user.wait(task)).image_digest == digest
     assert [each.path async for each in user.client.list_outputs(str(task.name))] == ["result"]
+
+
+@pytest.mark.heavy
+async def test_checkpoint_paths_return_to_the_working_directory_of_an_image(
+    site: SoftwareCluster, user: User
+) -> None:
+    script = """
+    if [ $INTERTIE_RUN = 1 ]; then
+        mkdir out; echo a | tee out/kept out/old other > out/state
+        chmod 640 out/state; touch -d @1000 out/state
+    fi
+    [ $INTERTIE_RUN = 3 ] && { ls . out; exec cat out/state; }
+    if [ $INTERTIE_RUN = 2 ]; then
+        was=$(stat -c '%U %a %Y' out/state); echo $was >> out/state; rm out/old
+    fi
+    trap 'exit 143' TERM; echo ready $INTERTIE_RUN; sleep 600 & wait
+    """
+    site.registry.push(
+        "resumes",
+        busybox_layer(),
+        Cmd=["sh", "-ec", script],
+        User="app",
+        WorkingDir="/home/app/work",
+    )
+    image = f"{site.registry.address}/resumes"
+    task = await submit(user, f"run: {{image: '{image}'}}\ncheckpoint: {{paths: [out]}}")
+    async with PoolClient.from_context("dev", config=site.cluster.layout.context_file) as pool:
+        for run in (1, 2):
+            await user.wait_for_log(task, b"ready %d" % run)
+            await pool.evict_run(str(task.name), "test")
+    assert " ".join((await output(user, task)).split()) == ".: out out: kept state a app 640 1000"
+    outputs = {each.path async for each in user.client.list_outputs(str(task.name))}
+    assert {"out/kept", "out/state"} <= outputs
 
 
 async def test_a_task_keeps_its_digest_in_another_region(site: SoftwareCluster, user: User) -> None:
