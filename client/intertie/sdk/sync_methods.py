@@ -30,6 +30,7 @@ from intertie.sdk.calls.debug import (
 )
 from intertie.sdk.calls.log_read import STREAMS
 from intertie.sdk.calls.packing import Packed
+from intertie.sdk.calls.save import SAVE_TIMEOUT_S
 from intertie.sdk.calls.services import DEFAULT_KEY
 from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.calls.watch import OnTask
@@ -351,6 +352,18 @@ class SyncMethods:
             self._client.get_checkpoint(
                 name, rank=rank, previous=previous, run=run, passed_over=passed_over
             )
+        )
+
+    def save_checkpoint(
+        self,
+        name: str,
+        *,
+        timeout_s: float = SAVE_TIMEOUT_S,
+        on_status: Callable[[str], None] = lambda _: None,
+    ) -> Task:
+        """Take a snapshot of a running task or workspace, and return the task once it is stored."""
+        return self._loop.run(
+            self._client.save_checkpoint(name, timeout_s=timeout_s, on_status=on_status)
         )
 
     def download_checkpoint(
