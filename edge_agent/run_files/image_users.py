@@ -72,5 +72,10 @@ def share_checkpoint(directories: RunDirectories, uid: int) -> None:
         if status.st_uid == uid and not entry.is_symlink() and status.st_ctime_ns >= staged_ns:
             os.chmod(entry.name, shared_mode(stat.S_IMODE(status.st_mode)), dir_fd=parent)
 
-    for directory in (directories.checkpoint, directories.out, directories.work):
+    for directory in (
+        directories.checkpoint,
+        directories.out,
+        directories.work,
+        directories.restored_layer,
+    ):
         for_each(directory, share)

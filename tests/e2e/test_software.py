@@ -131,9 +131,10 @@ async def test_checkpoint_paths_return_to_the_working_directory_of_an_image(
     fi
     [ $INTERTIE_RUN = 3 ] && { ls . out; exec cat out/state; }
     if [ $INTERTIE_RUN = 2 ]; then
-        was=$(stat -c '%U %a %Y' out/state); echo $was >> out/state; rm out/old
+        was=$(stat -c '%U %a %Y' out/state); echo $was | tee -a out/kept >> out/state
+        rm out/old
     fi
-    trap 'exit 143' TERM; echo ready $INTERTIE_RUN; sleep 600 & wait
+    trap 'exit 143' TERM; sleep 3; echo ready $INTERTIE_RUN; sleep 600 & wait
     """
     site.registry.push(
         "resumes",
@@ -144,11 +145,14 @@ async def test_checkpoint_paths_return_to_the_working_directory_of_an_image(
     )
     image = f"{site.registry.address}/resumes"
     task = await submit(user, f"run: {{image: '{image}'}}\ncheckpoint: {{paths: [out]}}")
-    async with PoolClient.from_context("dev", config=site.cluster.layout.context_file) as pool:
-        for run in (1, 2):
-            await user.wait_for_log(task, b"ready %d" % run)
+    for run in (1, 2):
+        await user.wait_for_log(task, b"ready %d" % run)
+        region = (await user.wait_running(task)).region
+        async with PoolClient.from_context(region, config=site.cluster.layout.context_file) as pool:
             await pool.evict_run(str(task.name), "test")
-    assert " ".join((await output(user, task)).split()) == ".: out out: kept state a app 640 1000"
+    found = " ".join((await output(user, task)).split())
+    messages = [run.message for run in (await user.wait(task)).runs]
+    assert found == ".: out out: kept state a app 640 1000", messages
     outputs = {each.path async for each in user.client.list_outputs(str(task.name))}
     assert {"out/kept", "out/state"} <= outputs
 

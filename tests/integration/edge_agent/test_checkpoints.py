@@ -56,7 +56,7 @@ async def test_checkpoints_are_committed_while_task_runs(site: Site, agent: Agen
     # The agent repeats an offer if its verdict is late.
     assert [o.step for o in offers] == sorted(o.step for o in offers)
     assert len({(o.step, o.manifest) for o in offers}) == len({o.step for o in offers})
-    assert all(a.written_boot_ms < b.written_boot_ms for a, b in pairwise(offers))
+    assert all(a.written_boot_ms < b.written_boot_ms for a, b in pairwise(offers) if a != b)
     site.region.stop_run("n1", command)
     await site.region.ended(command)
 

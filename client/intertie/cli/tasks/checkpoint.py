@@ -136,5 +136,7 @@ async def _save(ctx: typer.Context, project: str, task_id: str, timeout_s: float
 def _print_saved(task: Task, output: Format) -> None:
     ref = task.checkpoint
     assert ref is not None, "a saved task has a checkpoint"
+    if ref.is_doubtful:
+        print_notice("warning: the snapshot is doubtful, because its files may be incomplete")
     fields = {"task": str(task.name), "snapshot": ref.step, "sizeBytes": ref.size}
     print_result(fields, output, [f"saved snapshot {ref.step} ({format_size(ref.size)})"])
