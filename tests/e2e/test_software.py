@@ -129,10 +129,9 @@ async def test_checkpoint_paths_return_to_the_working_directory_of_an_image(
         mkdir out; echo a | tee out/kept out/old other > out/state
         chmod 640 out/state; touch -d @1000 out/state
     fi
-    [ $INTERTIE_RUN = 3 ] && { ls . out; exec cat out/state; }
+    [ $INTERTIE_RUN = 3 ] && { rm out/old; ls . out; exec cat out/state; }
     if [ $INTERTIE_RUN = 2 ]; then
-        was=$(stat -c '%U %a %Y' out/state); echo $was | tee -a out/kept >> out/state
-        rm out/old
+        was=$(stat -c '%U %a %Y' out/state); echo $was | tee -a out/kept out/old >> out/state
     fi
     trap 'exit 143' TERM; sleep 3; echo ready $INTERTIE_RUN; sleep 600 & wait
     """
