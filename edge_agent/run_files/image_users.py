@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from edge_agent.run_files.directories import LOGS, PRIVATE, TRAVERSABLE, RunDirectories
+from edge_agent.run_files.steps import Prepared
 from edge_agent.run_files.tree_pool import ROOT_MODE
 from edge_agent.supervisor.container.id_ranges import block_of
 from edge_agent.supervisor.machine.walk import for_each
@@ -72,10 +73,8 @@ def share_checkpoint(directories: RunDirectories, uid: int) -> None:
         if status.st_uid == uid and not entry.is_symlink() and status.st_ctime_ns >= staged_ns:
             os.chmod(entry.name, shared_mode(stat.S_IMODE(status.st_mode)), dir_fd=parent)
 
-    for directory in (
-        directories.checkpoint,
-        directories.out,
-        directories.work,
-        directories.restored_layer,
-    ):
+    for directory in (directories.checkpoint, directories.out, directories.work):
         for_each(directory, share)
+    image = Prepared.read(directories).image
+    if image is not None and image.user.partition(":")[0] in ("", "0", "root"):
+        for_each(directories.restored_layer, share)  # Only root can change its user.
