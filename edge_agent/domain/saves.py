@@ -16,6 +16,8 @@ from edge_agent.domain.file_history import Content, ObservedFile
 from intertie.model.texts import with_parents
 
 _NUMBER = re.compile(r"\d+")
+_INTEGER = re.compile(r"(?<!\d)(?<!\d\.)\d+(?!\.?\d)")
+"""Not a part of a metric, as in `weights.03-0.49.h5`."""
 _RANDOM = re.compile(r"[0-9a-f]{16}")
 _NAMED_STEP = re.compile(
     r"(?:checkpoint|ckpt|step|epoch|iter)[-_=]?(\d+)|(?<!\d)(\d+)[-_]steps|^(\d+)(?:\.tmp)?/"
@@ -119,7 +121,7 @@ def _find_step(path: str, names: Counter[str]) -> re.Match[str] | None:
     numbers = []
     if names[name] == 1 and not _SHARD.search(name) and not _RANDOM.search(name):
         stem, suffix = posixpath.splitext(path)  # `.h5` has no step, but `.500` is one.
-        numbers = list(_NUMBER.finditer(path if suffix[1:].isdigit() else stem, len(directory)))
+        numbers = list(_INTEGER.finditer(path if suffix[1:].isdigit() else stem, len(directory)))
     if not numbers and not _RANDOM.search(posixpath.basename(directory)):
         numbers = list(_NUMBER.finditer(directory, directory.rfind("/") + 1))
     return numbers[-1] if numbers else None

@@ -97,7 +97,7 @@ class FileStager:
         self._chunks.update(chunks)
         self._read_chunk = read
 
-    async def expand(self, entries: Sequence[FileRef]) -> list[FileRef]:
+    async def expand(self, entries: Sequence[FileRef], max_files: int = MAX_FILES) -> list[FileRef]:
         """Download the bundles among the entries, and replace them with their own entries.
 
         Raises:
@@ -108,8 +108,8 @@ class FileStager:
         expanded = [entry for entry in entries if not is_bundle(entry)]
         for bundle in bundles:
             expanded += await asyncio.to_thread(self._read_header, bundle.sha256)
-            if len(expanded) > MAX_FILES:
-                raise error(Reason.TOO_LARGE, f"{self._label}: over {MAX_FILES} files.")
+            if len(expanded) > max_files:
+                raise error(Reason.TOO_LARGE, f"{self._label}: over {max_files} files.")
         return expanded
 
     async def write(

@@ -15,7 +15,14 @@ from edge_agent.run_files.sources import Bytes, TaskFile, task_files
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.chunks import CHUNK_BYTES, digest_of_chunks
-from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, encode_manifest, tree_size
+from intertie.model.manifest import (
+    MAX_BYTES,
+    MAX_FILES,
+    MAX_SNAPSHOT_FILES,
+    Manifest,
+    encode_manifest,
+    tree_size,
+)
 from intertie.model.spec import FileRef
 from intertie.tree.bundle import MAX_UNBUNDLED, Bundle, bundle_small_files
 from intertie.tree.reader import RefusedError
@@ -73,8 +80,8 @@ class SnapshotUploader:
         return await asyncio.to_thread(tuple, map(self._digests.__getitem__, files))
 
     def _find_new(self, files: Sequence[ObservedFile]) -> list[ObservedFile]:
-        if len(files) > MAX_FILES:
-            raise RefusedError(f"there are more than {MAX_FILES} files")
+        if len(files) > MAX_SNAPSHOT_FILES:
+            raise RefusedError(f"there are more than {MAX_SNAPSHOT_FILES} files")
         disk = self._command.disk
         if (size := tree_size(file.entry for file in files)) > disk:
             raise RefusedError(f"the files have {size} bytes; resources.disk allows {disk}")
@@ -119,8 +126,8 @@ class SnapshotUploader:
         chunks = self._chunks_of(entries)
         manifest = Manifest(files=tuple(listed), live=tuple(sorted(live)), chunks=chunks)
         encoded = Bytes(encode_manifest(manifest))
-        if encoded.size > MAX_BYTES:
-            raise RefusedError(f"the list of files exceeds {MAX_BYTES} bytes")
+        if encoded.size > MAX_BYTES or len(listed) > MAX_FILES:
+            raise RefusedError(f"the list of {len(entries)} files is too long")
         separate = task_files(tree, listed[len(bundles) :], chunks)
         return PackedSnapshot(encoded, [*bundles, *separate], tree_size(entries))
 

@@ -50,6 +50,7 @@ from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.manifest import (
     MAX_BYTES,
+    MAX_SNAPSHOT_FILES,
     OUTPUTS_PREFIX,
     WORK_PREFIX,
     Manifest,
@@ -230,7 +231,7 @@ class Stager:
         self, run: StagingContext, snapshot: Snapshot, ranks: Sequence[Manifest], stager: FileStager
     ) -> Restored:
         with stager:
-            trees = [await stager.expand(rank.files) for rank in ranks]
+            trees = [await stager.expand(rank.files, MAX_SNAPSHOT_FILES) for rank in ranks]
             own_trees = trees[: len(_own_manifests(snapshot, run.command))]
             own = await asyncio.to_thread(_merge_own, own_trees, run.command)
             files = own

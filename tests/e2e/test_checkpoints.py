@@ -113,6 +113,25 @@ async def test_outputs_and_paths_follow_the_task_and_other_files_do_not(
     assert (await each_user.wait(task)).state is TaskState.SUCCEEDED
 
 
+@pytest.mark.heavy
+@pytest.mark.timeout(900)
+async def test_the_largest_number_of_outputs_follows_the_task(
+    cluster: RealCluster, user: User
+) -> None:
+    script = """
+    cd $INTERTIE_OUTPUT_DIR
+    [ $INTERTIE_RUN = 2 ] && { ls | wc -l; exec find . -type f -delete; }
+    seq 100000 | xargs touch; echo 1 > $INTERTIE_CHECKPOINT_DIR/state; echo ready; sleep 600
+    """
+    task = await user.create(changed(user.spec(script), resources=LARGE))
+    await user.wait_for_log(task, b"ready", 300)
+    await evict(cluster, task)
+    await user.wait(task, 600)
+    assert await output(user, task) == ["100000"]
+    listed = await asyncio.to_thread(cluster.cli, "task", "outputs", task.id)
+    assert "--run 1 --download" in listed.stderr
+
+
 async def test_every_rank_finds_the_newest_files_of_all_ranks(
     each_cluster: RealCluster, each_user: User
 ) -> None:

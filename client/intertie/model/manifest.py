@@ -29,6 +29,8 @@ from intertie.model.texts import path_conflicts, relative_path_error, text_error
 
 VERSION, CHUNKED_VERSION = 1, 2
 MAX_FILES = 100_000
+MAX_SNAPSHOT_FILES = 2 * MAX_FILES
+"""A snapshot has a checkpoint and outputs. Its manifest lists their small files as bundles."""
 MAX_BYTES = 32 << 20
 """Maximum size of an encoded manifest. The chunks of 1 TiB take 8.4 MiB."""
 OUTPUTS_PREFIX = ".intertie-outputs/"

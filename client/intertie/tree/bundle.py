@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Container, Mapping, Sequence
 from contextlib import aclosing
 
 from intertie.errors import Reason, error
-from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest, encode_manifest
+from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, decode_manifest, encode_manifest
 from intertie.model.outputs import BUNDLE_PREFIX, bundle_layout
 from intertie.model.spec import FileRef
 from intertie.tree.reader import RefusedError, TreeReader
@@ -96,7 +96,7 @@ def bundle_small_files(
             groups[-1].append(entry)
             size += entry.size
             is_boundary = zlib.crc32(entry.path.encode()) % average_bytes < entry.size
-            if is_boundary or size > _MAX_FACTOR * average_bytes:
+            if is_boundary or size > _MAX_FACTOR * average_bytes or len(groups[-1]) == MAX_FILES:
                 groups.append([])
                 size = 0
     bundles = [Bundle(tree, group) for group in groups if group]

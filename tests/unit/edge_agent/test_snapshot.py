@@ -87,6 +87,7 @@ LOG = changed(file("log", NOW, open_until=math.inf), content=Content.LINES)
         ([file("step1/a", OLD), file("step2/a", RECENT)], "step1/a step2/a"),
         ([*STEP, link("latest", "step1")], "step1/a step1/b latest"),
         ([*STEP, file("step2/a", RECENT), link("latest", "step2")], EARLIER),
+        ([file("w.1-0.7", 1), file("w.2-0.4", 2), file("w.3-0.4", OLD, False)], "w.1-0.7 w.2-0.4"),
         ([file("m-1-of-3", OLD), file("m-2-of-3", RECENT)], "m-1-of-3 m-2-of-3?"),
     ],
 )

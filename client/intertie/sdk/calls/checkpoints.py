@@ -12,7 +12,13 @@ from intertie.base.values import Value, field
 from intertie.errors import Reason, error, invalid
 from intertie.model.arrays import INDEX_VARIABLE, parameters_of
 from intertie.model.chunks import CHUNK_BYTES, ChunkLists
-from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, decode_manifest, merge_trees
+from intertie.model.manifest import (
+    MAX_BYTES,
+    MAX_SNAPSHOT_FILES,
+    Manifest,
+    decode_manifest,
+    merge_trees,
+)
 from intertie.model.spec import FileRef
 from intertie.model.task import Task
 from intertie.model.uris import parse_s3
@@ -70,7 +76,7 @@ async def read_checkpoint(
     ranks = [await _manifest(connection, task, digest, objects) for digest in manifests]
     trees = [list(manifest.files) for manifest in ranks]
     bundled: dict[str, tuple[str, int]] = {}
-    max_files = MAX_HOME_ENTRIES if task.is_workspace else MAX_FILES
+    max_files = MAX_HOME_ENTRIES if task.is_workspace else MAX_SNAPSHOT_FILES
     for tree in trees:
         bundles = list(filter(is_bundle, tree))
         tree[:] = filterfalse(is_bundle, tree)

@@ -70,9 +70,16 @@ async def list_outputs(
         IntertieError: TOO_LARGE if the listing needs more than about `max_bytes` of memory.
     """
     outputs, budget = list[TaskOutput](), _Budget(max_bytes)
-    for output in await _stored_outputs(connection, task, budget):
+    stored = await _stored_outputs(connection, task, budget)
+    shrunk = []
+    for output in stored:
         is_bundle = output.path.startswith(BUNDLE_PREFIX)
-        if (run and output.run != run) or (not run and is_bundle and output.is_continued):
+        if run and output.run != run:
+            continue
+        if not run and is_bundle and output.is_continued:
+            # Its region may be gone, so only its size can show that a later run lacks files.
+            if output.size > sum(later.size for later in stored if later.run > output.run):
+                shrunk.append(changed(output, path="*"))
             continue
         outputs += await _expand(connection, task, output, budget) if is_bundle else [output]
     undeclared = set[str]()
@@ -85,7 +92,7 @@ async def list_outputs(
     outputs = [output for output in outputs if output.path not in undeclared]
     tree = merge_outputs([output for output in outputs if run or not output.is_continued])
     if only_declared and not run and len(task.runs) > 1:
-        await _warn_about_hidden(connection, task, outputs, list(tree.values()))
+        await _warn_about_hidden(connection, task, outputs + shrunk, list(tree.values()))
     return [changed(tree[path], path=path) for path in sorted(tree)]
 
 
