@@ -360,6 +360,8 @@ class _Evaluation:
         gone = {file.path for file in stored if name_pattern(file.path) not in patterns}
         replacing = set(map(name_pattern, unfinished))
         newest_ms = max((file.changed_ms for file in kept), default=0)
+        if newest_ms and 2 * _size(kept) >= _size(stored):  # A save may end with a clean-up.
+            newest_ms += self._policy.settle_ms
         is_deleting = self._directory.deleted_ms > max(newest_ms, self._at_ms - MAX_PAUSE_MS)
         if not (is_deleting and _size(kept) < _SHORT * _size(stored)):
             gone = {path for path in gone if name_pattern(path) in replacing}

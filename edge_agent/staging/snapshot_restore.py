@@ -111,6 +111,7 @@ class SnapshotWriter:
         return list(trees.items())
 
     def _clear(self) -> None:
-        for directory in (self._work.directories.checkpoint, self._work.directories.out):
-            for path in Path(directory).iterdir():
+        directories = self._work.directories
+        for directory in (directories.checkpoint, directories.out, directories.restored_layer):
+            for path in Path(directory).glob("*"):
                 remove_tree(str(path))

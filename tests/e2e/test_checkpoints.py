@@ -123,8 +123,8 @@ async def test_the_largest_number_of_outputs_follows_the_task(
     [ $INTERTIE_RUN = 2 ] && { ls | wc -l; exec find . -type f -delete; }
     seq 100000 | xargs touch; echo 1 > $INTERTIE_CHECKPOINT_DIR/state; echo ready; sleep 600
     """
-    task = await user.create(changed(user.spec(script), resources=LARGE))
-    await user.wait_for_log(task, b"ready", 300)
+    task = await user.create(changed(user.spec(script), resources=changed(LARGE, disk=1 << 30)))
+    await user.wait_for_log(task, b"ready", 120)
     await evict(cluster, task)
     await user.wait(task, 600)
     assert await output(user, task) == ["100000"]

@@ -136,6 +136,15 @@ def test_a_save_that_was_deleted_before_the_next_one_is_not_replaced() -> None:
     assert policy.after_exit(directory, TERMINATED).state is SaveState.INCOMPLETE
 
 
+def test_a_file_that_is_deleted_after_a_save_is_not_missed() -> None:
+    old = file("old", 1)
+    policy = SnapshotPolicy(settle_ms=2_000, stored=[old, file("a", FIRST)])
+    directory = DirectoryState(
+        at_ms=NOW, files=[again(file("a", OLD))], deleted=[old], deleted_ms=OLD + 200
+    )
+    assert policy.after_exit(directory, TERMINATED).is_settled
+
+
 def test_gang_rank_does_not_omit_partial_step() -> None:
     files = [*STEP, file("step2/a", RECENT)]
     assert restored(files, marks(files, TERMINATED, in_gang=True)) == EARLIER
